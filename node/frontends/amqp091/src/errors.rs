@@ -1,4 +1,4 @@
-//! What the broker's errors are in AMQP 0-9-1.
+//! Maps the broker's errors to AMQP 0-9-1 errors.
 
 use warren_broker::BrokerError;
 use warren_proto::amqp091::{ProtocolError, ReplyCode, Scope};

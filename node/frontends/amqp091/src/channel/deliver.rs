@@ -26,8 +26,8 @@ impl Channel {
         egress: &mut Egress,
         outputs: &mut Vec<Output>,
     ) -> Result<(), ProtocolError> {
-        // A delivery to a consumer without acknowledgements would be settled although nobody receives it. If the
-        // session never sees it, the queue takes it back when the session ends.
+        // Drop deliveries once the client has left: for a consumer without acknowledgements, the session would settle a
+        // message that nobody receives. The queue requeues a dropped delivery when the session ends.
         if context.departure.has_happened() && matches!(to.event, QueueEvent::Deliver { .. }) {
             return Ok(());
         }

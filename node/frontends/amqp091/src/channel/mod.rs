@@ -138,7 +138,8 @@ impl Channel {
 
     /// Whether a queue or its transaction applies back-pressure to this channel's publishes.
     pub fn is_blocked(&self) -> bool {
-        // A parked channel's publishes wait anyway, and those of other channels need not.
+        // Ignore the queues' back-pressure while the channel is parked. Its publishes wait anyway, and reporting it as
+        // blocked would also hold up the connection's other channels.
         (self.wait.is_none() && self.session.is_blocked()) || self.session.is_transaction_blocked()
     }
 
@@ -250,7 +251,7 @@ impl Channel {
             Method::BasicCancel(cancel) => Ok(self.cancel(cancel, context, egress)),
 
             Method::ChannelClose(_) => Ok(Step::Close),
-            // The client's replies to what the server sent on its own.
+            // These are the client's replies to methods that the server initiated. They need no action.
             Method::BasicCancelOk(_) | Method::ChannelFlowOk(_) => Ok(Step::Done),
             Method::TxCommit(_) => self.commit(context, egress),
             Method::ChannelOpen(_) => Err(ProtocolError::new(ReplyCode::ChannelError, "second 'channel.open' seen")),

@@ -111,8 +111,8 @@ impl Channel {
         let mut keys: SmallVec<[&[u8]; 4]> = SmallVec::from_slice(&[publish.routing_key]);
         let has_bcc = more_keys(properties, headers, &mut keys)?;
         let watched = WatchedHeaders::new(&properties);
-        // Reusing a route skips the check of topic permissions, and an HTTP or LDAP backend reveals a revoked
-        // permission only when it is asked again.
+        // With headers, reuse a route only if it has one key and the publisher notices revoked permissions. Reuse skips
+        // the check of topic permissions, and an HTTP or LDAP backend reveals a revocation only when it is asked again.
         let may_share = headers.is_none() || keys.len() == 1 && self.publisher.notices_revocations();
 
         // A publish that differs from the cached one only in properties that routing did not read takes the same route.
@@ -225,7 +225,7 @@ fn more_keys<'a>(
     headers: Option<TableRef<'a>>,
     keys: &mut SmallVec<[&'a [u8]; 4]>,
 ) -> Result<bool, ProtocolError> {
-    // One pass over the headers rules out both, as it does for nearly every message.
+    // Nearly every message has neither a `CC` nor a `BCC` header, so look for both in one pass first.
     let names_keys =
         |name: &[u8]| name == KeysHeader::Cc.name().as_bytes() || name == KeysHeader::Bcc.name().as_bytes();
     let has_keys = |headers: &TableRef<'_>| headers.fields().map_while(Result::ok).any(|(name, _)| names_keys(name));

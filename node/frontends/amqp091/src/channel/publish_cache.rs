@@ -111,7 +111,8 @@ impl PublishCache {
 
     /// Caches a publish beside those with the same method and route, or in place of those with another route.
     pub fn insert(&mut self, mut publish: CachedPublish) {
-        // After a long run of misses, a longer list would only make each search slower.
+        // Empty the cache after a long run of misses. These publishes do not repeat, so more entries would only make
+        // each search slower.
         let differ = self.misses >= SAMPLE_INTERVAL;
         if differ {
             self.methods.clear();

@@ -110,7 +110,7 @@ impl Channel {
             broker.topology().queue_declare_waiting(caller, spec).await.map_err(from_broker)?;
         }
 
-        // Without the flag, the reply is that of a release which has no marks.
+        // Until `warren_0.4.0` is enabled, reply with `NOT_FOUND`, like an older release that has no queue marks.
         let queue =
             broker.metadata().queue_target(&caller.vhost, name).filter(|_| broker.feature_flags().has_warren_0_4());
         let queue =
@@ -143,7 +143,8 @@ fn check_lifetime(question: &ExchangeDeclare, key: &str, limit_ms: Option<u64>) 
 /// Rebuilds a message from the head and body that another Warren broker stored. `None` if they are invalid.
 fn stored(head: &[u8], body: &[u8]) -> Option<Message> {
     let message = Message::parse([head, body].concat().into()).ok()?;
-    // A message must not name the put exchange as its own: whoever forwarded it to that exchange would make a put.
+    // Reject a message whose stored exchange is the put exchange. Forwarding such a message to its own exchange would
+    // be treated as another put.
     (message.meta_size() == head.len() && message.exchange() != PUT_EXCHANGE && is_deliverable(&message))
         .then_some(message)
 }

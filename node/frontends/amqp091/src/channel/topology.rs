@@ -120,7 +120,7 @@ impl Channel {
         let queue = self.queue_name(&delete.queue)?;
         let Context { broker, caller, .. } = context;
         let deleted = match broker.topology().queue_delete(caller, &queue, delete.if_unused, delete.if_empty).await {
-            // Somebody else deleted it meanwhile.
+            // Another client deleted the queue meanwhile, which counts as success.
             Err(BrokerError::NotFound(_)) if broker.metadata().queue(&caller.vhost, &queue).is_none() => 0,
             outcome => outcome.map_err(from_broker)?,
         };
@@ -128,18 +128,19 @@ impl Channel {
     }
 }
 
-/// Declares a queue. For a client that has left it does not wait for an existing one that is unavailable.
+/// Declares a queue. Once the client has left, the wait for an existing but unavailable queue is cut short.
 async fn declare_queue(mut spec: QueueSpec, context: &Context) -> Result<QueueDeclared, BrokerError> {
     let Context { broker, caller, departure, .. } = context;
-    // Creating a queue is not interrupted: an exclusive one would outlive its connection.
+    // Only the declare of an existing, non-exclusive queue may be interrupted. An exclusive queue whose creation was
+    // interrupted would outlive its connection.
     if !spec.nowait && !spec.exclusive && broker.metadata().queue_target(&caller.vhost, &spec.name).is_some() {
         if let Some(outcome) =
             departure.unless_overdue(broker.topology().queue_declare_waiting(caller, spec.clone())).await
         {
             return outcome;
         }
-        // Skip only the counts. Later methods depend on the declare's checks, and may refer to the queue by an empty
-        // name.
+        // Declare again with `nowait`, which skips only the message and consumer counts. Later methods depend on the
+        // declare's checks, and may refer to the queue by an empty name.
         spec.nowait = true;
     }
     broker.topology().queue_declare_waiting(caller, spec).await

@@ -173,7 +173,8 @@ impl FramedSocket {
             return None;
         }
 
-        // What came with the last small read of a long frame may have to wait, and would pin that frame's memory.
+        // While buffers are scarce, take a long frame by itself. The frames that arrived with its last read may have to
+        // wait, and would keep the long frame's allocation alive if they shared it.
         if self.transport.is_short_of_buffers()
             && let Some(first) = first_frame_len(input)
             && first > SMALL_READ
@@ -272,7 +273,7 @@ impl FramedSocket {
                     self.try_flush()?;
                 }
                 () = sleep_until(deadline), if deadline.is_some() => {
-                    // What the peer sends is not read now, so its silence proves nothing.
+                    // Count the peer as alive: the socket is not being read, so its heartbeats cannot be seen.
                     self.heartbeat.received();
                     self.beat(Instant::now())?;
                 }

@@ -253,7 +253,7 @@ impl Failed {
     /// Logs the failure, at a level that fits its cause.
     pub fn log(&self, peer: SocketAddr) {
         match self {
-            // The login has logged it with its reason.
+            // The login code has already logged this failure with its reason.
             Failed::Login => {}
             Failed::ClosedByClient => debug!(%peer, "{self}"),
             Failed::FramedSocket(error) => info!(%peer, %error, "connection lost during the handshake"),

@@ -78,7 +78,8 @@ pub(super) async fn login(
         }
     };
 
-    // A client that asks to be told of a refusal is told at once.
+    // Skip the failure delay for a client with the capability `authentication_failure_close`, if its credentials could
+    // be checked.
     let is_told = client.authentication_failure_close && checked.is_some();
     let failure_delay = if is_told { Duration::ZERO } else { settings.auth_failure_delay };
     let attempt = LoginAttempt { protocol: Protocol::Amqp091, claimed, user: user.map(Arc::as_ref), failure_delay };

@@ -221,12 +221,14 @@ impl Running {
         self.received()?;
 
         loop {
-            // Frames that were held only to free the thread go on before anything can end the connection.
+            // If frames were held only so that this task could yield, handle them right after the yield, before any
+            // event can end the connection.
             let was_interrupted = self.framed.transport.must_yield();
             self.framed.transport.cooperate().await;
             if was_interrupted {
                 self.resume_held()?;
-                // The batch is still open if something else holds its frames now.
+                // The yield left the batch open. End it here unless another yield is due, since the remaining frames
+                // may now be held for a different reason.
                 if !self.framed.transport.must_yield() {
                     self.end_batch()?;
                     self.resume()?;
@@ -256,7 +258,8 @@ impl Running {
                         self.received()?;
                     }
                     Ok(Wake::Wrote | Wake::Budget) => self.resume()?,
-                    // What the client sent before still takes effect, even if it waits for a busy channel or a queue.
+                    // The socket has ended, but earlier frames still wait for a busy channel or a queue. Keep the
+                    // connection until they have taken effect.
                     Err(error) if self.has_unfinished_methods() || self.held.is_some() || !self.late.is_empty() => {
                         self.framed.end();
                         self.left = Some(error);
@@ -294,7 +297,7 @@ impl Running {
         }
     }
 
-    /// Sets the timer for what is due next, unless it is set for something that is due sooner.
+    /// Sets the timer to the next deadline, unless the timer is already set to an earlier one.
     fn arm(&self, timer: Pin<&mut Sleep>, armed: Option<Instant>) -> Option<Instant> {
         let pause = match (self.active, self.waiting) {
             (true, _) => TICK,
@@ -413,7 +416,7 @@ impl Running {
         if frame.kind == FrameKind::Method {
             match Method::decode(&frame.payload)? {
                 Method::ChannelOpen(open) => return self.open_channel(number, open),
-                // A reply to a close that crossed the client's own.
+                // Both sides closed the channel at the same time, and this is the client's reply to the server's close.
                 Method::ChannelCloseOk(_) => return Ok(()),
                 _ => {}
             }
@@ -487,7 +490,7 @@ impl Running {
 
     fn connection_frame(&mut self, frame: Frame) -> Result<(), End> {
         if frame.kind != FrameKind::Method {
-            // A heartbeat; content was refused by the codec.
+            // This can only be a heartbeat, because the codec refuses content frames on channel 0.
             return Ok(());
         }
         match Method::decode(&frame.payload)? {

@@ -82,8 +82,8 @@ impl Busy {
     /// Keeps an event for later. `bodies` counts the bytes of message bodies that wait for all busy channels.
     pub fn keep_event(&mut self, to: ToSession, bodies: &mut usize) {
         let bytes = to.event.body_bytes();
-        // After one dropped delivery, the queue's later ones would be out of order. A direct reply is never dropped,
-        // since no queue could send it again.
+        // Once a delivery has been dropped, drop that queue's later deliveries too, or they would arrive out of order.
+        // A direct reply is never dropped, since no queue could send it again.
         let droppable = bytes > 0 && to.group != NO_QUEUE;
         if droppable && (*bodies >= MAX_BACKLOG_BYTES || self.missed.contains(&to.group)) {
             self.missed.insert(to.group);
@@ -277,7 +277,7 @@ impl Running {
         self.channels.insert(number, Slot::Closing);
     }
 
-    /// Handles frames that came for channels while they were busy, as far as nothing holds them.
+    /// Handles the frames that arrived for channels while they were busy, up to the first frame that must be held.
     pub(super) fn handle_late(&mut self) -> Result<(), End> {
         let mut handled = 0;
         while let Some(Late { number, mut frames }) = self.late.pop_front() {

@@ -116,7 +116,8 @@ impl Running {
             return Ok(());
         }
 
-        // A busy client can still find the reason in its socket, but the node no longer waits for it.
+        // Keep the socket open for the rest of the close timeout, so that a slow client can still read the reason. A
+        // node that is draining need not wait for this connection any longer.
         self.registration.release_drain();
         let rest = self.close_timeout().saturating_sub(READ_TIMEOUT);
         timeout(rest, read_close_ok(&mut self.framed, false)).await.unwrap_or(Ok(()))

@@ -32,7 +32,8 @@ impl Running {
             return Ok(());
         }
 
-        // Frames keep their order: late ones, then held ones, then what is still in the socket's buffer.
+        // Keep the frames in order: first those that waited for a busy or parked channel (`late`), then those held back
+        // by back-pressure (`held`), then the socket's buffer.
         self.refresh_blockers();
         self.handle_late()?;
         self.resume_held()
@@ -134,8 +135,8 @@ impl Running {
 
             if self.must_hold(&frame) {
                 self.keep(frame, frames);
-                // A yield leaves the batch open. Ending it costs a request to each queue, and the wider a fan-out is,
-                // the more often it yields: the work would grow with the square of the queues.
+                // Leave the batch open across a yield. Ending a batch sends a request to each queue, and a wider
+                // fan-out also yields more often, so the work would grow with the square of the number of queues.
                 if self.framed.transport.must_yield() {
                     return Ok(());
                 }
@@ -152,7 +153,8 @@ impl Running {
 
     /// Works out whether publishes are held back, and tells the listings why.
     pub(super) fn update_holding(&mut self) {
-        // A client that has left cannot be slowed down, and the rest of its input is in memory already.
+        // Ignore the queues' back-pressure once the client has left: it sends nothing more, and the rest of its input
+        // is in memory already.
         self.holding = !self.blockers.is_empty() || (!self.blocking.is_empty() && self.left.is_none());
 
         let hold = match (self.blocked, self.blocking.is_empty() && !self.framed.throttled) {

@@ -10,14 +10,16 @@ impl Running {
     pub(super) fn throttle(&mut self) -> Result<(), End> {
         let held = self.count_held();
 
-        // Behind held frames, unread bytes are read-ahead and not one large frame.
+        // While frames are held, the unparsed input counts as read-ahead. Otherwise it is the start of one incomplete
+        // frame.
         let parsing = self.held.is_none() && self.late.is_empty();
         self.framed.parsing = parsing;
         let budget = self.context.broker.sessions().budget();
         // Reads are large only while nothing is likely to be held.
         self.framed.allow_large_reads(parsing && self.blockers.is_empty() && !budget.publishes.is_spent());
 
-        // The rest of a message for a paused queue stays with its client, where it takes no room from other publishers.
+        // Stop reading a large message that is bound for a paused queue. The rest of it then stays with the client, and
+        // takes no intake memory from other publishers.
         let is_for_paused_queue = held.incomplete > LARGE
             && budget.intake.has_paused()
             && self.assembling.iter().any(|number| {

@@ -19,7 +19,8 @@ impl Running {
         }
         for number in self.parked.keys().copied().collect::<SmallVec<[u16; 8]>>() {
             let Some(Slot::Open(channel)) = self.channels.get_mut(&number) else { continue };
-            // A commit would otherwise move its unroutable messages from the disk to output that nobody reads.
+            // Pause the commit of an on-disk transaction while the output is full. The commit would otherwise move its
+            // unroutable messages from the disk into an output buffer that the client is not reading.
             if self.framed.is_full() && channel.is_transaction_on_disk() {
                 continue;
             }
