@@ -74,7 +74,7 @@ async fn respond(
             return warren_topology_api::handle(&cx.broker, &cx.caller, request, timeout).await;
         }
         Ok(Operation::ReplaceToken(token)) => {
-            // Clients expect a refusal as a closed connection, not as a status.
+            // Record a refused token so that the connection closes. Clients expect that, rather than an error status.
             if let Err(error) = cx.broker.access().update_secret(&cx.caller.user, token, &cx.caller.vhost) {
                 cx.refused_token.get_or_init(|| error);
             }

@@ -24,7 +24,7 @@ impl Running {
 
     pub(super) async fn finish(&mut self, end: End) {
         if matches!(end, End::Lost(_)) && self.unhandled.is_some() {
-            // A write has failed, and what the client sent before it left still counts.
+            // The socket is lost, but frames that were already read must still take effect, so handle them now.
             self.has_hung_up = true;
             let _ = self.handle_frames().await;
         }
@@ -33,7 +33,7 @@ impl Running {
         self.io.transport.release_intake();
         let _ = timeout(TEARDOWN_TIMEOUT, std::mem::take(&mut self.io.operations).count()).await;
         self.registration.unlist().await;
-        // Before the client is told, since it may reconnect at once.
+        // Release the claim on the container id before sending `close`, since the client may reconnect at once.
         self.claim = None;
 
         let peer = self.cx.connection.info.peer;

@@ -79,7 +79,8 @@ async fn negotiate(
     };
 
     let vhost = open.hostname.and_then(|name| name.strip_prefix("vhost:")).unwrap_or(&settings.default_vhost);
-    // Older nodes can neither read these messages nor take credit.
+    // Refuse the connection until `warren_0.2.0` is enabled: older nodes can neither read AMQP 1.0 messages nor handle
+    // link credit.
     broker.feature_flags().require_warren_0_2("AMQP 1.0").map_err(|e| Fault::new(condition::PRECONDITION_FAILED, e))?;
     let admission = admit(broker, &login.user, vhost, settings.max_connections, None).await.map_err(not_admitted)?;
 
@@ -116,7 +117,8 @@ async fn negotiate(
 }
 
 async fn claim_container(open: &Open<'_>, vhost: &str, broker: &Broker) -> Result<Option<ClientClaim>, Fault> {
-    // Older nodes keep no claims, so until the flag is enabled the capability is not granted.
+    // Grant the sole-connection capability only once `warren_0.4.0` is enabled, because older nodes do not track which
+    // container ids are in use.
     let is_desired = open.desired_capabilities.multiple().any(|name| name.as_str() == Some(SOLE_CONNECTION));
     if !is_desired || !broker.feature_flags().has_warren_0_4() {
         return Ok(None);
@@ -150,7 +152,7 @@ fn write_open(out: &mut BytesMut, opened: Option<&Opened>, broker: &Broker, sett
         .with("warren_version", identity::VERSION);
     settings.server_properties.iter().for_each(|(name, value)| properties.set(name, value.clone()));
     if opened.is_none() {
-        // It tells a client to wait for the `close` that follows, rather than report success.
+        // This property tells a client to wait for the `close` that follows, rather than report success.
         properties.push("amqp:connection-establishment-failed", true);
     }
     let properties = Encoded::new(FieldValue::Table(properties));

@@ -151,7 +151,8 @@ impl Running {
                 () = transport.intake_retry() => {}
                 () = &mut timer => {
                     if is_due(self.deadlines()[1]) && self.unhandled.is_none() {
-                        // After a stall of this process, the timer can win against frames that wait in the socket.
+                        // Read the socket before checking for an idle timeout. After a stall of this process, the timer
+                        // can fire although frames are waiting in the socket.
                         self.io.transport.try_read().map_err(End::Lost)?;
                         self.handle_frames().await?;
                     }
@@ -248,7 +249,7 @@ impl Running {
         let incomplete = self.cx.partial_bytes.load(Relaxed);
         let buffers = self.unhandled.as_ref().map_or(0, |unhandled| unhandled.bytes());
         let admitted = self.io.transport.admit_input(Held { buffers, incomplete }, true);
-        // Credit counts messages, so it is no bound on memory.
+        // Also limit the unconfirmed bytes. Link credit counts messages, so it does not bound memory.
         let max_unconfirmed = self.cx.broker.sessions().budget().publishes.limit();
         let held = !admitted
             || self.unhandled.is_some()
@@ -257,7 +258,7 @@ impl Running {
             || self.io.operations.len() >= MAX_OPERATIONS;
         self.cx.connection.set_hold(if held { BackPressure::Queues } else { BackPressure::Nothing });
         if held {
-            // The client's silence is not its fault.
+            // Restart the idle timeout while reading is paused, since the client's frames cannot be seen.
             self.io.transport.last_read = Instant::now();
         }
         !held && unsent < MAX_UNSENT + self.cx.settings.max_message_size

@@ -83,7 +83,7 @@ async fn login(
             let PlainResponse { authzid, user: name, password } =
                 credentials.ok_or_else(|| refused("malformed response"))?;
             let user = broker.access().authenticate(name, password, peer.client()).await?;
-            // The tag lends another user's name, never that user's permissions.
+            // A user with the tag `impersonator` may name another user as `authzid`, but keeps its own permissions.
             if !(authzid.is_empty() || authzid == name.as_bytes() || user.has_tag(IMPERSONATOR)) {
                 return Err(refused("authzid names another user, which needs the tag 'impersonator'"));
             }

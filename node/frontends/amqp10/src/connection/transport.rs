@@ -16,7 +16,7 @@ pub const OPTIONS: TransportOptions = TransportOptions {
     min_read: 2 << 10,
     max_read: 128 << 10,
     read_headroom: 2,
-    // A large message comes in many frames.
+    // No frame needs special treatment as a large one, because a large message comes in many frames.
     large_frame: usize::MAX,
     close_timeout: Duration::from_secs(1),
 };

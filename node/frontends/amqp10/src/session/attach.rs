@@ -92,7 +92,8 @@ impl Session {
             return self.fail(handle, fault, io);
         }
 
-        // A shovel retries what is rejected, and has its session to itself.
+        // A shovel publishes a rejected message again, so tell the queues to expect retries. The option applies to the
+        // whole session, which a shovel shares with no other client.
         if attach.role == Role::Sender && attach.properties.get(MOVER_ARGUMENT).is_some() {
             self.queues.retry_refused();
         }
@@ -186,9 +187,10 @@ impl Session {
         };
         let offered = stream.map(filters::capabilities).unwrap_or_default();
         let (options, accepted) = stream.map(|_| filters::accept(requested.filter, &self.cx.broker)).unzip();
-        // A queue that was made for this link has only copies already, and would grow for ever if they stayed.
+        // Never browse a queue that was created for this link. It holds the link's own copies of the messages, and
+        // would grow for ever if they were not consumed.
         let is_shared_queue = matches!(origin, Origin::Queue(_)) && stream.is_none() && temporary.is_none();
-        // A durable subscriber says `copy` too, and means to consume.
+        // A durable JMS subscriber also asks for the distribution mode `copy`, but expects to consume.
         let is_subscriber = terminus::jms::is_topic(requested.capabilities) && requested.durable.unwrap_or(0) > 0;
         let browses = is_shared_queue && !is_subscriber && requested.distribution_mode == Some(COPY);
         let mode = if browses || stream.is_some() { COPY } else { Symbol("move") };

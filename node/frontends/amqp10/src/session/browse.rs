@@ -102,11 +102,12 @@ impl Session {
             return Ok(());
         }
 
-        // Credit or room may have gone during the read. The rest is read again.
+        // The link's credit or the room for output may have shrunk during the read. Send only what fits; the next read
+        // fetches the rest again.
         page.truncate(if has_room { link.credit as usize } else { 0 });
         browser.bookmark = page.last().map(|(_, bookmark)| *bookmark).or(browser.bookmark);
         browser.state = State::Due(Instant::now());
-        // Without a tag, no outcome reaches the queue.
+        // Send without a delivery tag, so that the client's outcome settles nothing in the queue.
         page.into_iter()
             .try_for_each(|(message, _)| self.send_stored(handle, None, message, false, DeliveryCounts::default(), io))
     }

@@ -47,7 +47,8 @@ impl Confirms {
     pub fn settled_by_sender(&mut self, disposition: &Disposition<'_>) {
         let first = disposition.first;
         let last = disposition.last.unwrap_or(disposition.first);
-        // Some clients settle each delivery after its outcome; that must not cost a scan.
+        // Skip the scan if the range ends before the oldest waiting publish. Some clients settle every delivery after
+        // they have received its outcome.
         let oldest = self.waiting.get_mut(self.waiting.lowest()).and_then(|publish| publish.id);
         if !disposition.settled || oldest.is_some_and(|oldest| oldest.since(last) > 0) {
             return;
@@ -102,7 +103,8 @@ fn rejection(cx: &Context, failure: &Failure) -> Option<Fault> {
     };
     let queue = cx.broker.metadata().queue_of_group(failure.group);
     let name = queue.as_ref().map_or("", |queue| &queue.name);
-    // The name is in the frame twice, which may have only 512 bytes.
+    // Shorten the queue's name in the description. The name is in the frame twice, and the client may limit frames to
+    // 512 bytes.
     let fault = Fault::new(condition, format!("queue '{}' {text}", &name[..name.floor_char_boundary(64)]));
     Some(fault.with_info(|info| {
         info.entry(Symbol("queue"), name);

@@ -41,7 +41,8 @@ impl Prefix {
         self.encoded.clear();
         self.head.clear();
         message.write_amqp10_prefix(redelivered, counts, &mut self.encoded);
-        // The prefix of a converted message depends on its body.
+        // Cache the prefix only for native AMQP 1.0 messages. The cache is keyed by the head, and the prefix of a
+        // converted message also depends on its body.
         if first && !interceptors.sent_time && matches!(message.content(), Content::Amqp10(_)) {
             self.head.extend_from_slice(message.head());
         }

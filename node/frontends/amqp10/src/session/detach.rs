@@ -42,7 +42,7 @@ impl Session {
                 let refusal = link.refusal(io);
                 io.send(self.channel, &refusal);
             }
-            // One more for the delivery that may be under way.
+            // Add one credit for a delivery that may be partly received.
             Some(Link::Incoming(link)) => credit = link.credit + 1,
             Some(Link::Outgoing(link)) => {
                 if let Some(Ok(reply)) = link.unsent_attach.as_ref().map(|reply| Attach::decode(reply.value())) {
@@ -74,8 +74,9 @@ impl Session {
         let refreshed = permissions_changed && self.cx.caller.user.revision() > 0;
         match link {
             Link::Incoming(link) => match &link.destination {
-                // A client that deletes the queue gets its response first: some raise an error at the detach. Publishes
-                // get their outcome first, too.
+                // Detach from a deleted queue only after pending operations and publishes have been answered. A client
+                // that deleted the queue must get its response first, because some clients raise an error at the
+                // detach.
                 Destination::Queue(queue)
                     if self.operations == 0
                         && !broker.metadata().has_queue(queue.group)
@@ -88,7 +89,8 @@ impl Session {
                 _ => Ok(()),
             },
             Link::Outgoing(link) => match &link.origin {
-                // An attach waits for a node that has crashed.
+                // Fail the link if the queue's node is lost, unless the link is still attaching and may wait for the
+                // crashed node to return.
                 Origin::Queue(queue)
                     if broker.router().home_is_lost(queue)
                         && !(link.unsent_attach.is_some()

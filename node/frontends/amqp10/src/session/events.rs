@@ -1,4 +1,4 @@
-//! What queues and timers mean for a session's links.
+//! Applies events from queues and timers to a session's links.
 
 use warren_broker::Output;
 use warren_broker::direct_reply::NO_QUEUE;

@@ -1,4 +1,4 @@
-//! What listings call a link.
+//! The label under which a link appears in listings.
 
 use std::sync::Arc;
 

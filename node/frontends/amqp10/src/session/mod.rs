@@ -66,7 +66,7 @@ impl Io {
     }
 
     pub fn send(&mut self, channel: u16, performative: &impl Encode) {
-        // Later frames would make no sense without the missing one.
+        // Send nothing after a frame was dropped as too large: later frames would make no sense without it.
         if self.oversized.is_some() {
             return;
         }

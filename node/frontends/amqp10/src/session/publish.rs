@@ -143,7 +143,7 @@ impl Session {
             let anonymous = matches!(link.destination, Destination::Anonymous);
             return self.refuse(handle, delivery, anonymous, fault, io);
         }
-        // Settled messages are confirmed too: that is what paces the link's credit.
+        // Track a confirm for pre-settled messages too, because the link's credit is renewed as confirms arrive.
         let message = QueuedMessage { head: prepared.head.clone(), body, attributes: prepared.attributes };
         let token = Some(self.confirms.track(link.id, delivery, message.len()));
         link.unconfirmed += 1;

@@ -1,4 +1,5 @@
-//! What JMS clients ask of a terminus. They check only that the reply has one, so what cannot be done must be refused.
+//! Checks the JMS features that a terminus asks for. JMS clients only check that the reply to an attach has a terminus,
+//! so an unsupported feature must be refused rather than left out of the reply.
 
 use warren_proto::amqp10::{Source, Symbol, Value};
 

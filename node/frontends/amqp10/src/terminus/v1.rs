@@ -38,7 +38,8 @@ fn permitted(cx: &Context, address: &str, capabilities: Value<'_>) -> Result<Par
     let permit = cx.broker.feature_flags().permits(Feature::AmqpAddressV1);
     permit.map_err(|why| Fault::invalid(format!("address format v1 is not permitted: '{address}'. {why}")))?;
 
-    // Programs may rely on a queue of that name, and nodes before 0.4 would declare one.
+    // Treat a bare name as a JMS topic only if no queue has that name, since programs may rely on that queue. This also
+    // needs `warren_0.4.0`, because older nodes would declare a queue for the same address.
     let is_topic = |name: &str| {
         !address.starts_with('/')
             && jms::is_topic(capabilities)
