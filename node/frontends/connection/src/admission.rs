@@ -89,7 +89,7 @@ pub async fn reserve(
 ) -> Result<Admitted, Refusal> {
     broker.check_not_standby(vhost).map_err(Refusal::Standby)?;
 
-    // The local check comes first, because the other one may ask every node.
+    // Check this node's limits first, because checking the cluster-wide limits may ask every node.
     let slots = take_slots(slots)?;
     let admission = broker.admit_connection(&user.name, vhost).await.map_err(Refusal::ClusterLimit)?;
     Ok(Admitted { admission, slots })

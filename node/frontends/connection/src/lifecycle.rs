@@ -18,7 +18,8 @@ pub trait OpenConnection: Send {
 pub fn serve<C: OpenConnection>(
     opening: impl Future<Output = Option<Box<C>>> + Send,
 ) -> impl Future<Output = ()> + Send {
-    // A task is as large as its largest phase. These two are boxed, so that an idle connection pays for its loop alone.
+    // A task's future is as large as its largest phase. Box the opening and closing phases, so that an idle connection
+    // needs only the memory of its event loop.
     let opening = Box::pin(opening);
     async move {
         let Some(mut connection) = opening.await else { return };

@@ -1,4 +1,4 @@
-//! What follows from an attempt to log in, whatever the protocol.
+//! The steps that follow a login attempt in every protocol.
 
 use std::time::Duration;
 

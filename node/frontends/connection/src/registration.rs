@@ -23,7 +23,8 @@ impl Admitted {
     /// broker's request to close.
     pub fn register(self, broker: &Arc<Broker>, info: ConnectionInfo) -> (Registration, EventSender, EventReceiver) {
         let connection = broker.connections().add(info);
-        // The listing counts from here on. Dropping this earlier would let another client slip past a limit.
+        // The admission counted this connection towards the limits until it was listed. Dropping the admission earlier
+        // would let another client slip past a limit.
         drop(self.admission);
         let (sender, events) = Sessions::channel(broker.entry_reader());
         broker.sessions().connect(connection.id, sender.clone());

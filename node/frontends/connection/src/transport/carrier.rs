@@ -1,4 +1,4 @@
-//! What carries a client's bytes.
+//! The socket or HTTP/2 stream beneath a transport.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};

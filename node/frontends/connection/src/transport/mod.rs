@@ -216,7 +216,8 @@ impl Transport {
             (true, true) => Ok(()),
             // A close frame is a hangup too.
             (false, true) if self.websocket.as_ref().is_some_and(|websocket| websocket.has_ended()) => Ok(()),
-            // What a client has left in the socket may inflate a thousandfold, so it has to wait.
+            // Report no hangup while reading is paused and WebSocket input is still undecoded. The caller would then
+            // read the remaining input, which may inflate a thousandfold.
             (false, true) => std::future::pending().await,
         }
     }
@@ -267,7 +268,8 @@ impl Transport {
         let max_read = if self.is_short_of_buffers() { SMALL_READ } else { self.options.max_read };
         self.read_size = self.read_size.min(max_read);
         let buffer = self.websocket.as_mut().map_or(&mut self.input, |websocket| &mut websocket.input);
-        // A quarter is still worth a system call, and saves an allocation for each read.
+        // Reserve more only when less than a quarter of the read size is free. A read into that much space is still
+        // worth its system call, and not every read has to allocate.
         if buffer.capacity() - buffer.len() < self.read_size / 4 {
             buffer.reserve(self.read_size);
             self.reserved = self.read_size;
@@ -291,7 +293,8 @@ impl Transport {
     /// does.
     #[inline]
     pub fn took(&mut self, len: usize) {
-        // Small reads have grown the buffer to the frame's size, and nobody is charged for that once the frame is gone.
+        // Move the remaining input to a new buffer if small reads have grown the old one to the frame's size. Once the
+        // frame is gone, no budget would account for that allocation.
         let has_outgrown_reads = len > SMALL_READ && self.input.len() <= SMALL_READ && self.is_short_of_buffers();
         if len > self.options.large_frame || has_outgrown_reads {
             self.input = self.input[..].into();
@@ -417,7 +420,8 @@ impl Transport {
         if self.input.is_empty() {
             self.input = BytesMut::new();
             self.reserved = 0;
-            // A busy connection whose input happens to be empty would need several reads to grow it again.
+            // Reset the read size only after a pause in the input. A busy connection whose buffer happens to be empty
+            // would need several reads to grow the size again.
             if self.last_read.elapsed() >= READ_SIZE_TIMEOUT {
                 self.read_size = self.options.min_read;
             }
@@ -442,7 +446,8 @@ impl Transport {
     /// timeout. A client that has not taken the output by then is [aborted](Self::abort). A WebSocket's close frame has
     /// `status`.
     pub async fn close(&mut self, status: CloseStatus) -> Linger {
-        // Nothing more is parsed, so a slow client must not keep others waiting for the budget.
+        // Release the input and its intake budget first. Nothing more is parsed, and a client that closes slowly must
+        // not keep other connections waiting for that budget.
         self.input = BytesMut::new();
         self.release_intake();
         let close_timeout = self.options.close_timeout;

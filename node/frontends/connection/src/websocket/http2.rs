@@ -87,7 +87,8 @@ async fn serve_streams(
         };
         let Some((request, mut respond)) = accepted.transpose().map_err(io::Error::other)? else { return Ok(()) };
 
-        // A task can outlive its stream, and costs as much as that of a socket.
+        // Count each stream's task against the limit on client connections. The task can outlive its stream, and costs
+        // as much as the task of a TCP connection.
         let admitted = has_room(&logins, Instant::now() >= deadline) && is_listening();
         let Some(permit) = ConnectionLimit::clients().try_acquire().filter(|_| admitted) else {
             respond.send_reset(h2::Reason::REFUSED_STREAM);

@@ -81,7 +81,8 @@ impl Http2Stream {
             buffer.put_slice(&incoming.chunk.split_to(len));
             total += len;
         }
-        // A stream that was reset has no window left to open, and its last bytes still count.
+        // Ignore a failure to reopen the flow-control window: a stream that was reset has no window, but the bytes just
+        // read must still be returned.
         let _ = incoming.stream.flow_control().release_capacity(total);
         Ok(total)
     }

@@ -88,7 +88,7 @@ pub(super) fn accept(
 pub struct ForeignPage {
     /// Its `Origin` header, cut to a length that suits the log.
     pub origin: String,
-    /// The configuration key that would give it the rights of its machine.
+    /// The configuration key that lists the origins whose pages get the rights of the machine that they run on.
     pub origins_key: &'static str,
 }
 
