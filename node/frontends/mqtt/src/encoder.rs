@@ -108,7 +108,8 @@ impl Template {
 fn remaining_seconds(message: &Message) -> Result<Option<u32>, Unsendable> {
     let seconds = match (message.expiration_ms(), message.expires_at_ms()) {
         (None, _) => return Ok(None),
-        // An interval of 0 means "now or never", which its queue has decided.
+        // An expiry interval of 0 means "deliver at once or never". The queue has delivered the message, so it does not
+        // count as expired here.
         (Some(ms), None) | (Some(ms @ 0), _) => ms / 1000,
         (_, Some(at)) => at.checked_sub(now_ms()).ok_or(Unsendable::Expired)?.div_ceil(1000),
     };

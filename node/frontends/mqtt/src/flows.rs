@@ -379,7 +379,7 @@ impl Flows {
             return out;
         }
         for (packet_id, (expires_at_ms, message)) in &self.copies {
-            // No rejection has this packet identifier.
+            // A leading zero tells a copy from the rejections above, whose packet identifiers are never zero.
             out.put_u16(0);
             out.put_u16(*packet_id);
             out.put_u64(*expires_at_ms);

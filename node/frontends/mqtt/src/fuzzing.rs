@@ -1,4 +1,4 @@
-//! What the fuzz targets in `node/fuzz` check of private code.
+//! Entry points through which the fuzz targets in `node/fuzz` reach private code.
 
 use crate::flows::Flows;
 

@@ -1,8 +1,8 @@
 //! Holds wills back from unreplicated queues while the cluster yields to its standby.
 //!
-//! A planned promotion closes all clients, and is called off if such a queue then has messages. It could not tell a
-//! will that it has caused from a message that was confirmed. The wills are queued if it is called off for another
-//! reason, and otherwise end with those queues.
+//! A planned promotion closes all clients, and is cancelled if an unreplicated queue then has messages. It cannot tell
+//! the wills of the clients that it has closed from confirmed messages, so those wills are held here. They are enqueued
+//! if the promotion is cancelled for another reason, and are otherwise dropped with those queues.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

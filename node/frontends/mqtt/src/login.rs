@@ -113,7 +113,8 @@ impl Mqtt {
 
         let anonymous = self.settings.anonymous.as_ref().map(|(name, _)| name.as_str());
         let claimed = name.or(certificate_name.as_deref()).or(anonymous);
-        // Whatever the password, so that the code does not confirm a guess.
+        // Give a loopback-only user who connects from elsewhere the same reason code for any password, so that the code
+        // does not confirm a guessed password.
         let barred =
             !peer.loopback && self.broker.config().loopback_users.iter().any(|user| Some(user.as_str()) == claimed);
         let reason = if barred { Reason::NOT_AUTHORIZED } else { Reason::BAD_USER_NAME_OR_PASSWORD };

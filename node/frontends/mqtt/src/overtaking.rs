@@ -52,7 +52,7 @@ impl QueuedReplays {
     pub fn is_outdated(&mut self, topic: &str, payload: &[u8], is_current: impl FnOnce() -> bool) -> bool {
         let topic = hash(topic.as_bytes());
         let Some(queued) = self.topics.get_mut(&topic).filter(|queued| queued.payload == hash(payload)) else {
-            // An earlier connection enqueued it.
+            // The message is not tracked here, so an earlier connection enqueued it.
             return !is_current();
         };
         let overtaken = queued.overtaken;

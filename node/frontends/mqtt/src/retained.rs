@@ -59,7 +59,7 @@ pub async fn search(tree: &Tree, vhost: &str, pattern: &str, mut found: impl FnM
             tokio::task::yield_now().await;
         }
     }
-    // A client may ask for thousands of short searches.
+    // Let short searches yield too, since a client may ask for thousands of them.
     tokio::task::consume_budget().await;
 }
 
@@ -84,7 +84,8 @@ impl Mqtt {
     /// The writes for some updates, and the room that they need.
     fn plan<'a>(&'a self, vhost: &'a Arc<str>, updates: &[(String, Message)]) -> (Vec<Write>, Reservation<'a>) {
         let mut all = self.quotas.reserved.lock();
-        // Under the lock, since a reservation ends only after its write is in the view.
+        // Load the view under the lock. A reservation ends only after its write is in the view, so no write can be
+        // missing from both.
         let view = self.broker.metadata().projections().load();
         let reserved = all.entry(Arc::clone(vhost)).or_default();
         let before = view.vhost(vhost).map(|vhost| vhost.retained()).unwrap_or_default().plus(*reserved);

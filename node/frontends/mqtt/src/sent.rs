@@ -3,10 +3,11 @@
 //! A message is a duplicate only if it is recorded here. Its age proves nothing: any number of later ones can overtake
 //! it while another consumer holds it, or until its publisher resends it. Second copies come in two ways:
 //!
-//! - A publisher resends what was unfinished. That is among the last [`WINDOW`] messages of its origin, but can come
-//!   much later. So the newest window of each origin is kept.
-//! - A queue redelivers what it has not seen acknowledged. That is among the last messages that were sent, but can be
-//!   far behind in its origin, most of whose messages may be for others. So the windows that were used last are kept.
+//! - A publisher resends an unfinished publish. That message is among the last [`WINDOW`] of its origin, but the resend
+//!   can come much later. So the newest window of each origin is kept.
+//! - A queue redelivers an unacknowledged message. That message is among the last that this session sent, but can be
+//!   far behind the newest of its origin, whose messages may mostly go to other sessions. So the most recently used
+//!   windows are kept too.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -82,7 +82,7 @@ impl Mqtt {
 
     async fn serve_http2(self: Arc<Self>, socket: Socket) {
         let peer = socket.peer_addr();
-        // The connection outlives its listener.
+        // An HTTP/2 connection outlives its listener, so check for each new stream that the node still accepts clients.
         let is_listening =
             || !self.broker.maintenance().is_in_maintenance() && self.broker.plugins().is_enabled(Plugin::WebMqtt);
         let serve_stream = |transport| connection::serve(Arc::clone(&self), transport, Framing::WebSocket);

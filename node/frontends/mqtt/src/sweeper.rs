@@ -1,6 +1,7 @@
 //! Does what falls due while no client is connected: delayed wills, and the expiry of sessions and retained messages.
 //!
-//! One node sweeps, the first by name that is up. Every write is conditional on what it read, so two are harmless.
+//! One node sweeps, the first by name that is up. Every write is conditional on the record that was read, so it does no
+//! harm if two nodes sweep at once.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -27,11 +28,12 @@ const RETAINED_SWEEPS: u64 = 12;
 const CONCURRENCY: usize = 64;
 /// How long a node has to publish a delayed will before another may.
 const WILL_LEASE_MS: u64 = 15_000;
-/// How long it waits for the will's queues. They still get it afterwards.
+/// How long the sweeper waits for a will's queues to reply. The will is still sent to them after this timeout.
 const WILL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn run(mqtt: Weak<Mqtt>) {
-    // Whether the interval was spent on watching an outage, which must go on without a gap.
+    // Whether the last round spent the whole interval waiting for the majority to return. The next round then skips its
+    // sleep, so that the outage is observed without a gap.
     let mut watched = false;
     for round in 0_u64.. {
         if !std::mem::take(&mut watched) {
@@ -50,7 +52,8 @@ pub async fn run(mqtt: Weak<Mqtt>) {
         mqtt.tidy(mqtt.sweep_takeovers(&broker.metadata().tree(), leads)).await;
 
         let is_lost = |node| !broker.metadata().has_node(node) || broker.queue_transport().is_evicted(node);
-        // Sessions that wait for their turn are not to be handled twice.
+        // Skip sessions while their write limiter is busy. They may be waiting in it already, and would be handled
+        // twice.
         let needs_work = |record: &Stored<MqttSession>| match (record.disconnected_ms, sessions::owner(record)) {
             (Some(_), _) if mqtt.expiring.is_busy() => false,
             (Some(_), _) => leads && due_ms(record).is_some_and(|due| due <= now_ms() + INTERVAL.as_millis() as u64),
@@ -74,7 +77,7 @@ pub async fn run(mqtt: Weak<Mqtt>) {
             if leads && round.is_multiple_of(RETAINED_SWEEPS) {
                 expire_retained(&tree, &vhost, &mut writes).await;
             }
-            // What fails is found again.
+            // Ignore failed writes: a later sweep finds the same work again.
             futures_util::stream::iter(writes)
                 .map(|write| broker.metadata().write(write))
                 .buffer_unordered(CONCURRENCY)
@@ -126,7 +129,7 @@ impl Mqtt {
 
     /// Publishes a session's will if that is due, and ends the session if it has expired.
     pub(crate) async fn apply_deadlines(&self, vhost: &str, client_id: &str) -> Result<(), Fault> {
-        // The timer may have been set while this cluster was the primary.
+        // Do nothing on a standby. The timer may have been set while this cluster was the primary.
         if self.broker.metadata().is_standby_vhost(vhost) {
             return Ok(());
         }
@@ -136,14 +139,16 @@ impl Mqtt {
         let Some(Stored { mut record, mod_revision, create_revision, .. }) = stored else { return Ok(()) };
         let mut guard = record.require_unchanged(mod_revision);
         if record.will_due_ms.is_some() {
-            // The will stays stored until it is published: this node may die, or not learn that its write committed.
+            // Take a lease on the will by postponing its due time. The will stays stored until it is published, because
+            // this node may die, or not learn that its write has committed.
             record.will_due_ms = Some(now_ms() + WILL_LEASE_MS);
             self.write(vec![guard, record.put()]).await?;
-            // If this node stalls now, the client may be back before the will is retained.
+            // Make the remaining writes conditional on this being the same session. If this node stalls now, the client
+            // may reconnect before the will is retained.
             guard = record.require_created(create_revision);
             match self.publish_stored_will(vhost.into(), std::mem::take(&mut record.will), &guard).await {
-                // This cluster has yielded meanwhile, and frozen queues take nothing. The record has the only copy of
-                // the will, so it stays for the next primary.
+                // This cluster has become a standby meanwhile, and its frozen queues accept no messages. The record has
+                // the only copy of the will, so it stays for the next primary.
                 Ok(false) if self.broker.metadata().is_standby_vhost(vhost) => return Ok(()),
                 Ok(_) => {}
                 Err(fault) => tracing::warn!(vhost, client_id, reason = fault.text, "will not published"),
@@ -160,10 +165,11 @@ impl Mqtt {
         self.write(writes).await
     }
 
-    /// Returns whether its queues have replied within [`WILL_TIMEOUT`]. It was authorised when it was stored.
+    /// Publishes a stored will, and returns whether its queues have replied within [`WILL_TIMEOUT`]. The will was
+    /// authorised when it was stored.
     async fn publish_stored_will(&self, vhost: Arc<str>, stored: Vec<u8>, guard: &Write) -> Result<bool, Fault> {
         let will = Message::parse(stored.into()).map_err(|_| Invalid { what: "MQTT will" })?;
-        // Retained before it is routed, so that no new subscriber misses both.
+        // Retain the will before routing it, so that a new subscriber gets either the retained or the live message.
         let will = will.with_received_at(now_ms());
         self.retain_will(&vhost, &will, guard).await?;
         self.broker.metadata().await_routes(&vhost).await;

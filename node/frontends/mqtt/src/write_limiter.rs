@@ -1,7 +1,7 @@
 //! Spreads out metadata writes that all sessions may need at once, as after a network outage.
 //!
-//! A write's timeout begins with its turn, so none fails for the length of the queue, and other clients' writes pass
-//! it.
+//! A write's timeout starts only once the session has a permit, so no write fails because many sessions are waiting.
+//! Other clients' writes do not wait behind those sessions.
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 use warren_broker::Broker;
@@ -18,7 +18,8 @@ impl Default for WriteLimiter {
 }
 
 impl WriteLimiter {
-    /// Waits for a turn. Without a majority it passes on at once, or the writes would time out one after another.
+    /// Waits for a permit to write. Without a majority, it releases the permit at once and returns `None`, or the
+    /// waiting writes would time out one after another.
     pub async fn take(&self, broker: &Broker) -> Option<SemaphorePermit<'_>> {
         self.0.acquire().await.ok().filter(|_| broker.metadata().has_majority())
     }

@@ -103,7 +103,8 @@ impl Connection {
 
         while let Some((Owed { packet_id, qos, .. }, outcome)) = self.acks.pop() {
             let rejecting = if outcome.is_error() { self.acks.take_rejections() } else { Vec::new() };
-            // MQTT 3 has no negative acknowledgement. Without any, the client keeps the message and resends it.
+            // MQTT 3 has no negative acknowledgement, so send no reply for a failed publish. The client then keeps the
+            // message and resends it. An unauthorised publish is acknowledged all the same.
             let replies = self.version == Version::V5 || !outcome.is_error() || outcome == Reason::NOT_AUTHORIZED;
             match (qos, outcome.is_error()) {
                 (Qos::Two, true) if replies => _ = self.flows.release(packet_id),
@@ -113,7 +114,8 @@ impl Connection {
             }
             if replies {
                 let (kind, outcome) = match (qos, outcome) {
-                    // The code is optional, and clients written against Mosquitto never see it in a PUBREC.
+                    // Report success instead of "no matching subscribers". That code is optional, and clients written
+                    // against Mosquitto never see it in a PUBREC.
                     (Qos::Two, Reason::NO_MATCHING_SUBSCRIBERS) => (Ack::Pubrec, Reason::SUCCESS),
                     (Qos::Two, _) => (Ack::Pubrec, outcome),
                     (Qos::Zero | Qos::One, _) => (Ack::Puback, outcome),

@@ -120,7 +120,8 @@ impl Connection {
             None if publish.qos == Qos::Two => {
                 return Some((self.request(delivery, Some((assignment, fingerprint))), false));
             }
-            // This node may not have applied its assignment yet.
+            // A redelivered message may have an assignment that this node has not applied yet. Look at it again after
+            // the next metadata write.
             None if delivery.redelivered => return Some((self.request(delivery, None), false)),
             None => return None,
         };
@@ -132,7 +133,8 @@ impl Connection {
     }
 
     fn request(&mut self, delivery: &Delivered, wanted: Option<(MqttAssignment, u64)>) -> SendStatus {
-        // A lost connection suspends all its flows, which must not crowd out those of the one before.
+        // Use at most a quarter of `MAX_RESERVED`. A lost connection suspends all its flows, and they must not push out
+        // the suspended flows of the previous connection.
         let crowded = self.flows.in_flight() + self.requested() >= MAX_RESERVED / 4;
         if crowded || self.is_window_full() || self.requested() >= PER_COMMAND {
             return SendStatus::Blocked;
@@ -150,8 +152,9 @@ impl Connection {
     /// backlog.
     pub(super) fn take_requests(&mut self) -> Vec<Write> {
         let Some(own) = self.record.as_ref().filter(|_| self.requested() > 0) else { return Vec::new() };
-        // While this node was unreachable, others may have released the session, delivered these messages and forgotten
-        // them.
+        // Make the writes conditional on the session's record being unchanged and connected. While this node was
+        // unreachable, other nodes may have released the session, delivered these messages and deleted their
+        // assignments.
         let stored = self.mqtt.record_of(&own.vhost, &own.client_id).ok().flatten();
         let connected = stored.filter(|stored| stored.disconnected_ms.is_none());
         let mut writes = vec![own.require_unchanged(connected.map(|stored| stored.mod_revision).unwrap_or_default())];
@@ -184,7 +187,8 @@ impl Connection {
         {
             let held = &mut self.assignments.get_or_insert_default().held;
             let Some(at) = held.iter().position(|(tag, _)| *tag == older) else {
-                // The copy that was handed over stays. This one may be late, and have been its source.
+                // Keep the copy that was handed over to the session's own queue, and drop this delivery. It may be a
+                // late delivery of the very message from which that copy was made.
                 return (self.drop_duplicate(), false);
             };
             // The shared queue still has the message, so its assignment is not settled.
@@ -219,7 +223,8 @@ impl Connection {
             }
             let confirmed = resolved.acks.binary_search(&token).is_ok();
             if confirmed && handover.stage == Stage::ToBack {
-                // The shared queue still has the message.
+                // The message was put at the back of the shared queue, so acknowledging the old delivery must not
+                // settle its assignment.
                 assignments.held.retain(|(tag, _)| *tag != handover.delivery_tag);
             }
             done.extend(confirmed.then_some(handover.delivery_tag));

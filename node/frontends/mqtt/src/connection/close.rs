@@ -38,8 +38,9 @@ impl Connection {
         {
             tracing::warn!(client_id = &*self.client_id, reason = fault.text, "will not published");
         }
-        // Normally a client that sees the close finds its session saved. If that takes long, the claim alone orders its
-        // return.
+        // Normally the session is saved before the socket closes, so that a client that reconnects finds it. If many
+        // sessions wait to be saved, close at once: the claim on the client identifier still makes a new connection
+        // wait for the save.
         if self.mqtt.closing.is_busy() {
             self.release_while(move |transport| close(transport, reason)).await;
         } else {
@@ -96,8 +97,9 @@ impl Connection {
     /// Without a majority nobody can tell, and the will is published all the same.
     async fn confirm_will(&mut self, will: &Message, stopping: bool) -> Result<(), Fault> {
         let mqtt = Arc::clone(&self.mqtt);
-        // A node that has just resumed needs a moment to find the others, and its clients are the likeliest to have
-        // left.
+        // Catch up with the metadata to learn of a takeover, and wait briefly even without a majority. A node that
+        // resumes after a stall needs a moment to find its peers, and its clients are the likeliest to have connected
+        // elsewhere.
         let fence = mqtt.broker.metadata().fence(STORE_TIMEOUT);
         let current = tokio::select! {
             biased;
@@ -138,7 +140,8 @@ impl Connection {
         let closed = session.close();
 
         let releasing = async move {
-            // Sweeps find what a session without a record leaves behind.
+            // For a session without a record, skip the writes while there is no majority. The periodic sweeps delete
+            // what it leaves behind.
             let saves = record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority());
             let turn = if saves { take_turn(&mqtt, &mut claim).await } else { None };
             let mut saving = std::pin::pin!(async {
@@ -161,7 +164,8 @@ impl Connection {
             });
             tokio::select! {
                 () = &mut saving => drop((registration, claim)),
-                // The writes are conditional, so they can go on beside a successor.
+                // Release the client identifier before the save has finished. The writes are conditional, so they
+                // cannot overwrite what the client's next connection stores.
                 () = awaited_in_vain(&mqtt, &mut claim, false) => {
                     drop((registration, claim));
                     saving.await;

@@ -91,7 +91,8 @@ impl Connection {
         if unsaved {
             let writes = self.take_requests().into_iter().chain(self.save_record()).collect();
             if let Err(fault) = self.mqtt.write(writes).await {
-                // To the client and the queues, this node has crashed before the batch.
+                // Send nothing more and save nothing, so that the client and the queues see the same as if this node
+                // had crashed before the batch.
                 self.transport.mute();
                 self.record = None;
                 return Err(fault);
@@ -100,7 +101,8 @@ impl Connection {
 
         let retains = !staged.retained.is_empty();
         let retained = self.retain(staged.retained).await;
-        // Whatever became of the write, a successor may have published newer values while it was awaited.
+        // Drop the batch if a newer connection has replaced this one during the write, whether or not the write
+        // succeeded. That connection may have published newer values.
         if retains && self.is_replaced() {
             return Err(Fault::replaced());
         }
@@ -111,7 +113,7 @@ impl Connection {
             if self.mqtt.warnings.retain_failed.is_due() {
                 tracing::warn!(client_id = &*self.client_id, %error, "failed to retain messages");
             }
-            // The client will send these again.
+            // Fail the publishes that could not be retained, without enqueuing them. The client will send them again.
             let failed = |token: Token| staged.retaining.binary_search(&token).is_ok();
             staged.publishes.retain(|(.., options)| !options.token.is_some_and(failed));
             staged
@@ -125,12 +127,14 @@ impl Connection {
             self.session.submit(&route, message, options)?;
         }
         staged.settlements.into_iter().for_each(|(tag, settlement)| self.settle(tag, settlement));
-        // However full the output is: no other member could send what was just assigned.
+        // Send the newly assigned messages even if the output is full, since no other member of the group may send
+        // them.
         let _ = (0..requested).all(|_| self.deliver_next());
         Ok(())
     }
 
-    /// The connection does nothing else meanwhile, so this does not wait for a majority that is lost.
+    /// Stores retained messages. It does not wait for a lost majority to return, because the connection does nothing
+    /// else meanwhile.
     async fn retain(&mut self, updates: Updates) -> Result<(), WriteError> {
         if updates.is_empty() {
             return Ok(());

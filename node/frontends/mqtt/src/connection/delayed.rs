@@ -60,7 +60,7 @@ impl Connection {
         let deleted = || Fault::new(Reason::IMPLEMENTATION_SPECIFIC_ERROR, format!("queue '{name}' was deleted"));
         route.queues = [queue.ok_or_else(deleted)?].into_iter().collect();
         route.history.exchanges.clear();
-        // Routing it again would deliver it at once.
+        // Keep the message from being routed again, which would bypass the holding queue and deliver it at once.
         route.repeatable = false;
         route.narrowed = true;
         *message = message.with_annotation(annotations::DELAY, FieldValue::I64(i64::from(seconds) * 1000));

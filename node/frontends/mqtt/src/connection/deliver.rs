@@ -229,7 +229,7 @@ impl Connection {
         let admitted = match published {
             Qos::Zero => false,
             Qos::One => true,
-            // Another member may have returned it unsent.
+            // In a shared subscription, another member may have requeued the message without sending it.
             Qos::Two => matches!(source, Source::Shared(_)),
         };
         if !admitted {
@@ -312,14 +312,15 @@ impl Connection {
             return (self.keep_newer_copy(fingerprint, delivery), false);
         }
         if own && !delivery.redelivered {
-            // A queue redelivers before it delivers anything new.
+            // A queue sends its redeliveries before any new message. So the messages of the flows that are still
+            // suspended will not come again, and those flows are abandoned.
             let out = self.transport.output.buffer();
             self.flows.abandon_suspended(now_ms, |packet_id| {
                 write::ack(out, self.version, Ack::Pubrel, packet_id, Reason::SUCCESS)
             });
             self.resend_expired();
         }
-        // Before the message is noted as sent.
+        // Check the windows before `note_sent`, or a blocked message would count as a duplicate when it is retried.
         let awaits_copy =
             self.copy_expiry(prepared).is_some() && self.flows.is_copy_window_full(delivery.container.len());
         if awaits_copy || self.is_window_full() {

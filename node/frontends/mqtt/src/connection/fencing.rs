@@ -1,7 +1,8 @@
 //! Keeps a connection that was replaced from changing what its successor has stored.
 //!
-//! Normally the successor waits for its end. It cannot wait for a node that is stalled or cut off, and records the
-//! takeover in the metadata instead: at once if it has a will, and otherwise with its first write.
+//! Normally a client's new connection waits until the old one has ended. If the old one's node is stalled or cut off,
+//! the new connection records the takeover in the metadata instead: at once if it has a will, and otherwise with its
+//! first write.
 
 use warren_broker::events::Attributed;
 use warren_metastore::machine::Write;

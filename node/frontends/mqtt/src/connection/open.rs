@@ -63,7 +63,7 @@ pub(super) async fn open(mqtt: Arc<Mqtt>, mut transport: Transport, framing: Fra
                 );
             }
         }
-        // As a load balancer's health check does.
+        // Do not log a client that connects and leaves, as a load balancer's health check does.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof || warren_net::is_reset(error) => return None,
         Err(error) => tracing::info!(%peer, %error, "MQTT connection closed before CONNECT"),
     }
@@ -97,7 +97,7 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
             };
             match connection.open_session(connect).await {
                 Ok(present) => {
-                    // The session may have kept its expiry interval.
+                    // Build the properties again, since a resumed session may have kept its earlier expiry interval.
                     let properties = connection.connack_properties(connect).unwrap_or(properties);
                     connection.greet(connect, present, Properties(&properties));
                     return Some(connection);
@@ -130,12 +130,14 @@ async fn admit(mqtt: &Mqtt, transport: &Transport, connect: &Connect<'_>) -> Res
     mqtt.check_takeover(&login.user, &login.vhost, &login.client_id, connect.clean_start)?;
     let missed = MqttTakeover::new(broker.me(), &login.vhost, &login.client_id).epoch(&broker.metadata().tree());
     if let Some(epoch) = missed {
-        // This connection is the later one, whatever the clocks say.
+        // Apply the takeover that this node has missed. The new claim then gets a higher epoch than that takeover,
+        // whatever the clocks say.
         broker.router().end_older_claims(&login.vhost, &login.client_id, epoch);
     }
     let mut claim =
         broker.router().claim_client_id(Arc::clone(&login.vhost), Arc::clone(&login.client_id), order).await;
-    // An assigned identifier has had no other connection, and nodes without the flag would never delete the records.
+    // Record no takeover for a server-assigned identifier, which has had no other connection. Record none before
+    // `warren_0.3.0` is enabled either, since older nodes would never delete the records.
     if connect.client_id.is_empty() || !broker.feature_flags().has_warren_0_3() {
         claim.missed_by = Box::default();
     }

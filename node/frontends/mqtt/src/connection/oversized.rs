@@ -73,7 +73,7 @@ impl Connection {
                 continue;
             };
             let Ok(stats) = self.mqtt.broker.queue_stats(&queue, LISTING_TIMEOUT).await else {
-                // The other queues go first next time.
+                // Move this queue's messages to the back, so that the next attempt asks the other queues first.
                 held.extend(batch);
                 self.oversized = held;
                 self.pause = Duration::ZERO;

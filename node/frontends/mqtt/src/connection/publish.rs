@@ -74,7 +74,7 @@ impl Connection {
         if retain_only.is_some() {
             prepared.route.queues.clear();
             prepared.route.history.exchanges.clear();
-            // Or the commit would route it again if a binding changes meanwhile.
+            // Keep the commit from routing the message again, as it otherwise would if a binding changes meanwhile.
             prepared.route.repeatable = false;
         }
         if seconds > 0 {
@@ -93,7 +93,8 @@ impl Connection {
         };
         self.submit(&prepared.route, message, PublishOptions { token, mandatory: token.is_some() })?;
 
-        // The head of a message that expires has the time of its arrival.
+        // Cache the prepared publish for reuse, unless it is retained or expires. The head of an expiring message
+        // contains its arrival time, so the next message cannot share it.
         self.last_publish =
             Some(prepared).filter(|prepared| !publish.retain && prepared.queue_attributes.ttl_ms.is_none());
         Ok(())
@@ -105,7 +106,7 @@ impl Connection {
             self.flows.forget_rejections(publish.packet_id);
             return false;
         }
-        // A random exchange may now choose another queue, which must not be left out.
+        // Narrow only a repeatable route. A random exchange may now choose another queue, which must not be left out.
         let lacking = if route.repeatable { self.flows.rejected_by(publish.packet_id) } else { Vec::new() };
         if !lacking.is_empty() {
             route.queues.retain(|queue| lacking.binary_search(&queue.group).is_ok());
@@ -140,7 +141,8 @@ impl Connection {
 
     /// `None` for a resend that must not be routed.
     fn begin_flow(&mut self, publish: &Publish<'_>) -> Result<Option<MqttAttributes>, Violation> {
-        // Input pauses before this is needed, except for the last packets of a client that is gone or replaced.
+        // Keep unconfirmed QoS 2 publishes within the window in which subscribers recognise a resend. Input normally
+        // pauses before that limit, but not for the last packets of a client that is gone or replaced.
         if self.expiry > 0 {
             self.flows.limit_origin(self.acks.qos2());
         }
@@ -218,7 +220,8 @@ impl Connection {
     /// Authorises and routes a message, and applies No Local.
     pub(super) fn route(&mut self, message: &Message) -> Result<Route, Fault> {
         let key = message.routing_key();
-        // A Mosquitto bridge reports its state there as soon as it has connected, and in its will.
+        // Allow `$SYS/broker/connection/.../state`. A Mosquitto bridge publishes its state there as soon as it has
+        // connected, and in its will.
         let is_bridge_state =
             || key.strip_prefix(b"$SYS.broker.connection.").is_some_and(|rest| rest.ends_with(b".state"));
         if key.starts_with(b"$SYS.") && !is_bridge_state() {

@@ -95,7 +95,7 @@ impl Connection {
         let mut publish = Publish { retain: true, ..template.publish(message.body()) };
 
         if let (Qos::One | Qos::Two, 1.., [_, Some(queue)]) = (publish.qos, self.expiry, &self.queues) {
-            // Through the session's queue, which redelivers it until it is acknowledged.
+            // Send the retained message through the session's queue, which redelivers it until it is acknowledged.
             if self.session.is_blocked() {
                 return false;
             }

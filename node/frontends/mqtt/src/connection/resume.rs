@@ -21,7 +21,7 @@ impl Connection {
     /// Returns whether a session was resumed.
     pub(super) async fn open_session(&mut self, connect: &Connect<'_>) -> Result<bool, Fault> {
         match self.try_open_session(connect).await {
-            // A deadline of the session has changed its record, rather than another connection.
+            // Retry once: the record was changed by the session's expiry or delayed will, not by another connection.
             Err(fault) if fault.reason == Reason::SESSION_TAKEN_OVER && self.is_session_unowned() => {
                 self.flows = Flows::default();
                 self.try_open_session(connect).await
@@ -39,7 +39,7 @@ impl Connection {
         let mqtt = Arc::clone(&self.mqtt);
         let clean_start = connect.clean_start;
         let stored = self.current_record(clean_start).await?;
-        // Again, since this node's metadata may have been behind.
+        // Check the right to take over again, since this node's metadata may have been behind at the first check.
         mqtt.check_takeover(&self.caller.user, &self.caller.vhost, &self.client_id, clean_start)?;
         let same_session = stored.as_ref().map(|stored| stored.require_created(stored.create_revision));
         let mut writes: Vec<Write> =
@@ -57,15 +57,17 @@ impl Connection {
                 writes.push(sessions::delete_queue(&stale));
             }
         }
-        // Queues without a record were imported.
+        // Queues without a session record count as a session too: they were imported.
         let survived = previous.is_some() || queues.iter().any(Option::is_some);
         if !survived && self.expiry == 0 {
-            // Its will shows that an earlier connection may have had one, which must not follow this CONNECT.
+            // Record the takeover now if a node has missed it and this client has a will. The client's earlier
+            // connection on that node may have a will too, which must not be published after this CONNECT.
             let fences = connect.will.is_some() && !self.claim.missed_by.is_empty();
             if (fences || !writes.is_empty())
                 && mqtt.with_majority(self.write(writes.clone())).await.transpose()?.is_none()
             {
-                // Until the majority is back, a sweep may change the record.
+                // Without a majority, defer the writes. Require the same session instead of an unchanged record,
+                // because a sweep may change the record before they are retried.
                 self.deferred =
                     Some(same_session.iter().chain(&writes[same_session.iter().len()..]).cloned().collect());
             }
@@ -87,8 +89,8 @@ impl Connection {
         for queue in &consumed {
             self.check_queue(Permission::Read, &queue.name)?;
             if let Some(previous) = &previous {
-                // A queue would wait for a dead node's consumer, and deliver newer messages ahead of those that it
-                // holds.
+                // Tell the queue that the previous connection is gone. The queue would otherwise wait for a dead node's
+                // consumer, and deliver newer messages ahead of that consumer's unacknowledged ones.
                 let request = QueueRequest::SessionGone { session: sessions::owner(previous) };
                 mqtt.broker.call_queue(mqtt.broker.router().nobody(), queue, request).await?;
             }
@@ -123,7 +125,7 @@ impl Connection {
     pub(super) async fn write_deferred(&mut self) -> Result<(), Fault> {
         let Some(writes) = self.deferred.clone() else { return Ok(()) };
         match self.write(writes).await {
-            // The old session has ended meanwhile, or is no longer this connection's to end.
+            // Nothing is left to do: the old session has ended meanwhile, or another session has taken its place.
             Err(fault) if fault.reason == Reason::SESSION_TAKEN_OVER && !self.is_replaced() => {}
             result => result?,
         }
@@ -131,7 +133,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The same, unless the majority is lost again.
+    /// Runs `write_deferred`, but gives up for now if the majority is lost again.
     pub(super) async fn try_write_deferred(&mut self) -> Result<(), Fault> {
         Arc::clone(&self.mqtt).with_majority(self.write_deferred()).await.unwrap_or(Ok(()))
     }
@@ -146,7 +148,7 @@ impl Connection {
             if mqtt.apply_deadlines(vhost, client_id).await.is_ok() {
                 return Ok(());
             }
-            // A timer may have done the same just now.
+            // Retry once: the write may have conflicted with a timer that applied the same deadlines.
             mqtt.apply_deadlines(vhost, client_id).await
         };
         if !clean_start || self.expiry > 0 {

@@ -1,5 +1,5 @@
-//! Lets an administrator store a retained message that no subscription gets now, as a cutover must: the subscribers
-//! had it from the other broker.
+//! Lets an administrator store a retained message without delivering it to current subscriptions. A cutover needs this,
+//! because the subscribers have already received the message from the old broker.
 
 use warren_proto::mqtt::Publish;
 use warren_proto::mqtt::topic::RETAIN_ONLY;

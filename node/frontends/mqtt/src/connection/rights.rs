@@ -35,8 +35,8 @@ impl Mqtt {
             self.broker.access().check(user, vhost, permission, Resource::Queue(&queue.name))?;
         }
 
-        // Any new connection cancels a delayed will. That takes the right to publish it, or RabbitMQ's to delete its
-        // queue.
+        // Any new connection cancels a delayed will. So the user must be allowed either to publish that will or, as in
+        // RabbitMQ, to delete the queue `mqtt-will-CLIENT_ID`.
         if record.will_due_ms.is_some()
             && self
                 .broker

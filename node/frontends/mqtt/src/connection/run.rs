@@ -76,7 +76,7 @@ impl Connection {
             };
 
             if !reading {
-                // The client's silence is not its fault.
+                // Restart the keep-alive timeout while reading is paused, since the client's packets cannot be seen.
                 self.transport.last_read = tokio::time::Instant::now();
             }
             match wake {
@@ -90,9 +90,11 @@ impl Connection {
                     self.tick()?;
                     timer.as_mut().reset(self.next_tick());
                 }
-                // Only a hangup wakes a connection that does not read.
+                // While reading is paused, this wake-up means that the client has hung up. Handle its remaining
+                // packets.
                 Wake::Read if !reading => Box::pin(self.read_remains()).await?,
-                // After a stall of this process, the timer can win against input that waits in the socket.
+                // Read before declaring a keep-alive timeout. After a stall of this process, the timer can fire
+                // although input is waiting in the socket.
                 Wake::Read | Wake::Tick => self.read().await?,
                 Wake::Flush => self.pause = Duration::ZERO,
             }
@@ -104,7 +106,7 @@ impl Connection {
         let result = if self.pacing.is_waiting() {
             self.transport.last_read = tokio::time::Instant::now();
             let result = self.pacing.resume();
-            // Only a hangup ends the wait of a session that is still saturated.
+            // If the session is still saturated, this wake-up was a hangup, so stop pacing the remaining packets.
             if self.is_saturated() {
                 self.pacing = Pacing::Ending;
             }
@@ -159,7 +161,8 @@ impl Connection {
 
             match frame.packet(self.version)? {
                 Packet::Publish(publish) if self.skips_publishes => {
-                    // With a higher QoS, the missing acknowledgement tells the client.
+                    // Count only QoS 0 publishes as dropped. With a higher QoS, the client notices the missing
+                    // acknowledgement.
                     self.mqtt.broker.sessions().count_dropped_publishes(u64::from(publish.qos == Qos::Zero));
                 }
                 Packet::Publish(publish) => {
@@ -205,9 +208,11 @@ impl Connection {
 
     async fn taken_over(&mut self, order: Option<Takeover>) -> End {
         self.pacing = Pacing::Ending;
-        // A client that reconnects at once can overtake its own last packets, and its DISCONNECT.
+        // Handle the old connection's remaining input. A client that reconnects at once can overtake its own last
+        // packets, including its DISCONNECT.
         for _ in 0..TAKEOVER_READS {
-            // They would follow what a successor that did not wait has published.
+            // Stop if the new connection has gone ahead without waiting: the old packets would land behind its
+            // publishes.
             if self.is_replaced() {
                 break;
             }

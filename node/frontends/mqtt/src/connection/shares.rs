@@ -68,7 +68,7 @@ impl Connection {
 
         let writes = self.declare_group(&share)?;
         if options.qos == Qos::Two && self.expiry > 0 {
-            // For handovers.
+            // The session needs its own queue, to which other members hand over the messages that are assigned to it.
             self.require_session_queue(SessionQueue::Qos1, changes)?;
         }
 
@@ -83,7 +83,8 @@ impl Connection {
 
     pub(super) fn leave_share(&mut self, queue: &str) -> Result<Option<Write>, Fault> {
         let Some(at) = self.shares().iter().position(|share| share.queue == queue) else { return Ok(None) };
-        // The last member deletes the queue, and the session may have been resumed by another user.
+        // Check the configure permission again: the last member to leave deletes the queue, and another user may have
+        // resumed the session since it subscribed.
         self.check_queue(Permission::Configure, queue)?;
         self.detach(queue);
         let share = self.record.as_mut().map(|stored| stored.record.shares.remove(at));
@@ -198,7 +199,8 @@ impl Connection {
 
     /// Whether this member is promised a quorum queue, and the group's queue may still confirm on one node alone.
     fn lacks_replicas(&self, share: &MqttShare) -> bool {
-        // A conversion cannot end while too few nodes run. Each of them then gets a replica, so this one can tell.
+        // Accept a queue that has several voters, since its conversion cannot finish while too few nodes run. Every
+        // running node then gets a replica, so the local replica can be asked.
         let has_voters = |queue: &QueueTarget| {
             self.mqtt.broker.queues().status(queue.group).is_some_and(|status| status.membership.voters().count() > 1)
         };

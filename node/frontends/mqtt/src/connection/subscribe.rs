@@ -81,7 +81,8 @@ impl Connection {
             planned.push(self.add_filter(filter, *options, id, &mut changes).or_else(|fault| self.tolerate(fault))?);
             Ok(())
         });
-        // A write would make this node see all retained messages that were acknowledged before it.
+        // Catch up with the metadata, so that the subscription gets every retained message that was acknowledged before
+        // it. If there are writes, they have the same effect.
         if changes.writes.is_empty()
             && self.replay.is_some()
             && !matches!(self.mqtt.with_majority(self.mqtt.broker.metadata().fence(STORE_TIMEOUT)).await, Some(Ok(())))
