@@ -1,6 +1,6 @@
 //! Rebuilds the crate when a file of the embedded web UI changes.
 
-// Rebuilds this for another clone: see `.cargo/config.toml`.
+// Reading this variable makes Cargo rebuild the script for another clone of the repository: see `.cargo/config.toml`.
 const _: Option<&str> = option_env!("WARREN_CLONE");
 
 fn main() {
