@@ -90,7 +90,8 @@ async fn route(api: &Arc<Api>, peer: Peer, path: &str, request: Request) -> Resp
     else {
         return unrouted(method, &matching);
     };
-    // A challenge would make the browser open its own login dialog over the web UI.
+    // Send no authentication challenge to a request with `X-Requested-With`. A challenge would make the browser open
+    // its own login dialog over the web UI.
     let challenge = !request.headers().contains_key("x-requested-with");
     let mut error = match run(api, route, peer, &segments, request).await {
         Ok(response) => return response,

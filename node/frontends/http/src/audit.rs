@@ -30,7 +30,8 @@ impl Operation {
             .with("peer_host", call.peer.address.ip().to_string())
             .with("route", (command == UNNAMED).then(|| format!("{} {}", route.method, route.path)));
 
-        // Only documented fields are kept, since a client may send anything. The path comes last, and wins.
+        // Only documented fields are kept, since a client may send anything. Path parameters are added last, so they
+        // override body and query fields of the same name.
         if call.body.len() > MAX_BODY {
             entry = entry.with("truncated", true);
         } else if !matches!(route.audit, Audit::Stepwise(_)) {

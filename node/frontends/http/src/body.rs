@@ -26,9 +26,10 @@ const MAX_VALUES: usize = 100_000;
 /// Bytes of a name or routing key: an AMQP short string.
 pub const MAX_NAME: usize = 255;
 
-/// Who pays for a request's body: the virtual host in its path, if the user has access to that.
+/// The intake account that a request's body is charged to: that of the virtual host in the path, if the user may access
+/// it.
 pub fn account(call: &Call, body: &Body) -> Arc<Account> {
-    // A small body costs nothing, and checking the access may ask an authorisation backend.
+    // Skip the access check for a body within the free allowance, since the check may ask an authorisation backend.
     let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= ALLOWANCE as u64);
     let vhost = call.optional_param("vhost").filter(|vhost| !is_small && call.sees_vhost(vhost));
     call.broker.sessions().budget().intake.account(vhost.unwrap_or_default())

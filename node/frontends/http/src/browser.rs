@@ -32,7 +32,8 @@ pub fn refuse_cross_site_write(settings: &Settings, request: &Parts) -> Result<(
     let own_host = request.uri.authority().map(Authority::as_str).or(header("host"));
     let same_origin = match (header("sec-fetch-site"), origin) {
         (Some(site), _) => matches!(site, "same-origin" | "none"),
-        // A proxy may rewrite the host. Another origin cannot send the web UI's header without a preflight.
+        // Accept the web UI's own header as proof of the same origin, since a proxy may rewrite the host. A page of
+        // another origin cannot send that header without a preflight.
         (None, Some(origin)) => {
             header("x-requested-with") == Some("warren-ui")
                 || origin.split_once("://").is_some_and(|(_, host)| Some(host) == own_host)

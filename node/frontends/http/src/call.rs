@@ -227,7 +227,7 @@ fn decode(route: &Route, name: &str, segment: &str) -> Result<String> {
     let text = percent_decode_str(segment).decode_utf8().map_err(|_| invalid("is not UTF-8"))?;
     match &*text {
         "" | "amq.default" if EXCHANGE_PARAMETERS.contains(&name) => Ok(String::new()),
-        // API v2 replies for an empty name as AMQP 1.0 does.
+        // API v2 passes an empty name on to its handler, so that the reply is the same as over AMQP 1.0.
         "" if name == "vhost" || !route.path.starts_with("/v2/") => Err(invalid("is empty")),
         _ if text.len() > MAX_NAME && !LONG_PARAMETERS.contains(&name) => Err(invalid("is longer than 255 bytes")),
         _ => Ok(text.into_owned()),

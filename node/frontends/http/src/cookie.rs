@@ -27,7 +27,7 @@ pub fn set(response: Response, call: &Call, token: &str, lifetime: Duration) -> 
     if token.len() > MAX_TOKEN {
         return clear(response, call);
     }
-    // The origin tells of a proxy that terminates TLS.
+    // An `https` origin on a plain connection means that a proxy terminates TLS.
     let tls = call.peer.tls || call.header("origin").is_some_and(|origin| origin.starts_with("https://"));
     let seconds = lifetime.as_secs();
     let secure = if tls { "; Secure" } else { "" };

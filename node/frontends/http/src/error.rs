@@ -67,7 +67,8 @@ impl<E: Into<Error>> From<E> for ApiError {
             Code::NotFound | Code::NoSuchUser | Code::NoSuchVhost => {
                 Self::new(StatusCode::NOT_FOUND, "not_found", message)
             }
-            // The API is served only by a running broker, so `Unavailable` means that an object's state forbids it.
+            // The API is served only by a running broker, so `Unavailable` means that an object's state forbids the
+            // request.
             Code::Invalid | Code::Exists | Code::Unavailable | Code::WrongState => Self::bad_request(message),
             Code::AccessRefused => Self::refused(message),
             Code::Timeout if cause == Some(Cause::NoQuorum) => {

@@ -30,7 +30,7 @@ pub async fn document(call: Call) -> Result {
     for (status, description) in ERRORS {
         errors[status] = json!({"description": description, "content": content(&["error:string?", "reason:string"])});
     }
-    // It has no body if the request had no credentials.
+    // A 401 response has no body if the request had no credentials.
     errors["401"]["content"] = json!({});
     ok(json!({
         "openapi": "3.1.0",

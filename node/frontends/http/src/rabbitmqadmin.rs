@@ -42,7 +42,7 @@ async fn open() -> Option<(File, u64)> {
         beside.into_iter().chain(env::split_paths(&search_path).map(|directory| directory.join(PROGRAM))).collect();
 
     for path in candidates {
-        // A relative entry of `PATH` would publish a file of the working directory.
+        // Skip relative entries of `PATH`, which would serve a file from the working directory.
         if path.is_absolute()
             && let Ok(metadata) = tokio::fs::metadata(&path).await
             && metadata.is_file()

@@ -27,7 +27,8 @@ pub(crate) fn body<T: Into<Bytes>, E: Into<BoxError>>(
         if user.time_left() == Some(Duration::ZERO) {
             return Err(Revoked::Expired.into());
         }
-        // A check may ask a server, so it is repeated only after the metadata has changed.
+        // A permission check may ask an external authorisation server, so repeat it only after the metadata has
+        // changed.
         let generation = broker.metadata().projections().generation();
         if checked_generation.replace(generation) != Some(generation) {
             account.iter().try_for_each(|account| account.check(broker.metadata()))?;

@@ -85,7 +85,8 @@ pub async fn serve(io: Io, peer: Peer, router: Router, idle_timeout: Duration) -
         let activity = Arc::clone(&shared);
         async move {
             let slot = Arc::new(Arc::clone(&activity.slots).acquire_owned().await);
-            // The handler keeps the request's head, and with it the slot.
+            // Store the slot in the request, so that it stays taken for as long as the handler keeps the request's
+            // head.
             request.extensions_mut().insert(Arc::clone(&slot));
             request.extensions_mut().insert(peer);
             let response = router.oneshot(request).await;
@@ -99,7 +100,8 @@ pub async fn serve(io: Io, peer: Peer, router: Router, idle_timeout: Duration) -
         .max_header_list_size(MAX_HEAD as u32)
         .max_send_buf_size(CHUNK)
         .initial_stream_window_size(STREAM_WINDOW)
-        // Uploads that wait for memory must leave a window for the one whose turn it is.
+        // Make the connection's window larger than all stream windows together. Uploads that wait for memory then
+        // cannot use up the window that the admitted upload needs.
         .initial_connection_window_size(2 * MAX_STREAMS * STREAM_WINDOW)
         .serve_connection(io, service);
     let mut connection = pin!(connection);

@@ -94,7 +94,7 @@ async fn logout(call: Call) -> Result {
     let session: Ticket<SessionTokens> = open(&call, Purpose::Session, "session")?;
     let party = relying_party(&call, &session.resource)?;
     let home = home(&session.home)?;
-    // The browser may well reach the provider when this node does not.
+    // Continue the logout if the revocation fails: the browser may reach the provider although this node cannot.
     if let Some(Err(error)) = session.secrets.refresh.map(|token| party.revoke(&home, &token)) {
         tracing::warn!(resource = session.resource, %error, "failed to revoke a refresh token");
     }
@@ -117,7 +117,8 @@ async fn respond(call: &Call, mut session: Ticket<SessionTokens>, grant: Grant) 
         if !is_refresh {
             return Err(unauthenticated(super::NOT_ACCEPTED));
         }
-        // The fault may pass, and this is the only copy of a rotated refresh token.
+        // Return the session although the login failed. The failure may be temporary, and the session has the only copy
+        // of a rotated refresh token.
         return ok(json!({"session": sealed, "reason": super::NOT_ACCEPTED}));
     };
     let token = super::login_token(&call.api, &user, &grant.access_token, lifetime)?;

@@ -30,10 +30,11 @@ pub async fn page(api: &Api, sign_in: &SignIn, peer: Peer, request: Request) -> 
         let choice = form.get(name).or(query.get(name)).map(String::as_str).or(header(&format!("x-{name}")));
         handover.extend(choice.map(|choice| (name, choice.to_owned())));
     }
-    // Any site can post its own token here and so sign a visitor in, which is why it takes a setting.
+    // Accept tokens only if a resource is configured for IdP-initiated logon, because any site could post its own token
+    // here and so sign a visitor in.
     let takes_tokens = sign_in.resources.iter().any(|resource| resource.relying_party.is_none());
     let from_proxy = header("authorization").and_then(|value| value.strip_prefix("Bearer ")).filter(|_| takes_tokens);
-    // Never from the query, which ends up in logs and histories.
+    // Never take the token from the query string, which ends up in logs and browser histories.
     if let Some(token) = form.get("access_token").map(String::as_str).or(from_proxy) {
         let admitted = if takes_tokens {
             super::admit(api, peer, token, api.settings.login_session_timeout).await

@@ -187,7 +187,7 @@ impl Write for Download {
         let len = bytes.len().min(PIECE_BYTES);
         let pieces = self.pieces.clone();
         let piece = Bytes::copy_from_slice(&bytes[..len]);
-        // In a task, since a timer on this thread would panic once the node stops.
+        // Send from a task of the runtime, since a timer on this thread would panic once the node stops.
         let sending = self.runtime.spawn(async move { pieces.send_timeout(piece, STALL_TIMEOUT).await });
         self.runtime.block_on(sending)?.map(|()| len).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }

@@ -71,7 +71,8 @@ pub async fn add_clients(call: &Call, items: &mut [Value]) -> Result<()> {
     if pids.is_empty() {
         return Ok(());
     }
-    // A node of 0.2 cannot answer this, which does not make the list incomplete.
+    // Ignore nodes that do not reply. A node of Warren 0.2 cannot answer this query, and the list of consumers is
+    // complete without the client details.
     let clients = stats::gather(&*call.process, Query::all(Kind::Clients).only(pids)).await?.rows;
     for item in items {
         let client = item["channel_pid"].as_str().and_then(|pid| clients.get(pid));

@@ -76,12 +76,13 @@ async fn export(call: Call) -> Result {
     Ok(with_header(response, "etag", &etag))
 }
 
-/// The same on all nodes that have applied the same changes, so that it works behind a load balancer.
+/// The entity tag of the definitions. It is the same on all nodes that have applied the same changes, so that it works
+/// behind a load balancer.
 fn etag(call: &Call) -> Result<String> {
     let metadata = call.broker.metadata();
     let view = metadata.projections().load();
     let raft = metadata.host().and_then(|host| host.status(GroupId::METADATA));
-    // Copies of the legacy store may diverge, so there a tag holds only for this process.
+    // The nodes' copies of the legacy store may diverge, so with that store the tag is valid only for this process.
     let epoch = raft.map_or_else(|| json!([call.broker.sessions().incarnation()]), |status| json!(status.term));
     let state = json!([Cluster::internal_id(view.tree())?, epoch, view.applied().0, call.optional_param("vhost")]);
     let digest = bytes::Bytes::from_owner(Sha256::digest(state.to_string()));
@@ -90,7 +91,7 @@ fn etag(call: &Call) -> Result<String> {
 
 fn document(call: &Call) -> Result<Body> {
     if call.head.method == Method::HEAD {
-        // Of unknown length: an empty body would be announced as `content-length: 0`.
+        // Reply to HEAD with a stream of unknown length: an empty body would be announced as `content-length: 0`.
         return Ok(Body::from_stream(futures_util::stream::empty::<warren_management::Result<String>>()));
     }
     let mut chunks = definitions::export(&call.broker, &call.actor(), call.optional_param("vhost"))?;

@@ -46,7 +46,7 @@ fn declared(call: &Call, vhost: &str) -> Result<Vec<Value>> {
         let mut view = json!(exchange);
         view["vhost"] = vhost.into();
         view["user_who_performed_action"] = user.unwrap_or_default().into();
-        // As in RabbitMQ, whose rabbitmqadmin cannot print a null.
+        // Omit `policy` if there is none, as RabbitMQ does, because rabbitmqadmin cannot print a null.
         if let Some(fields) = view.as_object_mut().filter(|_| exchange.policy.is_none()) {
             fields.remove("policy");
         }

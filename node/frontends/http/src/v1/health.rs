@@ -234,7 +234,7 @@ async fn leaders(call: Call) -> Result {
 fn affected(call: &Call, mut groups: Vec<health::Affected>) -> Value {
     groups.retain(|group| group.virtual_host.as_ref().is_none_or(|vhost| call.sees_vhost(vhost)));
     for group in &mut groups {
-        // Typed clients need a string for the metadata store too.
+        // The metadata group has no virtual host, but statically typed clients need a string in this field.
         group.virtual_host.get_or_insert_with(|| "(not applicable)".to_owned());
     }
     json!({"queues": groups})

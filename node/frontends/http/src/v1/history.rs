@@ -23,7 +23,7 @@ pub fn routes() -> Vec<Route> {
 async fn list(call: Call) -> Result {
     let mut filter = Filter::parse(|name| call.query(name))?;
     if !call.has(Role::Administrator) {
-        // The other categories tell of users and their permissions.
+        // Other users see only the category `Cluster`, since the other categories reveal users and their permissions.
         filter = filter.within(Category::Cluster).ok_or_else(|| ApiError::refused("Not administrator user"))?;
     }
 

@@ -117,7 +117,7 @@ async fn peek(call: Call) -> Result {
     );
     let queue = queues::existing(&call).await?;
     let rendering = rendering(&query)?;
-    // A stream seeks by its index.
+    // Allow any offset in a stream, which finds a position through its index instead of reading up to it.
     let is_stream = queue.kind == warren_metastore::records::QueueKind::Stream;
     let offset = size(&query, "offset", if is_stream { isize::MAX as usize } else { MAX_OFFSET })?.unwrap_or_default();
     let count = size(&query, "count", MAX_PEEK)?.unwrap_or(DEFAULT_PEEK);

@@ -59,7 +59,7 @@ fn running(call: &Call, rates: &Rates, row: &Row) -> Value {
     for (name, time, count) in IO_TIMES {
         rates.add_mean_time(&mut view, row, name, time, count);
     }
-    // Tools expect these, and there is no garbage collector.
+    // Warren has no garbage collector, but tools expect these fields, so report zeroes.
     for name in ["gc_num", "gc_bytes_reclaimed"] {
         rates.add_sum(&mut view, row, name, &[]);
     }
@@ -102,7 +102,7 @@ async fn run(call: &Call, operation: Operation) -> Result<Value> {
 async fn breakdown(call: &Call) -> Result<Value> {
     existing(call)?;
     let Ok(mut memory) = run(call, Operation::MemoryBreakdown).await else { return Ok("not_available".into()) };
-    // Clients read it as the memory that the runtime has handed out.
+    // Clients read the field `erlang` as the memory that the runtime has allocated.
     memory["total"]["erlang"] = memory["total"]["allocated"].clone();
     Ok(memory)
 }

@@ -140,7 +140,7 @@ fn add_constants(view: &mut Value, kind: QueueKind, online: &[String], detail: D
     }
     if detail == Detail::Full {
         view["reductions"] = 0.into();
-        // No `garbage_collection`: clients take its absence, but not zeroes.
+        // Leave out `garbage_collection`: clients accept its absence, but not an object of zeroes.
         if kind == QueueKind::Classic {
             view["backing_queue_status"] = json!({"mode": "default", "version": STORAGE_VERSION});
         }

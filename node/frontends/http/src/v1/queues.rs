@@ -91,7 +91,7 @@ async fn list(call: Call, detail: Detail) -> Result {
     })?;
     let page: Vec<&QueueTarget> = page.into_iter().map(|at| &*queues[at]).collect();
     let mut rows = if with_stats { gather(&call, &rates, &page, detail).await? } else { BTreeMap::new() };
-    // As in RabbitMQ, whose rabbitmqadmin cannot print a null.
+    // Omit null fields, as RabbitMQ does, because rabbitmqadmin cannot print a null.
     let omits_nulls = detail != Detail::Full && call.query("columns").is_none();
     listing.respond(&mut page.into_iter().map(|queue| {
         let mut view = view(&call, &rates, queue, rows.remove(&key(queue)), detail);
@@ -126,7 +126,7 @@ async fn put(call: Call) -> Result {
         return Err(ApiError::bad_request("queue in the path has a line break"));
     }
     let arguments = body.table("arguments")?;
-    // Transient by default, as in RabbitMQ, unless the type cannot be.
+    // A queue is transient by default, as in RabbitMQ, unless its type is always durable.
     let always_durable =
         matches!(arguments.get("x-queue-type").and_then(|kind| kind.as_str()), Some("quorum" | "stream"));
     let spec = QueueSpec {

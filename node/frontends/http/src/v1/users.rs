@@ -78,9 +78,9 @@ async fn put(call: Call) -> Result {
     }
 }
 
-/// A body without one ends logins by password, as in RabbitMQ.
+/// The password or hash in the body. A body with neither disables the user's logins by password, as in RabbitMQ.
 fn password(body: &Json) -> Result<Password<'_>> {
-    // The hash's length tells the algorithm.
+    // `hashing_algorithm` is only validated here. The algorithm is derived from the hash's length.
     if body
         .optional_text("hashing_algorithm")?
         .is_some_and(|name| !name.is_empty() && HashingAlgorithm::from_name(name).is_none())
@@ -102,7 +102,7 @@ async fn delete(call: Call) -> Result {
 
 async fn delete_many(call: Call) -> Result {
     let names = call.json()?.list("users")?.ok_or_else(|| missing("users"))?;
-    // One protected user refuses the whole request, before anybody is deleted.
+    // Refuse the whole request if any of the users is protected, before deleting anybody.
     for name in &names {
         if let Err(error @ AdminError::UserProtected) = call.broker.accounts().user_to_change(&call.actor(), name) {
             return Err(error.into());

@@ -87,13 +87,13 @@ async fn put(call: Call) -> Result {
     if broker.metadata().vhost(name).is_some() {
         match broker.accounts().update_vhost(actor, name, &change).await {
             Ok(()) => return no_content(),
-            // A delete came first, so this creates it.
+            // The virtual host was deleted meanwhile, so go on to create it.
             Err(AdminError::NoSuchVhost(_)) => {}
             Err(error) => return Err(error.into()),
         }
     }
     broker.accounts().add_vhost(actor, name, &change).await?;
-    // As in RabbitMQ, the creator may use it at once.
+    // As in RabbitMQ, give the creator full permissions on the new virtual host.
     if call.user.is_internal() {
         match broker
             .accounts()
@@ -101,7 +101,7 @@ async fn put(call: Call) -> Result {
             .await
             .map_err(Error::from)
         {
-            // It was created, even if a delete has followed already.
+            // Report the virtual host as created even if it has been deleted again already.
             Ok(()) | Err(Error { code: Code::NoSuchVhost, .. }) => {}
             Err(error) => return Err(error.into()),
         }
