@@ -41,7 +41,7 @@ pub fn name<'a>(headers: &'a Headers<'_>, name: &'static str) -> Result<Option<&
 pub fn destination<'a>(headers: &'a Headers<'_>) -> Result<Destination<'a>, Fault> {
     let text = required(headers, "destination")?;
     let destination = match Destination::parse(text) {
-        // A declare drops line ends from the name, and messages must go to the queue that it makes.
+        // Strip line ends from the name as a declare does, so that messages go to the queue that the declare creates.
         Ok(Destination::Queue(name)) if name.contains(['\r', '\n']) => match name.replace(['\r', '\n'], "") {
             name if name.is_empty() => Err(DestinationError::Blank),
             name => Ok(Destination::Queue(name.into())),
@@ -74,8 +74,8 @@ pub fn queue(destination: &Destination<'_>, headers: &Headers<'_>) -> Result<Que
     let (queue_name, exclusive, auto_delete) = match destination {
         Destination::Queue(name) | Destination::ExistingQueue(name) => (name.to_string(), !durable, !durable),
         Destination::Topic(key) => {
-            // Nobody could declare a random name again. Unless such a queue is exclusive, it outlasts a crash of its node,
-            // and fails every publish to its topic.
+            // Make a transient queue with a generated name exclusive, since no client could declare that name again.
+            // The queue would otherwise outlast a crash of its node, and fail every publish to its topic.
             let is_private =
                 !durable && name(headers, "x-queue-name")?.is_none() && headers.flag("auto-delete") != Some(false);
             let is_implied = is_private && headers.flag("exclusive").is_none();

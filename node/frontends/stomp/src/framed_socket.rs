@@ -188,7 +188,8 @@ impl FramedSocket {
 
     fn give_up(&mut self, error: io::Error) {
         self.end_input(error);
-        // The kernel would go on offering its buffer to a client that does not read.
+        // Abort the connection if output is left, or the kernel would keep trying to send it to a client that does not
+        // read.
         if self.transport.has_output() {
             self.transport.abort();
         }
@@ -198,7 +199,8 @@ impl FramedSocket {
 
     /// Charges the input to the node's intake. To be called before each [`wait`](Self::wait) for frames.
     pub fn admit_input(&mut self, reading: Reading) -> Result<(), Fault> {
-        // A SEND can be held before it is complete, and read-ahead is never that large.
+        // Count a large input as an incomplete frame even while frames are held. It must be a SEND that was held before
+        // it was complete, since read-ahead is never that large.
         let parsing = reading == Reading::Frames || self.transport.input.len() > LARGE;
         let admitted = self.transport.admit_input(Held::default(), parsing);
         Ok(self.transport.check_progress(admitted && reading == Reading::Frames)?)
@@ -207,7 +209,8 @@ impl FramedSocket {
     /// Reads, writes or keeps the connection alive once, and returns at `latest` otherwise. Cancel safe.
     pub async fn wait(&mut self, reading: Reading, latest: Instant) {
         if self.paused {
-            // The client's silence was not its fault.
+            // Restart the heartbeat timeout after a pause in reading, during which the client's heartbeats could not be
+            // seen.
             self.transport.last_read = Instant::now();
         }
         let has_room = reading == Reading::Frames || self.transport.may_read_ahead(READ_AHEAD);
@@ -277,7 +280,8 @@ impl FramedSocket {
         let has_passed = |deadline: Option<Instant>| deadline.is_some_and(|at| at <= now);
         self.timer.as_mut().reset(now + IDLE);
         if has_passed(self.read_deadline()) {
-            // After a stall of this process, the timer can win against input that waits in the socket.
+            // Read before giving up. After a stall of this process, the timer can fire although input is waiting in the
+            // socket.
             self.read();
             if has_passed(self.read_deadline()) {
                 return self.give_up(io::Error::other("missed heartbeats from the client"));

@@ -148,7 +148,7 @@ impl Stomp {
         };
 
         let client = Client { vhost: Some(vhost.to_owned()), ..peer.client() };
-        // A browser presents its certificate for any page that opens a WebSocket.
+        // Never log in by certificate over WebSocket: a browser presents its certificate for any page that opens one.
         let by_certificate = login.is_none() && transport.framing() == Framing::Stream;
         let (claimed, mechanism, user) = match peer.certificate().zip(settings.certificate_login) {
             Some((certificate, from)) if by_certificate => {
@@ -176,7 +176,8 @@ impl Stomp {
         let Heartbeats { send, receive } = socket.heartbeats;
         socket.send("CONNECTED", &Bytes::new(), |frame| {
             if !self.settings.hide_server_info {
-                // Libraries choose their dialect by the first product, for example the name of the prefetch header.
+                // Name RabbitMQ first. Client libraries choose their dialect, such as the name of the prefetch header,
+                // by the first product.
                 frame.header("server", format!("RabbitMQ/{} Warren/{}", identity::CLIENT_VERSION, identity::VERSION));
             }
             frame.header("session", &state.session_id).header("heart-beat", format!("{send},{receive}"));

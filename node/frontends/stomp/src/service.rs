@@ -48,7 +48,7 @@ impl Stomp {
     async fn serve_http2(self: Arc<Self>, socket: Socket) {
         let peer = socket.peer_addr();
         let timeout = self.settings.login_timeout;
-        // The connection outlives its listener.
+        // An HTTP/2 connection outlives its listener, so check for each new stream that the node still accepts clients.
         let is_listening =
             || !self.broker.maintenance().is_in_maintenance() && self.broker.plugins().is_enabled(Plugin::WebStomp);
         let serve = |transport| self.serve(transport, Framing::WebSocket);

@@ -42,7 +42,7 @@ pub struct Acknowledgement {
 }
 
 fn parse_id(id: &str) -> Option<(&str, &str, u64)> {
-    // From the right, because the client chooses what is in the consumer tag.
+    // Split from the right, because the consumer tag comes from the client and may contain the separator.
     let (rest, delivery_tag) = id.rsplit_once(ID_SEPARATOR)?;
     let (consumer, session) = rest.rsplit_once(ID_SEPARATOR)?;
     Some((consumer, session, delivery_tag.parse().ok()?))
@@ -67,7 +67,7 @@ impl Connection {
         let id = required(headers, name)?;
         let (consumer, session, delivery_tag) =
             parse_id(id).ok_or(InvalidHeader { name, expected: "the id of a MESSAGE" })?;
-        // After a reconnect, the same tags stand for another message.
+        // Refuse an id from an earlier connection: after a reconnect, the same tags stand for another message.
         if session != self.state.session_id {
             return Err(Fault::NoSubscription { id: id.to_owned() });
         }

@@ -31,10 +31,11 @@ impl Connection {
         self.transactions = Default::default();
         self.socket.transport.input = BytesMut::new();
         self.socket.transport.release_intake();
-        // Each receipt that still arrives is a message that the client need not send again.
+        // Wait briefly for outstanding receipts. Each one saves the client from sending a message again.
         let _ = self.wait_until(GRACE, |this| this.receipts.is_empty()).await;
         let Connection { mut socket, session, registration, last_receipt, .. } = *self;
-        // Before the client is told, so that one that reconnects at once finds its messages back in their queues.
+        // Close the session before the socket, so that a client that reconnects at once finds its messages back in
+        // their queues.
         let _ = socket.while_waiting(timeout(TEARDOWN_TIMEOUT, session.close())).await;
         socket.while_waiting(registration.unlist()).await;
         socket.close(&end, last_receipt.as_deref()).await;

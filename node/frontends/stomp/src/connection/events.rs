@@ -77,7 +77,7 @@ impl Connection {
 
     /// Handles the events that were postponed or `taken`, those that wait, and a tick that is due.
     pub(super) fn catch_up(&mut self, taken: Option<SessionEvent>) -> Result<(), Fault> {
-        // First, so that nothing is delivered with a permission that is gone.
+        // Check the permissions first, so that nothing is delivered under a revoked permission.
         if self.registration.check_access(&self.caller)? {
             self.revoke_subscriptions();
         }
@@ -99,7 +99,8 @@ impl Connection {
         let mut outputs = Vec::new();
         let is_leaving = self.closing || self.socket.left_at().is_some();
         match event {
-            // With `ack:auto` the session would settle it. Unseen, it is requeued when the session ends.
+            // Drop a delivery to a client that is leaving, since with `ack:auto` the session would settle it. The queue
+            // requeues the message when the session ends.
             SessionEvent::Queue(to) if is_leaving && matches!(to.event, QueueEvent::Deliver { .. }) => {}
             SessionEvent::Queue(to) => self.session.handle(to, &mut outputs),
             SessionEvent::Missed { group, .. } => self.session.missed(group),

@@ -14,18 +14,20 @@ impl Connection {
     /// Handles all complete frames of the input.
     pub(super) async fn handle_input(&mut self) -> Result<(), End> {
         let mut allowance = 0_usize;
-        // Bytes of input that had arrived when the barrier was armed. More are read ahead during any wait.
+        // The unparsed bytes that had already arrived when the route barrier was last armed. More input is read during
+        // any wait, and a frame beyond these bytes arms the barrier again.
         let mut armed_for = 0_usize;
         loop {
             if self.reply_hold() != BackPressure::Nothing {
                 self.wait_out(Self::reply_hold).await?;
             }
-            // Before the frame is complete, so that the rest of a large one stays in the socket.
+            // Apply back-pressure as soon as a SEND begins, so that the rest of a large frame stays in the socket.
             if self.socket.is_at_send()
                 && (allowance == 0 || self.session.is_saturated() || self.transactions.is_blocked())
             {
                 self.wait_out(Self::message_hold).await?;
-                // What may pass a shut gate takes no other frames with it.
+                // If this frame was let through despite an alarm or a quota, grant no allowance, so that the next SEND
+                // is checked again.
                 allowance = if self.gate.now().is_empty() { BATCH_BYTES } else { 0 };
             }
 
@@ -112,7 +114,8 @@ impl Connection {
         loop {
             let reason = hold(self);
             self.registration.connection().set_hold(reason);
-            // What a client sent before it left still counts, but an alarm can last for hours.
+            // Limit the wait once the client has left. Its remaining frames should still take effect, but an alarm can
+            // last for hours.
             let patience = match reason {
                 BackPressure::Nothing => return Ok(()),
                 BackPressure::Queues if self.is_abandoned() => return Ok(()),

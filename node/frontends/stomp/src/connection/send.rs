@@ -90,9 +90,11 @@ impl Connection {
         target.is_some_and(|target| self.declared.contains(&target.group))
     }
 
-    /// It is not interrupted if the client leaves: an exclusive queue would outlive its connection.
+    /// Declares a queue. The declare is not interrupted if the client leaves: an exclusive queue would outlive its
+    /// connection.
     pub(super) async fn declare(&mut self, spec: QueueSpec) -> Result<QueueDeclared, Fault> {
-        // Frames keep arriving meanwhile, so a long run of declares would otherwise starve everything else.
+        // Handle events and flush first. Frames keep arriving during a declare, so a long run of declares would
+        // otherwise starve deliveries and receipts.
         self.catch_up(None)?;
         self.flush()?;
         let topology = self.stomp.broker.topology();

@@ -52,7 +52,8 @@ impl Connection {
 
         let (queue, created) = match &destination {
             Destination::ExistingQueue(name) => (name.to_string(), false),
-            // After an UNSUBSCRIBE, an auto-delete queue may be about to go. Only a declare finds out.
+            // Skip the declare of a known queue, unless it is auto-delete. After an UNSUBSCRIBE such a queue may be
+            // about to be deleted, which only a declare detects.
             Destination::Queue(name)
                 if self.has_declared(name) && !arguments::queue(&destination, headers)?.auto_delete =>
             {
@@ -72,7 +73,8 @@ impl Connection {
             Err(fault) => Err(fault),
         };
         if started.is_err() && created {
-            // An auto-delete queue that never had a consumer would stay, one for each attempt of a refused client.
+            // Delete the queue that was created for the failed subscription. An auto-delete queue that never had a
+            // consumer is not deleted by itself, so each refused attempt would leave one behind.
             let deleting = self.stomp.broker.topology().queue_delete(&self.caller, &queue, true, false);
             if let Err(error) = self.socket.while_waiting(deleting).await {
                 tracing::warn!(queue, reason = error.to_string(), "failed to delete a refused subscription's queue");
@@ -144,7 +146,8 @@ impl Connection {
     /// Waits for the queue, but not for long once the client has left or the node closes the connection: the other
     /// subscriptions hold messages meanwhile. What a client sent behind the SUBSCRIBE before it left still counts.
     async fn attach(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<(), Fault> {
-        // The session is busy, so its events are kept for later. Those with bodies stay where the budget counts them.
+        // The session cannot handle events while it attaches, so they are postponed. Deliveries stay in the event
+        // channel, where the memory budget counts their bodies.
         self.events.pause_deliveries(true);
         let since = Instant::now();
         let mut attaching = pin!(self.session.consume(target, spec));
@@ -173,7 +176,8 @@ impl Connection {
         let durable_queue = durable_topic.map(|key| arguments::subscription_queue(key, headers)).transpose()?;
         if let Some(barrier) = self.session.cancel(&tag) {
             let is_done = |this: &Self| this.session.has_passed(barrier) || this.socket.has_been_gone(GRACE);
-            // Before the wait: the client has dropped its handler, and an auto-delete queue's end is no news to it.
+            // Mark the consumer as cancelled before waiting. The client has dropped its handler, and needs no error
+            // when an auto-delete queue is deleted as a result.
             self.session.cancelled(&tag);
             self.wait_until(TEARDOWN_TIMEOUT, is_done).await?;
         }

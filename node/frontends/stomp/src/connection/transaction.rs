@@ -122,7 +122,8 @@ impl Connection {
     pub(super) fn defer_acknowledgement(&mut self, name: &str, acknowledgement: Acknowledgement) -> Result<(), Fault> {
         let unsettled = self.session.unacknowledged();
         let deferred = &mut self.grow_transaction(name, size_of::<Acknowledgement>())?.acknowledgements;
-        // No alarm holds these back, so they are bounded by what there is to settle. More would fail the commit anyway.
+        // Allow no more deferred acknowledgements than there are unsettled deliveries, since no alarm limits their
+        // memory. More would fail the commit anyway.
         if deferred.len() >= unsettled {
             return Err(UnknownTag(acknowledgement.delivery_tag).into());
         }
@@ -156,7 +157,7 @@ impl Connection {
     async fn publish_all(&mut self, mut sends: Box<Spool<2>>) -> Result<(), Fault> {
         let mut allowance = 0_usize;
         while !sends.is_empty() {
-            // An alarm does not stop it: the node holds the messages already.
+            // A commit waits for the queues but ignores alarms, because the node holds the messages already.
             if allowance == 0 || self.session.is_saturated() {
                 match sends.is_on_disk() {
                     true => self.await_commit(|this| !this.session.is_blocked()).await?,
