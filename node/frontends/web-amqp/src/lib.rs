@@ -70,7 +70,7 @@ impl WebAmqp {
         let peer = socket.peer_addr();
         let timeout = self.amqp091.handshake_timeout;
 
-        // The connection outlives its listener.
+        // An HTTP/2 connection outlives its listener, so check for each new stream that the node still accepts clients.
         let is_listening = || !self.broker.maintenance().is_in_maintenance() && self.broker.plugins().contains(PLUGIN);
         let serve = |transport| Arc::clone(&self).serve(transport);
         if let Err(error) =
