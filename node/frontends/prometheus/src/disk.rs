@@ -1,4 +1,4 @@
-//! What the node's stores ask of the disk.
+//! Metrics of the disk use of the node's stores.
 
 use warren_broker::Broker;
 use warren_files::stats::{INDEX_READS, INDEX_WRITES, READS, REOPENS, SEEKS, SYNCS, WRITES};

@@ -1,4 +1,4 @@
-//! Queues: the depth of those led here, and what this node's clients did with any.
+//! Queue metrics: the depths of the queues that this node leads, and the traffic of this node's clients with any queue.
 
 use warren_broker::Broker;
 use warren_broker::identity::queue_type;

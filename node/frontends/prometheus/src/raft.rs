@@ -53,7 +53,8 @@ impl Members {
         let latencies = broker.queues().commit_latencies_ms(&groups).await;
         let usage = broker.queues().inspect(&groups, |machine| machine.log_usage()).await;
         let stored = broker.log_stored_bytes(usage.iter().map(|(group, _)| *group).collect()).await;
-        // The store counts whole blocks, and neither blob files nor a segment that is being flushed.
+        // Report at least the live and dead bytes that the queue itself counts. The store's estimate is in whole
+        // blocks, and leaves out blob files and a segment that is being flushed.
         let usage = usage.into_iter().zip(stored);
         let usage = usage.map(|((group, (live, dead)), stored)| (group, (live, stored.max(live + dead)))).collect();
         Members { latencies_ms: labelled(selection, broker, latencies), usage: labelled(selection, broker, usage) }
