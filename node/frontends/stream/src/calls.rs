@@ -1,4 +1,4 @@
-//! The calls that do not change their connection. They run beside it.
+//! Requests that do not change the connection's state. They run in tasks of their own, beside its event loop.
 
 use std::sync::Arc;
 
@@ -112,7 +112,7 @@ async fn create_super(
 
 async fn partitions(cx: &Context, name: &str, key: Option<&str>) -> Result<Vec<String>, Code> {
     cx.broker.access().check_any(&cx.caller.user, &cx.caller.vhost, Resource::Exchange(name)).map_err(code)?;
-    // The client routes by this answer.
+    // Wait until this node's bindings are current, because the client routes its messages by this answer.
     cx.broker.metadata().await_routes(&cx.caller.vhost).await;
     let all = cx.broker.topology().stream_partitions(&cx.caller.vhost, name).map_err(code)?.into_iter();
     Ok(all

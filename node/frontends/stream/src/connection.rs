@@ -140,7 +140,8 @@ impl Connection {
             self.write_confirms();
             self.recorder.flush();
 
-            // A request is held only once it is complete. It keeps its claim, or every connection could bring one in.
+            // A held request is complete, but stays charged to the intake as an incomplete one. Otherwise every
+            // connection could hold a large request beyond the budget.
             let parsing = self.held.is_none();
             let incomplete = if parsing { 0 } else { self.wire.request_bytes };
             let admitted = self.wire.transport.admit_input(Held { incomplete, ..Held::default() }, parsing);
@@ -262,7 +263,7 @@ impl Connection {
         }
         let transport = &mut self.wire.transport;
         if self.held.is_some() || transport.is_throttled() {
-            // Its heartbeats are not read, so taking ours counts instead.
+            // The client's heartbeats are not being read, so count a successful write to it as a sign of life instead.
             transport.last_read = transport.last_read.max(transport.last_write());
         }
         if transport.last_read.elapsed() > heartbeat * 3 {
@@ -306,7 +307,7 @@ impl Connection {
         tracing::info!(peer = %self.cx.connection.info.peer, reason = end.to_string(), "stream connection closed");
         drop(self.session.close());
         drop((self.publishers, self.subscriptions));
-        // A super stream is not left half created.
+        // Let running calls finish, so that no super stream is left half created.
         self.calls.detach_all();
         // RabbitMQ sends `Close` only for a frame that it cannot take, and some clients crash on it. For any other
         // reason it just closes the socket, and they reconnect.

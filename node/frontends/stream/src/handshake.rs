@@ -173,7 +173,7 @@ pub fn reauthenticate(cx: &Context, mechanism: &str, response: &[u8]) -> Result<
         return Err(Code::SaslCannotChangeMechanism);
     }
     let PlainResponse { user, password: secret, .. } = PlainResponse::parse(response).ok_or(Code::SaslError)?;
-    // A token names its user itself.
+    // Compare the name only for an internal user. With a token, the user's name comes from the token itself.
     if cx.caller.user.is_internal() && user != &*cx.caller.user.name {
         return Err(Code::SaslCannotChangeUsername);
     }

@@ -58,7 +58,8 @@ impl Registration {
             let _ = tokio::time::timeout(POLL, self.events.recv()).await;
             while self.events.try_recv().is_some() {}
             let polled = self.call(Operation::QueryActivity(self.consumer.tag.clone())).await;
-            // A deposed leader may reply to a poll, so a change counts once it has gone through the log.
+            // A deposed leader may answer a poll with stale state, so confirm a change by registering again, which goes
+            // through the Raft log.
             if polled.is_ok_and(|activity| activity != known)
                 && let Ok(activity) = self.register().await
                 && activity != known

@@ -189,7 +189,7 @@ impl Connection {
     }
 
     pub fn consumer_updated(&mut self, correlation: u32, offset: Option<OffsetSpec>) {
-        // The next active consumer must find the offset that this one has just stored.
+        // Flush first, so that the next active consumer finds the offset that this consumer has just stored.
         self.session.flush();
         let handle = self.subscriptions.by_id.values_mut().find(|handle| handle.serial == correlation);
         if let Some(waiting) = handle.and_then(|handle| handle.updated.take()) {
@@ -219,7 +219,7 @@ impl Connection {
                 self.wire.transport.output.put_body(&bytes);
                 handle.list(chunk.first_offset()..chunk.next_offset());
                 self.recorder.add_at(&handle.target, Metric::DeliverNoAck, chunk.next_offset() - chunk.first_offset());
-                // One chunk of sub-batches can fill the recorder's 32 bits.
+                // Flush after each chunk, since one chunk of sub-batches can fill the recorder's 32-bit counter.
                 self.recorder.flush();
             }
             Event::Update { active, reply } => {
