@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::disk::{self, LoopDisk};
 use crate::node::{Node, Stop};
-use crate::ports::Claim;
+use crate::ports::PortBlock;
 use crate::{SharedCluster, wait_for};
 
 /// Longest time that a node may take from its start until it serves clients. Generous: the machine may be busy.
@@ -92,8 +92,8 @@ impl Setup {
     pub fn lay_out(self, count: usize) -> Cluster {
         let directory =
             tempfile::Builder::new().prefix("warren-cluster-").tempdir().expect("a temporary folder can be made");
-        let ports = Claim::new();
-        let http_ports = self.http.then(Claim::new);
+        let ports = PortBlock::new();
+        let http_ports = self.http.then(PortBlock::new);
         let binary = if self.tested { tested_binary() } else { warren_binary() };
         let names: Vec<String> = (1..=count).map(|n| format!("{}{n}@localhost", self.prefix.unwrap_or("w"))).collect();
         let mut peers = String::from("cluster_formation.peer_discovery_backend = classic_config\n");
@@ -165,8 +165,8 @@ pub struct Cluster {
     nodes: Vec<Node>,
     disks: Vec<LoopDisk>,
     directory: Option<TempDir>,
-    _ports: Option<Claim>,
-    http_ports: Option<Claim>,
+    _ports: Option<PortBlock>,
+    http_ports: Option<PortBlock>,
 }
 
 impl Cluster {

@@ -30,7 +30,7 @@ pub use disk::{DiskFault, compile_preload};
 pub use load::Load;
 pub use netns::{can_isolate, isolated};
 pub use node::{Node, Stop};
-pub use ports::Claim;
+pub use ports::PortBlock;
 pub use program::{Program, Running, Verdict, clients_directory};
 pub use pytest::Pytest;
 pub use shared::SharedCluster;

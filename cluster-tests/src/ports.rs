@@ -11,14 +11,14 @@ const RANGE: std::ops::Range<u16> = 16_000..25_000;
 const CLAIM: u16 = 16;
 
 /// A block of ports, claimed by listening on its first one for as long as this value lives.
-pub struct Claim {
+pub struct PortBlock {
     base: u16,
     _held: TcpListener,
 }
 
-impl Claim {
+impl PortBlock {
     /// Claims a block in which every port is free now.
-    pub fn new() -> Claim {
+    pub fn new() -> PortBlock {
         let blocks = (RANGE.end - RANGE.start) / CLAIM;
         let start = process::id() as u16 % blocks;
         for step in 0..blocks {
@@ -28,7 +28,7 @@ impl Claim {
             };
             let free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
             if (base + 1..base + CLAIM).all(free) {
-                return Claim { base, _held: held };
+                return PortBlock { base, _held: held };
             }
         }
         panic!("no {CLAIM} neighbouring ports are free in {RANGE:?}");
@@ -50,8 +50,8 @@ impl Claim {
     }
 }
 
-impl Default for Claim {
+impl Default for PortBlock {
     fn default() -> Self {
-        Claim::new()
+        PortBlock::new()
     }
 }

@@ -10,7 +10,7 @@ use warren_raft::driver::{Driver, EntryCache, Event, GroupSpec, GroupStatus, Out
 use warren_raft::log_store::LogStore;
 use warren_raft::machine::Role;
 
-use crate::client::{Client, Next, Reading, Turn};
+use crate::client::{Client, Next, Reading, StepContext};
 use crate::crash_points::{CrashPoints, Point};
 use crate::directory::Directory;
 use crate::installs::{InstallMessage, Installs, stages};
@@ -383,11 +383,11 @@ impl World {
     }
 
     /// Lets a client do something, and sends what it says.
-    fn with_client<R>(&mut self, client: usize, f: impl FnOnce(&mut Client, &mut Turn<'_>) -> R) -> Option<R> {
+    fn with_client<R>(&mut self, client: usize, f: impl FnOnce(&mut Client, &mut StepContext<'_>) -> R) -> Option<R> {
         let slot = &mut self.clients[client];
         let node = slot.node?;
         let mut out = Vec::new();
-        let mut turn = Turn {
+        let mut turn = StepContext {
             now_us: self.now_us,
             node: self.nodes[node].id,
             oracle: &self.oracle,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tempfile::TempDir;
-use warren_cluster_tests::{Claim, Cluster, Node, Setup, Stop, wait_for};
+use warren_cluster_tests::{Cluster, Node, PortBlock, Setup, Stop, wait_for};
 
 use crate::network::pki::{LOCALHOST, Pki};
 
@@ -114,7 +114,7 @@ fn reset_only_node(node: &mut Node) {
 
 #[test]
 fn consul_lets_the_only_node_form_a_new_cluster_after_a_reset() {
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let port = ports.amqp(0);
     let agent = format!(
         "disable_update_check = true
@@ -133,7 +133,7 @@ fn consul_lets_the_only_node_form_a_new_cluster_after_a_reset() {
 #[test]
 fn five_nodes_form_one_cluster_through_consul_with_tls_and_a_token() {
     let pki = Pki::new();
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let port = ports.amqp(0);
     let agent = format!(
         r#"disable_update_check = true
@@ -162,7 +162,7 @@ fn five_nodes_form_one_cluster_through_consul_with_tls_and_a_token() {
 
 #[test]
 fn five_nodes_form_one_cluster_through_etcd_with_a_password_and_a_dead_endpoint() {
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let port = ports.amqp(0);
     let lines = format!(
         "cluster_formation.peer_discovery_backend = etcd
@@ -195,7 +195,7 @@ fn etcd_takes_client_certificates_and_gets_its_founder_key_back_when_it_is_rebui
     let pki = Pki::new();
     pki.issue("etcd", "ca", 90, &format!("{LOCALHOST}\nextendedKeyUsage=serverAuth"));
     pki.issue("root", "ca", 90, "extendedKeyUsage=clientAuth");
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let port = ports.amqp(0);
     let url = format!("https://127.0.0.1:{port}");
     let [ca, certificate, key] = pki.files("etcd").map(|(_, path)| path);

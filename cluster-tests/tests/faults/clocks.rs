@@ -9,16 +9,16 @@ use futures_util::StreamExt as _;
 use lapin::options::QueueDeclareOptions;
 use lapin::types::{AMQPValue, FieldTable};
 use serde_json::Value;
-use warren_cluster_tests::{Claim, Cluster, Node, Setup, Stop, amqp, compile_preload, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Node, PortBlock, Setup, Stop, amqp, compile_preload, runtime, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
 const HOUR_MS: i64 = 3_600_000;
 const STEP_NOTICED: &str = "the wall clock differs from cluster time";
 
 /// Nodes whose clocks can be set, with MQTT on the claim's AMQP ports.
-fn lay_out(count: usize) -> (Cluster, Claim) {
+fn lay_out(count: usize) -> (Cluster, PortBlock) {
     let mut cluster = Setup::new().lay_out(count);
-    let mqtt = Claim::new();
+    let mqtt = PortBlock::new();
     let library = compile_preload("../jepsen/faults/clock.c", &cluster.directory());
     for (index, node) in cluster.iter_mut().enumerate() {
         node.configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", mqtt.amqp(index)));

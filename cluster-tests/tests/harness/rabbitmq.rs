@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::Claim;
+use warren_cluster_tests::PortBlock;
 
 const PLUGINS: [&str; 4] =
     ["rabbitmq_shovel_management", "rabbitmq_federation_management", "rabbitmq_stream_management", "rabbitmq_mqtt"];
@@ -14,7 +14,7 @@ pub struct RabbitMq {
     cluster: &'static str,
     plugins: String,
     data: tempfile::TempDir,
-    ports: Claim,
+    ports: PortBlock,
 }
 
 impl RabbitMq {
@@ -25,7 +25,8 @@ impl RabbitMq {
     /// Starts it with further plugins.
     pub fn start_with(version: &'static str, cluster: &'static str, plugins: &[&str]) -> Self {
         let plugins = [&PLUGINS[..], plugins].concat().join(",");
-        let rabbit = RabbitMq { version, cluster, plugins, data: tempfile::tempdir().unwrap(), ports: Claim::new() };
+        let rabbit =
+            RabbitMq { version, cluster, plugins, data: tempfile::tempdir().unwrap(), ports: PortBlock::new() };
         assert!(rabbit.script("start").status().is_ok_and(|status| status.success()));
         rabbit
     }

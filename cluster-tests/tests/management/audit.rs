@@ -1,9 +1,9 @@
 //! The history, the metadata tree and the log's outputs. The cases in `clients/python/audit` start their own nodes.
 
-use warren_cluster_tests::{Claim, Pytest, warren_binary};
+use warren_cluster_tests::{PortBlock, Pytest, warren_binary};
 
 fn pass(selection: &str) {
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let directory = tempfile::tempdir().unwrap();
     Pytest::new("audit", selection)
         .arg("--warren", warren_binary().display())

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, PortBlock, Pytest, Setup, wait_for, warren_binary};
 
 /// What Python cases need to reach each node.
 pub fn describe(cluster: &Cluster) -> Value {
@@ -79,7 +79,7 @@ fn a_client_that_stops_reading_is_disconnected() {
 
 #[test]
 fn a_listener_keeps_to_its_max_connections() {
-    let metrics = Claim::new();
+    let metrics = PortBlock::new();
     let cluster = Setup::new()
         .http()
         .line(&format!("prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = {}", metrics.amqp(0)))

@@ -1,13 +1,13 @@
 //! The metrics endpoints, the event exchange and the firehose. The cases are in `clients/python/monitoring`.
 
 use serde_json::Value;
-use warren_cluster_tests::{Claim, Pytest, Setup};
+use warren_cluster_tests::{PortBlock, Pytest, Setup};
 
 use crate::protocols::amqp10::describe;
 
 fn suite(setup: Setup, count: usize, modules: &str) {
-    let ports = Claim::new();
-    let streams = Claim::new();
+    let ports = PortBlock::new();
+    let streams = PortBlock::new();
     let mut cluster = setup.line("event_exchange.vhost = audit\nprometheus.tcp.ip = 127.0.0.1").lay_out(count);
     for index in 0..count {
         cluster[index].configure(|text| format!("{text}\nprometheus.tcp.port = {}\n", ports.amqp(index)));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use warren_cluster_tests::{Claim, Program, Setup, can_isolate, isolated, wait_for};
+use warren_cluster_tests::{PortBlock, Program, Setup, can_isolate, isolated, wait_for};
 
 #[test]
 fn an_operator_runs_a_cluster_from_the_browser() {
@@ -28,7 +28,7 @@ fn the_operator_on_call_sees_what_is_wrong_and_gets_messages_back() {
 
 fn be_on_call() {
     let mut cluster = Setup::new().http().lay_out(3);
-    let mqtt = Claim::new();
+    let mqtt = PortBlock::new();
     cluster[1].configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", mqtt.amqp(0)));
     cluster.start_all();
     Program::node("web_ui.js")

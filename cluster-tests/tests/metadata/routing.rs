@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use warren_cluster_tests::{Claim, Node, Program, Setup, Stop, wait_for};
+use warren_cluster_tests::{Node, PortBlock, Program, Setup, Stop, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -57,7 +57,7 @@ fn each_publish_is_routed_by_its_own_headers() {
 #[test]
 fn interceptors_stamp_the_messages_of_each_protocol() {
     for overwrite in [false, true] {
-        let ports = Claim::new();
+        let ports = PortBlock::new();
         let cluster = Setup::new()
             .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", ports.amqp(0)))
             .line(&format!("message_interceptors.incoming.set_header_timestamp.overwrite = {overwrite}"))

@@ -7,7 +7,7 @@ use lapin::options::{
 };
 use lapin::types::FieldTable;
 use lapin::{Channel, ExchangeKind};
-use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, amqp, rounds, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Setup, Stop, amqp, rounds, runtime, wait_for};
 use warren_jepsen::client::meta_kv::MetaKv;
 use warren_proto::test_service::{FailpointRequest, GroupsRequest};
 
@@ -108,7 +108,7 @@ fn a_reply_waits_for_a_leader_that_applies_after_its_followers() {
 #[test]
 fn every_protocol_waits_for_the_routes_of_a_node_that_is_behind() {
     let mut cluster = Setup::new().tested().http().shovels().lay_out(3);
-    let claim = Claim::new();
+    let claim = PortBlock::new();
     for index in 0..3 {
         cluster[index].configure(|text| text.replace("metadata_store.visibility_wait = 1000\n", ""));
         cluster[index].configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", claim.amqp(index)));

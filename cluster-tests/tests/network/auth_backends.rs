@@ -1,6 +1,6 @@
 //! The chain of authentication backends. The client programs play the identity provider and the HTTP backend.
 
-use warren_cluster_tests::{Claim, Program, Setup};
+use warren_cluster_tests::{PortBlock, Program, Setup};
 
 use super::TIMEOUT;
 use super::pki::Pki;
@@ -8,7 +8,7 @@ use super::pki::Pki;
 #[test]
 fn tokens_and_an_http_server_decide_who_may_do_what() {
     let pki = Pki::new();
-    let claim = Claim::new();
+    let claim = PortBlock::new();
     let server = format!("https://127.0.0.1:{}", claim.amqp(0));
     let paths = ["user", "vhost", "resource", "topic"].map(|path| format!("auth_http.{path}_path = {server}/{path}\n"));
     let cluster = Setup::new()
@@ -60,7 +60,7 @@ fn amqplib_logs_in_with_a_token_signed_by_a_configured_key() {
 #[test]
 fn one_backend_authenticates_and_another_authorises() {
     let pki = Pki::new();
-    let claim = Claim::new();
+    let claim = PortBlock::new();
     let cluster = Setup::new()
         .line("auth_backends.1.authn = http\nauth_backends.1.authz = internal\ndefault_permissions.configure = ^own")
         .line(&format!("auth_http.user_path = https://127.0.0.1:{}/user?realm=r", claim.amqp(0)))
@@ -75,7 +75,7 @@ fn one_backend_authenticates_and_another_authorises() {
 #[test]
 fn operators_clear_the_cache_and_add_signing_keys() {
     let pki = Pki::new();
-    let claim = Claim::new();
+    let claim = PortBlock::new();
     let server = format!("https://127.0.0.1:{}", claim.amqp(0));
     let paths = ["user", "vhost", "resource"].map(|path| format!("auth_http.{path}_path = {server}/{path}\n"));
     let cluster = Setup::new()

@@ -1,6 +1,6 @@
 //! The HTTP API over TLS, with every setting changed.
 
-use warren_cluster_tests::{Claim, Program, Setup};
+use warren_cluster_tests::{PortBlock, Program, Setup};
 
 use super::pki::Pki;
 
@@ -20,7 +20,7 @@ management.ssl.ip = 127.0.0.1";
 #[test]
 fn the_http_api_follows_its_settings() {
     let pki = Pki::new();
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let setup = Setup::new()
         .line("statistics.enabled = false")
         .http()

@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use warren_cluster_tests::{Claim, Program, Setup, clients_directory};
+use warren_cluster_tests::{PortBlock, Program, Setup, clients_directory};
 
 use super::pki::Pki;
 
 /// Runs a case against a node with the case's configuration, and checks that the log has these texts.
 fn passes(case: &str, logged: &[&str]) {
     let pki = Pki::new();
-    let claim = Claim::new();
+    let claim = PortBlock::new();
     let ldap = claim.amqp(0);
     let mqtt = claim.amqp(1);
     let tls = claim.amqp(2);

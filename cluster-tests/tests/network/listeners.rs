@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use lapin::{Connection, ConnectionProperties};
-use warren_cluster_tests::{Claim, Setup, amqp, runtime, wait_for};
+use warren_cluster_tests::{PortBlock, Setup, amqp, runtime, wait_for};
 
 use super::pki::Pki;
 use super::tap::Tap;
@@ -15,7 +15,7 @@ use super::{TIMEOUT, assert_exit, await_log};
 fn behind_a_proxy_the_client_has_the_address_in_the_header() {
     let pki = Pki::new();
     let tap = Tap::default();
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let tls = format!("listeners.ssl.1 = 127.0.0.1:{}\n{}", ports.amqp(0), pki.options("ssl_options", "server"));
     let cluster = Setup::new().line("proxy_protocol = true").line(&tls).start(1);
     let node = &cluster[0];
@@ -41,7 +41,7 @@ fn behind_a_proxy_the_client_has_the_address_in_the_header() {
 #[test]
 fn a_load_balancers_checks_are_not_logged() {
     let pki = Pki::new();
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let keys = ["listeners.ssl.1", "mqtt.listeners.tcp.1", "web_mqtt.tcp.listener", "stream.listeners.tcp.1"];
     let lines: String = (0..).zip(keys).map(|(at, key)| format!("{key} = 127.0.0.1:{}\n", ports.amqp(at))).collect();
     let cluster = Setup::new().http().line(&(lines + &pki.options("ssl_options", "server"))).start(1);

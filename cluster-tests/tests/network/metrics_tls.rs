@@ -1,13 +1,13 @@
 //! The metrics endpoint with TLS, a password and a path of its own.
 
-use warren_cluster_tests::{Claim, Program, Setup};
+use warren_cluster_tests::{PortBlock, Program, Setup};
 
 use super::pki::Pki;
 
 #[test]
 fn a_protected_endpoint_admits_only_monitoring_users() {
     let pki = Pki::new();
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let cluster = Setup::new()
         .line(&format!("prometheus.ssl.ip = 127.0.0.1\nprometheus.ssl.port = {}", ports.amqp(0)))
         .line(&pki.options("prometheus.ssl", "server"))

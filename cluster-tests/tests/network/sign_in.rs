@@ -1,6 +1,6 @@
 //! The web UI's single sign-on, in headless Chromium. The program runs the identity provider and a load balancer.
 
-use warren_cluster_tests::{Claim, Program, Setup, can_isolate, isolated};
+use warren_cluster_tests::{PortBlock, Program, Setup, can_isolate, isolated};
 
 use super::pki::Pki;
 
@@ -35,7 +35,7 @@ fn users_sign_in_to_the_web_ui_at_an_identity_provider() {
 
 fn sign_in() {
     let pki = Pki::new();
-    let claim = Claim::new();
+    let claim = PortBlock::new();
     let issuer = format!("https://localhost:{}", claim.amqp(0));
     let provider = format!("auth_oauth2.issuer = {issuer}\nauth_oauth2.https.cacertfile = {}", pki.path("ca.pem"));
     let setup = || Setup::new().http().line(CONFIDENTIAL_CLIENT).line(&provider);

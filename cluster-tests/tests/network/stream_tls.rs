@@ -1,13 +1,13 @@
 //! The stream protocol over TLS.
 
-use warren_cluster_tests::{Claim, Program, Setup};
+use warren_cluster_tests::{PortBlock, Program, Setup};
 
 use super::pki::Pki;
 
 #[test]
 fn the_stream_program_of_the_manual_runs_over_tls() {
     let pki = Pki::new();
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let listeners = format!("stream.listeners.tcp = none\nstream.listeners.ssl.1 = 127.0.0.1:{}", ports.amqp(0));
     let _cluster = Setup::new().line(&listeners).line(&pki.options("ssl_options", "server")).start(1);
     let page = include_str!("../../../docs/stream-protocol.md");

@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, amqp, runtime, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Setup, Stop, amqp, runtime, wait_for, warren_binary};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -159,7 +159,7 @@ fn plugins(node: &Node, words: &str) -> Output {
 
 #[test]
 fn plugins_open_and_close_their_listeners() {
-    let claim = Claim::new();
+    let claim = PortBlock::new();
     let address = ("127.0.0.1", claim.amqp(0));
     let is_open = || TcpStream::connect(address).is_ok();
     let mut cluster = Setup::new().line(&format!("stream.listeners.tcp.1 = 127.0.0.1:{}", address.1)).lay_out(1);

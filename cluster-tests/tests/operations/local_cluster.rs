@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use warren_cluster_tests::{Claim, Program, wait_for, warren_binary};
+use warren_cluster_tests::{PortBlock, Program, wait_for, warren_binary};
 
 struct Script {
     child: Child,
@@ -81,7 +81,7 @@ fn example(greeting: &str) -> String {
 #[test]
 fn the_printed_example_works_as_pasted_and_again_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let claim = Claim::new();
+    let claim = PortBlock::new();
     let amqp = (0..3).map(|node| claim.amqp(node));
     let ports: Vec<u16> = amqp.chain((0..3).map(|node| claim.peer(node))).collect();
     for _ in 0..2 {
@@ -123,7 +123,7 @@ fn commands_beside_it_find_its_nodes_and_start_a_killed_one_again() {
     let home = home.path().join("deep".repeat(30));
     fs::create_dir(&home).unwrap();
     let run = home.join("run");
-    let claim = Claim::new();
+    let claim = PortBlock::new();
     let ports: Vec<u16> = (0..3).map(|node| claim.amqp(node)).chain((0..3).map(|node| claim.peer(node))).collect();
     let expect = |words, status, text| expect_in(&home, words, status, text);
     expect("local-cluster --start w1", 69, "no cluster is running");

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getsid, kill_process};
-use warren_cluster_tests::{Claim, Node, Setup, Stop, compile_preload, wait_for};
+use warren_cluster_tests::{Node, PortBlock, Setup, Stop, compile_preload, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const REACHED_SIZE: &str = "rabbit_nodes:reached_target_cluster_size().";
@@ -40,7 +40,7 @@ fn eval(node: &Node, expression: &str) -> String {
 
 #[test]
 fn a_member_that_is_down_fails_no_startup_probe_and_shows_in_the_metrics() {
-    let metrics = Claim::new();
+    let metrics = PortBlock::new();
     let setup = Setup::new().http().line("cluster_formation.target_cluster_size_hint = 3");
     let mut cluster = setup.lay_out_with_one_to_come(2);
     let listener = format!("prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = {}\n", metrics.amqp(0));
@@ -129,7 +129,7 @@ fn a_detached_node_has_its_own_session_and_logs_to_a_file() {
 
 #[test]
 fn a_node_is_ready_on_every_port_once_its_amqp_port_is_open() {
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let metrics_port = ports.amqp(0);
     let mut cluster = Setup::new().http().line(&format!("prometheus.tcp.port = {metrics_port}")).lay_out(1);
     cluster[0].start();

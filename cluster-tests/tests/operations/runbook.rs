@@ -1,13 +1,13 @@
 //! The runbook in docs/operating.md does what it says.
 
-use warren_cluster_tests::{Claim, Program, warren_binary};
+use warren_cluster_tests::{PortBlock, Program, warren_binary};
 
 /// The runbook grows its cluster to five nodes.
 const HOSTS: usize = 5;
 
 #[test]
 fn the_runbook_is_followed_command_by_command() {
-    let claim = Claim::new();
+    let claim = PortBlock::new();
     let amqp: Vec<String> = (0..HOSTS).map(|host| claim.amqp(host).to_string()).collect();
     let peer: Vec<String> = (0..HOSTS).map(|host| claim.peer(host).to_string()).collect();
     Program::python("runbook.py")

@@ -1,6 +1,6 @@
 //! Warren against RabbitMQ on generated programs and configuration. The tester is in `clients/python/differential`.
 
-use warren_cluster_tests::{Claim, Pytest, Setup, warren_binary};
+use warren_cluster_tests::{PortBlock, Pytest, Setup, warren_binary};
 
 use crate::harness::rabbitmq::RabbitMq;
 
@@ -16,7 +16,7 @@ fn the_tester_allows_only_documented_differences() {
 #[test]
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_4_2_replies_alike() {
-    let listeners = Claim::new();
+    let listeners = PortBlock::new();
     let cluster = Setup::new()
         .http()
         .line("rabbitmq_compatibility = 4.2")

@@ -1,21 +1,21 @@
 //! MQTT with paho-mqtt, MQTT.js, Mosquitto's clients and a packet-level client. The cases are in `clients/python/mqtt`.
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Program, Pytest, Setup, Stop, warren_binary};
+use warren_cluster_tests::{Cluster, PortBlock, Program, Pytest, Setup, Stop, warren_binary};
 
 use crate::network::pki::Pki;
 
 /// Nodes with MQTT on the claim's AMQP ports, and WebSocket on its peer ports.
 struct Nodes {
     cluster: Cluster,
-    ports: Claim,
+    ports: PortBlock,
     count: usize,
 }
 
 impl Nodes {
     fn start(count: usize, lines: &str) -> Nodes {
         let mut cluster = Setup::new().line("auth_failure_delay = 10").lay_out(count);
-        let ports = Claim::new();
+        let ports = PortBlock::new();
         for index in 0..count {
             let tcp = ports.amqp(index);
             let web = ports.peer(index);
@@ -61,7 +61,7 @@ fn clients_work_on_any_node() {
 
 #[test]
 fn costs_stay_bounded_at_scale() {
-    let claim = Claim::new();
+    let claim = PortBlock::new();
     let port = claim.amqp(0);
     Nodes::start(1, &format!("prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = {port}"))
         .pass("scale", &json!({"prometheus": port}));
@@ -93,7 +93,7 @@ fn frozen_nodes_lose_and_overwrite_nothing() {
 #[test]
 fn settings_take_effect() {
     let pki = Pki::new();
-    let secure = Claim::new();
+    let secure = PortBlock::new();
     let tcp = secure.amqp(0);
     let web = secure.peer(0);
     let lines = [
@@ -108,7 +108,7 @@ fn settings_take_effect() {
 #[test]
 fn websockets_work_compressed_and_over_http2() {
     let pki = Pki::new();
-    let secure = Claim::new();
+    let secure = PortBlock::new();
     let lines: [&str; _] = [
         &pki.options("web_mqtt.ssl", "server"),
         &format!("web_mqtt.ssl.listener = 127.0.0.1:{}", secure.peer(0)),

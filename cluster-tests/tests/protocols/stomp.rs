@@ -3,15 +3,15 @@
 
 use serde_json::{Value, json};
 use warren_cluster_tests::{
-    Claim, Cluster, Program, Pytest, Setup, can_isolate, clients_directory, isolated, warren_binary,
+    Cluster, PortBlock, Program, Pytest, Setup, can_isolate, clients_directory, isolated, warren_binary,
 };
 
 use crate::network::pki::Pki;
 
 /// Starts nodes with STOMP on the claim's AMQP ports, and WebSocket on its peer ports.
-fn start(count: usize, lines: &str) -> (Cluster, Claim) {
+fn start(count: usize, lines: &str) -> (Cluster, PortBlock) {
     let mut cluster = Setup::new().http().line("auth_failure_delay = 10").lay_out(count);
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     for index in 0..count {
         let tcp = ports.amqp(index);
         let web = ports.peer(index);
@@ -53,7 +53,7 @@ fn receipted_messages_survive_a_killed_node() {
 #[test]
 fn settings_take_effect() {
     let pki = Pki::new();
-    let secure = Claim::new();
+    let secure = PortBlock::new();
     let tcp = secure.amqp(0);
     let web = secure.peer(0);
     let lines = [

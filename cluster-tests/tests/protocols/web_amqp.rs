@@ -1,6 +1,6 @@
 //! AMQP over WebSocket, with rhea and @cloudamqp/amqp-client in Chromium.
 
-use warren_cluster_tests::{Claim, Program, Setup, can_isolate, isolated};
+use warren_cluster_tests::{PortBlock, Program, Setup, can_isolate, isolated};
 
 use crate::network::pki::Pki;
 
@@ -8,7 +8,7 @@ use crate::network::pki::Pki;
 fn a_browser_speaks_both_versions_and_a_foreign_page_is_no_loopback_client() {
     fn browse() {
         let pki = Pki::new();
-        let ports = Claim::new();
+        let ports = PortBlock::new();
         let cluster = Setup::new()
             .line(&format!("web_amqp.tcp.ip = 127.0.0.1\nweb_amqp.tcp.port = {}", ports.amqp(0)))
             .line(&format!("web_amqp.ssl.listener = 127.0.0.1:{}", ports.amqp(1)))

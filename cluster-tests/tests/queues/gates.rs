@@ -1,12 +1,12 @@
 //! Delayed delivery, deduplication and message groups. The cases are in `clients/python/gates`.
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, Stop, warren_binary};
+use warren_cluster_tests::{Cluster, PortBlock, Pytest, Setup, Stop, warren_binary};
 
 /// Nodes with HTTP, with MQTT on the claim's AMQP ports, and with STOMP on its peer ports.
-pub fn start(count: usize, line: &str) -> (Cluster, Claim) {
+pub fn start(count: usize, line: &str) -> (Cluster, PortBlock) {
     let mut cluster = Setup::new().http().line(line).lay_out(count);
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     for index in 0..count {
         cluster[index].configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", ports.amqp(index)));
         cluster[index].configure(|text| format!("{text}stomp.listeners.tcp.1 = 127.0.0.1:{}\n", ports.peer(index)));
@@ -15,12 +15,12 @@ pub fn start(count: usize, line: &str) -> (Cluster, Claim) {
     (cluster, ports)
 }
 
-fn pass(cluster: &Cluster, claim: &Claim, nodes: &[usize], modules: &str) {
+fn pass(cluster: &Cluster, claim: &PortBlock, nodes: &[usize], modules: &str) {
     pass_package(cluster, claim, nodes, "gates", modules);
 }
 
 /// Runs the cases of some modules in a directory of `clients/python`.
-pub fn pass_package(cluster: &Cluster, claim: &Claim, nodes: &[usize], package: &str, modules: &str) {
+pub fn pass_package(cluster: &Cluster, claim: &PortBlock, nodes: &[usize], package: &str, modules: &str) {
     let describe = |&index: &usize| {
         let node = &cluster[index];
         let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());

@@ -1,12 +1,12 @@
 //! Redrives, pauses, protection and the log of deletions. The cases are in `clients/python/queue_actions`.
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, Stop, warren_binary};
+use warren_cluster_tests::{Cluster, PortBlock, Pytest, Setup, Stop, warren_binary};
 
 /// Three nodes with HTTP, and with MQTT on the claim's AMQP ports.
-fn start() -> (Cluster, Claim) {
+fn start() -> (Cluster, PortBlock) {
     let mut cluster = Setup::new().http().lay_out(3);
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     for index in 0..3 {
         cluster[index].configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", ports.amqp(index)));
     }
@@ -14,7 +14,7 @@ fn start() -> (Cluster, Claim) {
     (cluster, ports)
 }
 
-fn pass(cluster: &Cluster, claim: &Claim, nodes: &[usize], modules: &str) {
+fn pass(cluster: &Cluster, claim: &PortBlock, nodes: &[usize], modules: &str) {
     let describe = |&index: &usize| {
         let node = &cluster[index];
         let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
@@ -60,5 +60,5 @@ fn what_an_older_node_would_ignore_waits_for_the_feature_flag() {
     let mut cluster = Setup::new().http().lay_out(1);
     cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.3.0");
     cluster.start_all();
-    pass(&cluster, &Claim::new(), &[0], "old_version");
+    pass(&cluster, &PortBlock::new(), &[0], "old_version");
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Node, Program, Pytest, Setup, Stop, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Pytest, Setup, Stop, wait_for, warren_binary};
 
 const LIMIT: Duration = Duration::from_secs(90);
 
@@ -19,8 +19,8 @@ fn describe(node: &Node, stream: u16, http: u16) -> Value {
 }
 
 /// Nodes that serve the stream protocol on the claim's AMQP ports.
-fn start(count: usize) -> (Cluster, Claim) {
-    let ports = Claim::new();
+fn start(count: usize) -> (Cluster, PortBlock) {
+    let ports = PortBlock::new();
     let mut cluster = Setup::new().http().line("auth_failure_delay = 10").lay_out(count);
     for index in 0..count {
         let stream = ports.amqp(index);

@@ -2,14 +2,14 @@
 //! `WARREN_TEST_FULL_SIZE=1` doubles the node, and the full size of the rows.
 
 use serde_json::json;
-use warren_cluster_tests::{Claim, Program, Pytest, Setup, Stop, scaled};
+use warren_cluster_tests::{PortBlock, Program, Pytest, Setup, Stop, scaled};
 
 fn grow(rows: &str) {
     grow_at(scaled(1, 2), rows);
 }
 
 fn grow_at(scale: u64, rows: &str) {
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let total = 256 * scale;
     let mqtt = ports.amqp(0);
     let stream = ports.amqp(1);
@@ -93,7 +93,7 @@ fn fanouts_grow_within_bounds() {
 
 #[test]
 fn a_burst_to_many_queues_arrives_whole_and_in_order() {
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let mqtt = ports.amqp(0);
     let mut cluster = Setup::new().http().line("memory_budget = 768MiB").lay_out(3);
     cluster[0].configure(|text| format!("{text}\nmqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}\n"));

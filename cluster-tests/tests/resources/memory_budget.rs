@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use warren_cluster_tests::process::{peak_mebibytes, resident_megabytes};
-use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, scaled, wait_for};
+use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Setup, Stop, scaled, wait_for};
 
 const MIB: u64 = 1 << 20;
 const SOON: Duration = Duration::from_secs(120);
@@ -170,7 +170,7 @@ fn dead_letters_that_wait_for_their_target_stay_on_disk() {
 #[test]
 fn large_messages_that_arrive_at_once_stay_within_memory() {
     let total = scaled(256, 512);
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let cluster = Setup::new()
         .line(&format!("total_memory_available_override_value = {total}MiB"))
         .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", ports.amqp(0)))
@@ -187,7 +187,7 @@ fn large_messages_that_arrive_at_once_stay_within_memory() {
 
 /// Runs cases of `tenants.py` on one node.
 fn tenants(watermark_mib: u64, cases: &str) -> Cluster {
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let cluster = Setup::new()
         .line(&format!("vm_memory_high_watermark.absolute = {watermark_mib}MiB"))
         .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", ports.amqp(0)))

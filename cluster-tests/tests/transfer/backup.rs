@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, Stop, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, PortBlock, Pytest, Setup, Stop, wait_for, warren_binary};
 
 /// A cluster with HTTP, and with MQTT and the stream protocol on a second claim's ports.
 struct Site {
     cluster: Cluster,
-    ports: Claim,
+    ports: PortBlock,
 }
 
 impl Site {
     fn lay_out(setup: Setup, count: usize) -> Site {
         let cluster = setup.http().lay_out(count);
-        let ports = Claim::new();
+        let ports = PortBlock::new();
         for (index, node) in cluster.iter().enumerate() {
             node.configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", ports.amqp(index)));
             node.configure(|text| format!("{text}stream.listeners.tcp.1 = 127.0.0.1:{}\n", ports.peer(index)));

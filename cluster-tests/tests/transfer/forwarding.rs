@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Node, Program, Pytest, Setup, Stop, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Pytest, Setup, Stop, wait_for, warren_binary};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_features::{Features, Scale};
 
@@ -24,8 +24,8 @@ fn start(name: &str, nodes: usize) -> Cluster {
 }
 
 /// A node that also serves MQTT and streams, and its description.
-fn start_with_all_protocols(name: &str, max_message_size: usize) -> (Cluster, Value, Claim) {
-    let ports = Claim::new();
+fn start_with_all_protocols(name: &str, max_message_size: usize) -> (Cluster, Value, PortBlock) {
+    let ports = PortBlock::new();
     let mqtt = ports.amqp(0);
     let stream = ports.amqp(1);
     let lines = format!(
@@ -209,7 +209,7 @@ fn every_field_survives_a_cutover_that_is_killed() {
 #[test]
 fn a_static_shovel_verifies_its_tls_peer() {
     let pki = Pki::new();
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let port = ports.amqp(0);
     let ca = pki.path("other-ca.pem");
     let shovel = format!(

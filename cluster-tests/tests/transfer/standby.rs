@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, warren_binary};
+use warren_cluster_tests::{Cluster, PortBlock, Pytest, Setup, warren_binary};
 
 const CERTIFICATES: &str = "
     new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2'
@@ -23,15 +23,15 @@ shovel.static.configured.destination.queue = payments
 /// A cluster with a secret of its own, and with HTTPS, MQTT and the stream protocol.
 struct Region {
     cluster: Cluster,
-    clients: Claim,
-    https: Claim,
+    clients: PortBlock,
+    https: PortBlock,
 }
 
 impl Region {
     fn start(name: &'static str, count: usize, files: &Path) -> Region {
         let mut cluster = Setup::new().named(name).http().shovels().lay_out(count);
-        let clients = Claim::new();
-        let https = Claim::new();
+        let clients = PortBlock::new();
+        let https = PortBlock::new();
         for (index, node) in cluster.iter().enumerate() {
             let lines = [
                 format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", clients.amqp(index)),

@@ -1,13 +1,13 @@
 //! Which commands are listings, and so wait for their turn.
 
-use warren_management::listings::{self, Rows, Subject, Turn};
+use warren_management::listings::{self, ListingPermit, Rows, Subject};
 use warren_management::wire::Request;
 use warren_management::{Process, Result};
 
 use super::state::NodeState;
 
 /// Waits for the command's turn. `None` if it needs none.
-pub async fn take<'a>(state: &'a NodeState, command: &str, request: &Request) -> Result<Option<Turn<'a>>> {
+pub async fn take<'a>(state: &'a NodeState, command: &str, request: &Request) -> Result<Option<ListingPermit<'a>>> {
     let vhost = (!request.flag("global")).then_some(request.vhost.as_str());
     let (subject, vhost) = match command {
         "export_definitions" => (Subject::Definitions, None),
@@ -23,5 +23,5 @@ pub async fn take<'a>(state: &'a NodeState, command: &str, request: &Request) ->
 
     let broker = state.broker()?;
     let estimate = listings::estimate(broker, subject, vhost, Rows::All);
-    Turn::take(broker.sessions().budget(), estimate).await.map(Some)
+    ListingPermit::take(broker.sessions().budget(), estimate).await.map(Some)
 }

@@ -9,7 +9,7 @@ use warren_metastore::records::{Binding, BindingNode, DestinationKind, Queue, Qu
 use warren_metastore::tree::{Component, Op, OpResult, Path, Tree};
 use warren_proto::ids::{GroupId, NodeId};
 
-use super::{Next, Turn};
+use super::{Next, StepContext};
 use crate::member::MetaResult;
 use crate::message::Ask;
 use crate::oracle::Finding;
@@ -96,7 +96,7 @@ impl MetadataClient {
     }
 
     /// Sends its request again, or makes the next one. `leader` is whom its node takes for the leader.
-    pub fn step(&mut self, tree: &Tree, leader: Option<NodeId>, now_ms: u64, turn: &mut Turn<'_>) -> Next {
+    pub fn step(&mut self, tree: &Tree, leader: Option<NodeId>, now_ms: u64, turn: &mut StepContext<'_>) -> Next {
         if self.open.is_none() && !turn.finishing {
             self.begin(tree, now_ms);
         }
@@ -179,7 +179,7 @@ impl MetadataClient {
     }
 
     /// Its node applied one of its requests. True if that was the reply that it waits for.
-    pub fn replied(&mut self, seq: u64, response: &MetaResult, tree: &Tree, turn: &mut Turn<'_>) -> bool {
+    pub fn replied(&mut self, seq: u64, response: &MetaResult, tree: &Tree, turn: &mut StepContext<'_>) -> bool {
         let Some(open) = self.open.take_if(|open| open.seq == seq) else { return false };
         let changed = response.as_ref().is_ok_and(warren_metastore::machine::Reply::changed);
         let refused = response.is_err();

@@ -14,7 +14,7 @@ use crate::message::Ask;
 use crate::oracle::SharedOracle;
 
 /// What a client may use while it has its turn.
-pub struct Turn<'a> {
+pub struct StepContext<'a> {
     /// Now.
     pub now_us: u64,
     /// The node that it is connected to.
@@ -27,7 +27,7 @@ pub struct Turn<'a> {
     pub out: &'a mut Vec<(NodeId, GroupId, Ask)>,
 }
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Sends a request towards a group's leader.
     pub fn send(&mut self, to: NodeId, group: GroupId, ask: Ask) {
         self.out.push((to, group, ask));

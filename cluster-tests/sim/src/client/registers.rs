@@ -11,7 +11,7 @@ use warren_metastore::tree::{
 };
 use warren_proto::ids::{GroupId, NodeId};
 
-use super::{Next, Turn};
+use super::{Next, StepContext};
 use crate::member::MetaResult;
 use crate::message::Ask;
 use crate::oracle::RegisterBook;
@@ -94,7 +94,7 @@ impl RegisterClient {
     }
 
     /// Sends its request again, or makes the next one.
-    pub fn step(&mut self, tree: &Tree, leader: Option<NodeId>, now_ms: u64, turn: &mut Turn<'_>) -> Next {
+    pub fn step(&mut self, tree: &Tree, leader: Option<NodeId>, now_ms: u64, turn: &mut StepContext<'_>) -> Next {
         if let Some(open) = self.open.take_if(|open| open.sent > 1 && self.random.chance(ABANDONED_PER_MILLE)) {
             turn.oracle.lock().registers().open(open.epoch, open.called_us, open.access);
         }
@@ -157,7 +157,7 @@ impl RegisterClient {
     }
 
     /// Its node applied one of its requests. True if that was the reply that it waits for.
-    pub fn replied(&mut self, seq: u64, response: &MetaResult, turn: &mut Turn<'_>) -> bool {
+    pub fn replied(&mut self, seq: u64, response: &MetaResult, turn: &mut StepContext<'_>) -> bool {
         let Some(mut open) = self.open.take_if(|open| open.seq == seq) else { return false };
         let fits = match (&mut open.access, response) {
             (Access::Swap { done, .. }, Ok(_)) => done.replace(true).is_none(),

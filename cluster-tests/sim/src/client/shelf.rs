@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::machine::Refusal;
 
-use super::{Next, Turn};
+use super::{Next, StepContext};
 use crate::message::{Ask, ShelfReply};
 use crate::oracle::Finding;
 use crate::plan::{GroupPlan, Workload};
@@ -95,7 +95,7 @@ impl ShelfClient {
     }
 
     /// Makes a few requests, and repeats those that get no reply.
-    pub fn step(&mut self, turn: &mut Turn<'_>) -> Next {
+    pub fn step(&mut self, turn: &mut StepContext<'_>) -> Next {
         if !turn.finishing && self.random.chance(MOVES_PER_MILLE) {
             return Next::Close;
         }
@@ -147,7 +147,7 @@ impl ShelfClient {
     }
 
     /// Sends what is unsent, unless a retry is due first: it would overtake.
-    fn send(&mut self, turn: &mut Turn<'_>) {
+    fn send(&mut self, turn: &mut StepContext<'_>) {
         if self.retry_at_us.is_some() || self.sent == self.pending.len() {
             return;
         }
@@ -160,7 +160,7 @@ impl ShelfClient {
     }
 
     /// A member replies.
-    pub fn hear(&mut self, reply: ShelfReply, turn: &mut Turn<'_>) {
+    pub fn hear(&mut self, reply: ShelfReply, turn: &mut StepContext<'_>) {
         self.heard_us = turn.now_us;
         let repeats = match reply {
             ShelfReply::Applied { index, progress, skipped } => {

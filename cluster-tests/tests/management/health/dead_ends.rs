@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use serde_json::json;
-use warren_cluster_tests::{Claim, Node, Setup, Stop, amqp, runtime, wait_for};
+use warren_cluster_tests::{Node, PortBlock, Setup, Stop, amqp, runtime, wait_for};
 
 use super::{LIMIT, declare, document, publish, put, replace_port};
 
@@ -46,7 +46,7 @@ fn one_of_two_nodes_leaves_by_a_reset_or_by_being_forgotten() {
 
 #[test]
 fn a_stopped_cluster_starts_with_new_peer_ports_although_one_list_is_old() {
-    let ports = Claim::new();
+    let ports = PortBlock::new();
     let mut cluster = Setup::new().start(3);
     cluster.kill_all();
     for (index, node) in cluster.iter().enumerate() {

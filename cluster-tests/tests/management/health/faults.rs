@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use serde_json::json;
-use warren_cluster_tests::{Claim, Cluster, DiskFault, Node, Setup, Stop, wait_for};
+use warren_cluster_tests::{Cluster, DiskFault, Node, PortBlock, Setup, Stop, wait_for};
 
 use super::firewall::Firewall;
 use super::surfaces::Expected;
@@ -12,14 +12,14 @@ use super::{LIMIT, declare, publish, put, replace_port};
 /// Three nodes with a quorum queue that the first leads, and a classic queue on the second.
 struct Site {
     cluster: Cluster,
-    metrics: Claim,
+    metrics: PortBlock,
     /// Before the third node.
     firewall: Firewall,
 }
 
 impl Site {
     fn start() -> Site {
-        let metrics = Claim::new();
+        let metrics = PortBlock::new();
         let mut cluster = Setup::new().http().faulty_disks().line("raft.disk_stall_timeout = 600s").lay_out(3);
         let listener = format!("prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = {}\n", metrics.amqp(0));
         cluster[0].configure(|text| text + &listener);

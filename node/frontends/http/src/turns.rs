@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::oneshot;
 use warren_broker::meter::Charge;
-use warren_management::listings::{self, Subject, Turn};
+use warren_management::listings::{self, ListingPermit, Subject};
 use warren_management::{Code, Error};
 
 use crate::listing::Listing;
@@ -26,7 +26,7 @@ pub fn handler(route: &Route, call: Call, caller: oneshot::Receiver<()>) -> BoxF
 
     async move {
         let turn = tokio::select! {
-            turn = Turn::take(broker.sessions().budget(), estimate) => turn?,
+            turn = ListingPermit::take(broker.sessions().budget(), estimate) => turn?,
             _ = caller => return Err(Error::new(Code::Timeout, "the client has left").into()),
         };
         let (head, body) = build.await?.into_parts();
@@ -69,7 +69,7 @@ impl AsRef<[u8]> for ChargedReply {
 }
 
 /// Ends the turn, and ties the charge for the reply to its body.
-async fn charged(body: Body, turn: Turn<'_>) -> Result<Body> {
+async fn charged(body: Body, turn: ListingPermit<'_>) -> Result<Body> {
     if body.size_hint().exact().is_none() {
         let charge = turn.finish(None);
         return Ok(Body::from_stream(body.into_data_stream().inspect(move |_| {

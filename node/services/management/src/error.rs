@@ -40,7 +40,7 @@ pub enum Cause {
     ImportRejected,
 }
 
-/// The causes that travel, each with its word.
+/// The causes that are sent over the admin protocol, each with its error code on the wire.
 const WIRE_CAUSES: [(Cause, &str); 2] = [(Cause::NotMember, "not_member"), (Cause::ImportRejected, "import_rejected")];
 
 impl Error {
@@ -58,7 +58,7 @@ impl Error {
         Error { code, message: message.into(), cause: Some(cause) }
     }
 
-    /// The word that stands for its class and cause on the wire.
+    /// The error code that is sent on the wire: that of the cause if it has one, or else that of the class.
     pub fn word(&self) -> &'static str {
         WIRE_CAUSES.iter().find(|(cause, _)| self.cause == Some(*cause)).map_or(self.code.word(), |(_, word)| word)
     }
@@ -120,7 +120,7 @@ impl Code {
         CODES.iter().find(|(code, ..)| *code == self).map_or("internal", |(_, word)| word)
     }
 
-    /// The code of a word; words of newer nodes, and those of the transport, count as unavailable.
+    /// Parses an error code from the wire. Unknown codes, from newer nodes or the transport, become `Unavailable`.
     pub fn from_word(word: &str) -> Self {
         CODES.iter().find(|(_, known)| *known == word).map_or(Code::Unavailable, |(code, ..)| *code)
     }

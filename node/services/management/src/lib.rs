@@ -3,7 +3,8 @@
 //! Queries take a [`Broker`](warren_broker::Broker) and return serialisable views with RabbitMQ's field names; they do
 //! not filter by user. A query that needs other nodes returns a [`Listing`], which names what did not reply. Changes
 //! take an [`Actor`]: those of a single record are methods of the broker (`warren_broker::operations`), and those that
-//! span nodes or many queues are here. [`Process`] is what only the binary knows and does.
+//! span nodes or many queues are here. The binary implements [`Process`], which gives access to its listeners,
+//! configuration and lifecycle.
 //!
 //! An interface parses its arguments, calls one function, and maps [`Code`] to its own statuses.
 

@@ -49,7 +49,7 @@ pub trait Process: Send + Sync {
     fn effective_config(&self) -> serde_json::Value;
     /// Compares the configuration files with those of the boot. It waits only briefly for the result.
     fn reread_config(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
-    /// The latest result of that.
+    /// The result of the latest [`reread_config`](Self::reread_config).
     fn config_status(&self) -> ConfigStatus;
 
     /// Resident memory in bytes, if the system reports it.
@@ -61,7 +61,7 @@ pub trait Process: Send + Sync {
     fn allocations(&self) -> u64;
     /// The open listeners.
     fn listeners(&self) -> Vec<Listening>;
-    /// The protocol of the client listeners that also go by this name, which is in lower case.
+    /// Resolves a lower-case alias to the protocol name of a client listener.
     fn protocol_of_alias(&self, alias: &str) -> Option<&'static str>;
     /// The lines that each output of the log has dropped.
     fn dropped_log_lines(&self) -> Vec<(&'static str, u64)>;
@@ -119,13 +119,13 @@ pub struct ProcessInfo {
 /// A socket that the node listens on.
 #[derive(Clone, Debug)]
 pub struct Listening {
-    /// The address, without its port; one of IPv6 in brackets.
+    /// The IP address without the port. An IPv6 address is in brackets.
     pub interface: String,
     /// The port.
     pub port: u16,
-    /// `amqp`, `clustering`.
+    /// The protocol's name, such as `amqp` or `clustering`.
     pub protocol: &'static str,
-    /// For people.
+    /// A human-readable description of the listener.
     pub purpose: &'static str,
     /// The certificates of a TLS listener.
     pub tls: Option<TlsAcceptor>,

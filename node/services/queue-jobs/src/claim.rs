@@ -20,7 +20,7 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const FENCE_ATTEMPTS: usize = 6;
 
 /// A job's right to take the messages of its queue.
-pub struct Claim {
+pub struct JobOwnership {
     metadata: Metadata,
     queue: Arc<QueueTarget>,
     id: String,
@@ -28,7 +28,7 @@ pub struct Claim {
     exposed: usize,
 }
 
-impl Claim {
+impl JobOwnership {
     /// Takes the queue from any earlier job. `None` for a dry run, which takes nothing, and for a queue without
     /// replicas, whose jobs are all in one node's registry.
     pub async fn take(broker: &Broker, queue: &Arc<QueueTarget>, job: &Job) -> Result<Option<Self>, JobError> {
@@ -40,7 +40,7 @@ impl Claim {
         metadata.fence(FENCE_TIMEOUT).await.map_err(|_| JobError::NoMajority)?;
         let write = LatestJob::replace(&metadata.tree(), &job.vhost, &job.queue, &job.id);
         match metadata.write(write).await {
-            Ok(_) => Ok(Some(Claim { metadata, queue: Arc::clone(queue), id: job.id.clone(), exposed: 0 })),
+            Ok(_) => Ok(Some(JobOwnership { metadata, queue: Arc::clone(queue), id: job.id.clone(), exposed: 0 })),
             Err(WriteError::Refused(_) | WriteError::Standby) => Err(JobError::ClaimRefused),
             Err(WriteError::Timeout | WriteError::NoQuorum) => Err(JobError::NoMajority),
         }

@@ -15,7 +15,7 @@ use warren_broker::queue::cursor::Cursor;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::message::Message;
 
-use crate::claim::Claim;
+use crate::claim::JobOwnership;
 use crate::error::{JobError, Skip};
 use crate::job::{Job, State};
 use crate::message::Candidate;
@@ -59,7 +59,7 @@ pub async fn spawn(broker: &Arc<Broker>, queue: Arc<QueueTarget>, owner: Owner, 
     };
     let running = broker.service::<Registry>().add(job.clone(), owner.is_administrator)?;
     // After the registry has admitted the job: one that it refuses must not stop another.
-    let claim = Claim::take(broker, &queue, &job).await?;
+    let claim = JobOwnership::take(broker, &queue, &job).await?;
 
     let mut worker = Worker {
         claim,
@@ -105,7 +105,7 @@ struct Worker {
     cursor: Cursor,
     sender: Sender,
     running: Running,
-    claim: Option<Claim>,
+    claim: Option<JobOwnership>,
     owner: Owner,
     /// Set while the next message waits for room in its target.
     stalled_since: Option<Instant>,
@@ -126,7 +126,7 @@ impl Worker {
             if self.running.is_cancelled() {
                 return Ok(State::Cancelled);
             }
-            self.claim.as_ref().map_or(Ok(()), Claim::check)?;
+            self.claim.as_ref().map_or(Ok(()), JobOwnership::check)?;
             self.owner.check(&self.broker, &self.queue, self.spec.action)?;
             let is_blocked =
                 self.spec.action != Action::Delete && !self.spec.dry_run && !self.broker.alarms().now().is_empty();

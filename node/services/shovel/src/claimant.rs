@@ -11,7 +11,7 @@ use warren_proto::ids::NodeId;
 
 use crate::job::JobId;
 use crate::lease::Lease;
-use crate::placement::{Claim, Coordinator, Nodes};
+use crate::placement::{Coordinator, LeaseRequest, Nodes};
 use crate::rpc::{self, Call};
 
 const FENCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ impl Claimant {
 
     /// One round. `claim.holds` counts only if the lease is valid from before the claim until after the reply.
     #[warren_env::boxed]
-    pub async fn renew(&self, grant: Option<Grant>, mut claim: Claim) -> Option<Grant> {
+    pub async fn renew(&self, grant: Option<Grant>, mut claim: LeaseRequest) -> Option<Grant> {
         let asked = Instant::now();
         let grant = grant.filter(|grant| grant.lease.is_valid());
         match &grant {
@@ -50,16 +50,16 @@ impl Claimant {
     /// Frees this node's jobs, so that their next nodes need not wait for the lease.
     #[warren_env::boxed]
     pub async fn release(&self) {
-        self.claim(Claim::default()).await;
+        self.claim(LeaseRequest::default()).await;
     }
 
     /// Replies to a claim. `None` unless this node coordinates.
-    pub fn grant(&self, node: NodeId, claim: Claim) -> Option<HashSet<JobId>> {
+    pub fn grant(&self, node: NodeId, claim: LeaseRequest) -> Option<HashSet<JobId>> {
         (self.coordinating_node()? == self.broker.me())
             .then(|| self.coordinator.lock().grant(node, claim, &self.nodes(), Instant::now()))
     }
 
-    async fn claim(&self, claim: Claim) -> Option<HashSet<JobId>> {
+    async fn claim(&self, claim: LeaseRequest) -> Option<HashSet<JobId>> {
         let coordinator = self.coordinating_node();
         let metadata = self.broker.metadata();
         let jobs = if coordinator == Some(self.broker.me()) {

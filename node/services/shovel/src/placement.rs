@@ -1,6 +1,6 @@
 //! Gives each job to one node.
 //!
-//! Nodes keep sending a [`Claim`] to the metadata leader, and run the jobs in its reply for at most a [`LEASE`]. A job
+//! Nodes keep sending a [`LeaseRequest`] to the metadata leader, and run the jobs in its reply for at most a [`LEASE`]. A job
 //! stays where it runs; a free one goes to the node with the fewest. The jobs of a silent node are free once its lease
 //! has ended, and those of one that has exited at once. Nothing is stored: a new leader learns from the claims.
 
@@ -35,7 +35,7 @@ impl Nodes {
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Claim {
+pub struct LeaseRequest {
     /// Jobs that the node is able to run.
     pub wants: HashSet<JobId>,
     /// Jobs that it runs or is still stopping.
@@ -46,12 +46,12 @@ pub struct Claim {
 pub struct Coordinator {
     /// Since when claims have arrived without a break.
     since: Option<Instant>,
-    claims: HashMap<NodeId, (Instant, Claim)>,
+    claims: HashMap<NodeId, (Instant, LeaseRequest)>,
 }
 
 impl Coordinator {
     /// The jobs that `node` may run.
-    pub fn grant(&mut self, node: NodeId, mut claim: Claim, nodes: &Nodes, now: Instant) -> HashSet<JobId> {
+    pub fn grant(&mut self, node: NodeId, mut claim: LeaseRequest, nodes: &Nodes, now: Instant) -> HashSet<JobId> {
         // After a break in all claims, its own included, another node may have coordinated.
         if self.claims.values().all(|(at, _)| now - *at >= LEASE) {
             *self = Coordinator { since: Some(now), claims: HashMap::new() };
@@ -77,7 +77,7 @@ impl Coordinator {
     }
 
     /// Deals out the free jobs, and returns those of `node`. Rendezvous hashing breaks ties.
-    fn share(&self, node: NodeId, claim: &Claim, previous: &Claim, up: &[NodeId]) -> Vec<JobId> {
+    fn share(&self, node: NodeId, claim: &LeaseRequest, previous: &LeaseRequest, up: &[NodeId]) -> Vec<JobId> {
         let claim_of =
             |other: NodeId| if other == node { Some(claim) } else { self.claims.get(&other).map(|(_, claim)| claim) };
         let mut loads: Vec<_> =
@@ -124,7 +124,7 @@ mod tests {
             for _ in 0..=LEASE.as_secs() {
                 *now += Duration::from_secs(1);
                 for (node, held) in nodes.up.iter().zip(&mut self.held) {
-                    let claim = Claim { wants: (0..90).collect(), holds: held.clone() };
+                    let claim = LeaseRequest { wants: (0..90).collect(), holds: held.clone() };
                     *held = self.coordinator.grant(*node, claim, &nodes, *now);
                 }
             }

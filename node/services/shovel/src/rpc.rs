@@ -13,7 +13,7 @@ use warren_raft::transport::CallTarget;
 
 use crate::Service;
 use crate::job::JobId;
-use crate::placement::Claim;
+use crate::placement::LeaseRequest;
 
 /// The admin command that [`serve`] handles.
 pub const COMMAND: &str = "local_shovels";
@@ -24,7 +24,7 @@ pub const PAGE: usize = 500;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Call {
-    Claim { node: String, claim: Claim },
+    Claim { node: String, claim: LeaseRequest },
     Statuses { from: JobId },
     Restart(JobId),
 }

@@ -23,7 +23,7 @@ use crate::end::Protocol;
 use crate::federation::{Upstream, check_set};
 use crate::job::{self, Job, JobId, Jobs, Key, Kind};
 use crate::lease::Lease;
-use crate::placement::Claim;
+use crate::placement::LeaseRequest;
 use crate::shovel::Shovel;
 use crate::status::{Report, Status};
 use crate::worker::{Stop, Worker};
@@ -120,7 +120,7 @@ impl Service {
         while lease.is_valid() {
             let jobs: HashSet<JobId> =
                 workers.iter().filter(|(_, task)| !task.is_finished()).map(|(id, _)| *id).collect();
-            let claim = Claim { wants: jobs.clone(), ..Claim::default() };
+            let claim = LeaseRequest { wants: jobs.clone(), ..LeaseRequest::default() };
             let grant = Grant { jobs: jobs.clone(), lease: Arc::clone(&lease) };
             if self.claimant.renew(Some(grant), claim).await.is_none_or(|grant| grant.jobs != jobs) {
                 return;
@@ -191,13 +191,13 @@ impl Service {
         self.obstacle(job).is_none()
     }
 
-    fn claim(&self) -> Claim {
+    fn claim(&self) -> LeaseRequest {
         let jobs = self.jobs();
         let in_service = !self.broker.maintenance().is_in_maintenance();
         let wanted = jobs.iter().filter(|(_, job)| in_service && job.queue.is_none() && self.can_run(job));
         let workers = self.workers.lock();
         let held = workers.iter().filter(|(_, worker)| worker.lease.as_deref().is_some_and(Lease::is_valid));
-        Claim { wants: wanted.map(|(id, _)| *id).collect(), holds: held.map(|(id, _)| *id).collect() }
+        LeaseRequest { wants: wanted.map(|(id, _)| *id).collect(), holds: held.map(|(id, _)| *id).collect() }
     }
 
     async fn supervise(self: Arc<Self>) {

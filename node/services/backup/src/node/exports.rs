@@ -23,14 +23,14 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
-struct Turns {
+struct ExportLocks {
     /// One for each node that is read from. With a single one, two nodes that read from each other would deadlock.
     reading: parking_lot::Mutex<BTreeMap<NodeId, Arc<Mutex<()>>>>,
     /// Held by the first that waits for room. This lock is fair.
     waiting: Mutex<()>,
 }
 
-impl Turns {
+impl ExportLocks {
     async fn take(&self, node: NodeId, pages: &Meter) -> OwnedMutexGuard<()> {
         let reading = Arc::clone(self.reading.lock().entry(node).or_default());
         let turn = reading.lock_owned().await;
@@ -46,9 +46,9 @@ impl Turns {
 impl Node {
     /// Reads the next page of an export from `node`, once there is room for it.
     pub(super) async fn export_page(&self, node: NodeId, request: Request) -> Result<Reply> {
-        let turns = self.broker.service::<Turns>();
+        let locks = self.broker.service::<ExportLocks>();
         let pages = &self.broker.sessions().budget().exports;
-        let _turn = tokio::time::timeout(TURN_TIMEOUT, turns.take(node, pages)).await.map_err(|_| Error::Busy)?;
+        let _turn = tokio::time::timeout(TURN_TIMEOUT, locks.take(node, pages)).await.map_err(|_| Error::Busy)?;
 
         let reply = self.carry_out_on(node, request).await?;
         let part: QueuePart = reply.answer()?;

@@ -25,26 +25,26 @@ use crate::protocol::{Operation, Put};
 use crate::{Error, QueueName, Request};
 
 /// Held during a put. In between it has the progress that this process wrote last, unless the next page is in doubt.
-type Turn = Arc<tokio::sync::Mutex<Option<RestoreProgress>>>;
+type PutLock = Arc<tokio::sync::Mutex<Option<RestoreProgress>>>;
 
 /// Beyond this number, the turns that nobody holds are forgotten.
-const MAX_TURNS: usize = 1024;
+const MAX_PUT_LOCKS: usize = 1024;
 
 #[derive(Default)]
-struct Turns(Mutex<HashMap<GroupId, Turn>>);
+struct PutLocks(Mutex<HashMap<GroupId, PutLock>>);
 
 impl Node {
-    fn turn(&self, group: GroupId) -> Turn {
-        let turns = self.broker.service::<Turns>();
-        let mut turns = turns.0.lock();
-        if turns.len() >= MAX_TURNS {
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+    fn put_lock(&self, group: GroupId) -> PutLock {
+        let locks = self.broker.service::<PutLocks>();
+        let mut locks = locks.0.lock();
+        if locks.len() >= MAX_PUT_LOCKS {
+            locks.retain(|_, turn| Arc::strong_count(turn) > 1);
         }
-        Arc::clone(turns.entry(group).or_default())
+        Arc::clone(locks.entry(group).or_default())
     }
 
     pub(super) async fn await_put(&self, queue: &QueueName) -> Result<()> {
-        drop(self.turn(self.target(queue).await?.group).lock_owned().await);
+        drop(self.put_lock(self.target(queue).await?.group).lock_owned().await);
         Ok(())
     }
 
@@ -58,7 +58,7 @@ impl Node {
         if let Some(node) = former.filter(|node| *node != me && self.is_up(*node)) {
             self.forward(node, Request::new(Operation::Await(queue.clone()), Bytes::new())).await?;
         }
-        let mut turn = self.turn(target.group).lock_owned().await;
+        let mut turn = self.put_lock(target.group).lock_owned().await;
         self.fence().await?;
         let stored =
             self.progress(queue, put.backup)?.filter(|stored| stored.pages >= put.number).ok_or(Error::Superseded)?;

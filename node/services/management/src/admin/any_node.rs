@@ -1,4 +1,4 @@
-//! Operations of one node, asked for through any node.
+//! Operations on one node, which any other node can accept and forward.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::wire::{LOCAL_LOGIN_SOURCES, LOCAL_RESET_HISTORY, LOCAL_RESET_LOGINS, Request};
 use crate::{Actor, Process, Progress, Result, logins, maintenance, node, peers};
 
-/// Draining transfers every leader of the node.
+/// Timeout of a forwarded drain or revive. It is long because a drain transfers every leader of the node.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What the node is to do.
@@ -23,7 +23,7 @@ pub enum Operation {
     LoginSources,
     /// [`logins::reset`].
     ResetLogins,
-    /// Forgets the history of its statistics.
+    /// Clears the history of the node's statistics.
     ResetHistory,
 }
 

@@ -99,7 +99,7 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     gather(broker, nodes, command, request, TIMEOUT).await.replies
 }
 
-/// Apart from [`gather`], so that the calls are not compiled again for each type of reply.
+/// Spawns one call for each node. This is separate from the generic [`gather`], so that it is compiled only once.
 fn start_calls(
     broker: &Broker,
     nodes: &[NodeId],
@@ -128,7 +128,7 @@ pub(crate) async fn list<T: DeserializeOwned>(
     list_with(broker, items, command, Request::default(), timeout).await
 }
 
-/// The same for a command with arguments.
+/// Extends this node's items with those of all other running nodes, for a command that takes arguments.
 pub async fn list_with<T: DeserializeOwned>(
     broker: &Broker,
     mut items: Vec<T>,

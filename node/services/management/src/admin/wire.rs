@@ -16,7 +16,8 @@ pub const AREA: &str = "admin/";
 /// The argument of a call.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Request {
-    /// The node that is meant; another one refuses. Empty between nodes, which know whom they call.
+    /// The name of the intended node. A node with another name refuses the call. Nodes leave this empty when they call
+    /// a peer by its id.
     #[serde(default)]
     pub node: String,
     /// The command's arguments by name.
@@ -109,31 +110,31 @@ pub type Row = Map<String, Value>;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
-    /// The command was carried out; what it has to say.
+    /// The command succeeded with this result.
     Ok(Value),
     /// Rows of a listing.
     Rows(Vec<Row>),
     /// A piece of a long text.
     Text(String),
-    /// How far long work is; only to those who asked with [`PROGRESS`].
+    /// The progress of a long command. It is sent only to callers that set [`PROGRESS`].
     Progress {
         /// Items done.
         done: usize,
-        /// Of so many.
+        /// The total number of items.
         total: usize,
     },
 }
 
-/// The column of a reply that is lines to be printed as they are.
+/// The only column of a reply whose rows are lines of text, to be printed unchanged.
 pub const LINE: &str = "line";
 
 /// The argument with which a caller asks for [`Reply::Progress`].
 pub const PROGRESS: &str = "progress";
 
-/// The part of a reply that programs get, where people get a text.
+/// The field of a reply that holds the machine-readable form of its text.
 pub const DOCUMENT: &str = "document";
 
-/// The argument that says for how many ms a node may wait for something to tell.
+/// The argument of a long poll: how many milliseconds the node may wait for news before it replies.
 pub const POLL_TIMEOUT: &str = "patience_ms";
 
 /// The command that tells what `enable_feature_flag` would do.

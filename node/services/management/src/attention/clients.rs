@@ -15,7 +15,7 @@ use super::{Finding, LOOPS, Object, Problem, Thresholds, UNROUTABLE};
 use crate::queues::session_pid;
 use crate::stats::{Query, Report, exchange_key};
 
-/// The messages of one queue that are in a loop. The fields tell of the one that was returned most often.
+/// The redelivery loops of one queue. The fields describe the message that was returned most often.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueLoop {
@@ -24,7 +24,7 @@ pub struct QueueLoop {
     consumer_tag: String,
     channel_pid: String,
     message: String,
-    /// Further messages.
+    /// The number of other messages of the queue that are in a loop.
     others: usize,
 }
 
@@ -46,7 +46,7 @@ pub fn local_loops(broker: &Broker, query: &Query) -> Vec<QueueLoop> {
     queues.into_values().filter(|one| query.wants(&one.group.to_string())).collect()
 }
 
-/// The recent drops of this node's publishers.
+/// The unroutable publishes that this node has dropped recently, by exchange.
 pub fn local_unroutable(broker: &Broker, query: &Query) -> Vec<Unroutable> {
     let mut all = broker.stats().totals::<UnroutablePublishes>().list();
     all.retain(|drops| query.wants(&exchange_key(&drops.vhost, &drops.exchange)) && is_recent(drops, query.thresholds));
@@ -91,7 +91,7 @@ impl QueueLoop {
     }
 }
 
-/// The drops of all nodes, added up for each exchange.
+/// The unroutable publishes that all nodes have dropped, added up for each exchange.
 pub fn unroutable(report: &Report) -> Vec<Unroutable> {
     let mut all: Vec<Unroutable> = reported(report, UNROUTABLE);
     all.sort_by(|a, b| (&a.vhost, &a.exchange, a.last_at_ms).cmp(&(&b.vhost, &b.exchange, b.last_at_ms)));

@@ -76,7 +76,8 @@ fn node_row(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Ro
     query.row(broker.name().to_owned(), json!({LED: led, CONSUMED: consumed, LOOPS: loops, UNROUTABLE: unroutable}))
 }
 
-/// Whether messages wait here by design: in a stream, for their time, or for an MQTT client that is away.
+/// Whether a backlog is normal for this queue: it is a stream, an MQTT QoS 0 queue, the holding queue of an exchange,
+/// or the session queue of a disconnected client.
 fn is_meant_to_hold(queue: &QueueTarget, stats: &QueueStats) -> bool {
     matches!(queue.kind, QueueKind::Stream | QueueKind::MqttQos0)
         || Hold::of_queue(&queue.name, queue.kind).is_some()

@@ -1,7 +1,7 @@
 //! What needs an operator's attention, and why.
 //!
-//! Each node judges the queues that it leads. The node that asks adds drops, the queues without a leader, and what
-//! the nodes of clients have noted.
+//! Each node checks the queues that it leads. The node that gathers the results adds findings for dropped messages,
+//! queues without a leader, redelivery loops and unroutable publishes.
 
 mod clients;
 mod local;
@@ -23,12 +23,13 @@ pub(crate) use local::rows;
 
 /// The field of a queue's row that holds its findings.
 const FINDINGS: &str = "findings";
-/// The one that says whether the queue's messages expire into a dead-letter exchange while it has no consumer.
+/// The field of a queue's row that says whether the queue's messages expire into a dead-letter exchange while it has no
+/// consumer.
 const MAY_BE_RETRY: &str = "may_be_retry";
 /// The fields of a node's row: the queues that it leads, and those that have delivered to its consumers.
 const LED: &str = "led";
 const CONSUMED: &str = "consumed";
-/// Those with the messages that its consumers keep returning, and with what its publishers sent to no queue.
+/// The fields of a node's row that list its consumers' redelivery loops and its publishers' unroutable messages.
 const LOOPS: &str = "loops";
 const UNROUTABLE: &str = "unroutable";
 
@@ -40,21 +41,21 @@ pub enum Problem {
     Unavailable,
     /// The virtual host is at its quota, so its publishers are blocked.
     QuotaReached,
-    /// Messages left it unconsumed and reached no other queue.
+    /// Messages left the queue unconsumed and reached no other queue.
     Dropping,
     /// Consumers keep returning one message.
     RedeliveryLoop,
     /// A consumer has held a delivery for long.
     NotAcknowledging,
-    /// Its backlog keeps rising.
+    /// The queue's backlog keeps rising.
     Growing,
-    /// An operator has stopped its deliveries.
+    /// An operator has stopped the queue's deliveries.
     Paused,
-    /// Dead letters wait in it, and nobody consumes them.
+    /// Dead letters wait in the queue, and nobody consumes them.
     DeadLetters,
-    /// Other messages wait in it, and nobody consumes them.
+    /// Messages other than dead letters wait in the queue, and nobody consumes them.
     NoConsumers,
-    /// Its oldest message has waited for long.
+    /// The queue's oldest message has waited for long.
     OldMessages,
     /// An exchange dropped publishes that matched no binding.
     Unroutable,
@@ -80,7 +81,7 @@ pub struct Finding {
     pub vhost: String,
     /// Its name.
     pub name: String,
-    /// Which of these it is.
+    /// Whether the finding is about a queue, an exchange or a virtual host.
     #[serde(default)]
     pub kind: Object,
     /// What is wrong.
@@ -124,7 +125,7 @@ impl Finding {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Thresholds {
-    /// The age of an old message.
+    /// The age from which a message counts as old.
     pub older_than: u32,
     /// How long a consumer may hold a delivery.
     pub unacked_for: u32,
@@ -153,22 +154,22 @@ impl Thresholds {
     }
 }
 
-/// The queues to judge.
+/// The objects to check.
 #[derive(Clone, Copy)]
 pub enum Scope<'a> {
-    /// Those of the virtual hosts whose names pass.
+    /// The objects of the virtual hosts whose names the predicate accepts.
     Vhosts(&'a (dyn Fn(&str) -> bool + Sync)),
-    /// One.
+    /// A single queue.
     Queue(&'a Arc<QueueTarget>),
-    /// None, but the exchange with this virtual host and name.
+    /// A single exchange, given by its virtual host and name.
     Exchange(&'a str, &'a str),
 }
 
 /// Whether the caller may read from a queue or exchange of a virtual host.
 pub type MayRead<'a> = &'a (dyn Fn(&str, Resource<'_>) -> bool + Sync);
 
-/// The findings by urgency, and then the deepest queue first. Only a caller who may read messages is shown parts of
-/// them.
+/// Lists the findings, sorted by urgency and then by queue depth. A finding quotes parts of messages only if `may_read`
+/// allows the caller to read them.
 #[warren_env::boxed]
 pub async fn list(
     process: &dyn Process,

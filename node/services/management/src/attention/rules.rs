@@ -10,7 +10,8 @@ use crate::stats::drops::Dropped;
 
 /// A backlog grows if it rose in each of this many parts of the window, so that one burst does not count.
 pub const GROWTH_STEPS: usize = 4;
-/// And if messages wait for this part of the window: the depth of a busy, healthy queue also rises at times.
+/// A backlog counts as growing only if messages also wait for the window's length divided by this number, because the
+/// depth of a busy, healthy queue also rises at times.
 const GROWTH_WAIT_DIVISOR: u64 = 20;
 
 /// What is known of a queue.
@@ -20,7 +21,7 @@ pub struct Evidence<'a> {
     pub oldest: Option<Age>,
     pub has_dead_letters: bool,
     pub paused_by: Option<String>,
-    /// A backlog is no problem here.
+    /// The queue keeps messages by design, so its backlog is not reported.
     pub is_meant_to_hold: bool,
     /// Ready messages over the window of growth, oldest first.
     pub ready_history: [u64; GROWTH_STEPS + 1],
@@ -44,7 +45,8 @@ impl Evidence<'_> {
         checks.into_iter().filter_map(|(problem, reason)| Some((problem, reason?))).collect()
     }
 
-    /// The consumer that has held a delivery the longest, if that is too long, and the seconds; none if it timed out.
+    /// The stalled consumer that has held a delivery the longest, and for how many seconds. The seconds are `None` for
+    /// a consumer that has timed out.
     pub fn stalled_consumer(&self) -> Option<(&ConsumerStats, Option<u64>)> {
         self.stalled_consumers().max_by_key(|(_, seconds)| *seconds)
     }
@@ -125,7 +127,7 @@ pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// In the largest unit of which there are two.
+/// Formats a duration in the largest unit that fits into it at least twice, such as "90 minutes".
 pub fn duration(seconds: u64) -> String {
     let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
     let (size, unit) = units.into_iter().find(|(size, _)| seconds >= 2 * size).unwrap_or((1, "second"));

@@ -1,4 +1,4 @@
-//! Completes the leaders' findings with what only all nodes together know.
+//! Completes the findings of queue leaders with those that need the reports of all nodes: outages and dropped messages.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -36,10 +36,11 @@ impl<'a> Verdict<'a> {
             return vec![Finding::new(queue, Problem::Unavailable, reason.to_owned())];
         }
         let Some(row) = self.report.rows.get(&queue.group.0.to_string()) else { return Vec::new() };
-        // One by one, since a newer node may know further problems.
+        // Decode each finding separately, so that an unknown problem from a newer node does not hide the others.
         let reported = row.fields.get(FINDINGS).and_then(Value::as_array).into_iter().flatten();
         let mut findings: Vec<Finding> = reported.filter_map(|one| serde_json::from_value(one.clone()).ok()).collect();
-        // A work queue whose consumers died has the same settings as a retry queue, but has delivered before.
+        // A retry queue has no consumers by design, so drop most of its findings. A work queue whose consumers died has
+        // the same settings, but it has delivered messages before.
         if row.fields.get(MAY_BE_RETRY) == Some(&Value::Bool(true)) && !self.consumed.contains(&queue.group.0) {
             findings.retain(|finding| matches!(finding.problem, Problem::Growing | Problem::Paused));
         }
@@ -54,7 +55,7 @@ impl<'a> Verdict<'a> {
         let mut suspects = queues.to_vec();
         suspects.retain(|queue| {
             let serves = self.led.contains(&queue.group.0) && queues::state(broker, queue) == QueueState::Running;
-            // That kind ends with its connection.
+            // An MQTT QoS 0 queue is deleted with its connection, so it has no outages.
             !serves && queue.kind != QueueKind::MqttQos0
         });
         if suspects.is_empty() {

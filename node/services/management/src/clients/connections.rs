@@ -157,7 +157,7 @@ pub(crate) fn connection_info(broker: &Broker, connection: &Connection) -> Conne
         ssl_protocol: tls.map(|tls| tls.protocol.to_owned()),
         ssl_key_exchange: tls.map(|tls| tls.key_exchange.to_owned()),
         ssl_cipher: tls.map(|tls| tls.cipher.to_owned()),
-        // No suite has a separate MAC.
+        // All supported cipher suites are AEAD suites, which have no separate MAC.
         ssl_hash: tls.map(|_| "aead".to_owned()),
         peer_cert_subject: certificate.map(Certificate::subject),
         peer_cert_issuer: certificate.map(Certificate::issuer),

@@ -23,7 +23,8 @@ pub(super) fn with_compound_values(broker: &Broker) -> Vec<Binding> {
     found
 }
 
-/// Only the arguments that are compared count.
+/// Whether a binding argument that is compared with headers is a list or a table. Arguments that start with `x-` are
+/// compared only in the `-with-x` modes.
 fn has_compound_value(arguments: &[u8]) -> bool {
     let arguments = FieldTable::decode_bare(arguments).unwrap_or_default();
     let with_x = arguments.get("x-match").and_then(FieldValue::as_str).is_some_and(|mode| mode.ends_with("-with-x"));

@@ -62,7 +62,7 @@ pub enum QuorumCheck {
     UnderMaintenance,
     /// No group depends on this node.
     Safe,
-    /// These groups do.
+    /// These groups would lose their quorum without this node.
     Critical(Vec<Affected>),
 }
 
@@ -96,7 +96,7 @@ pub async fn at_minimum_quorum(process: &dyn Process) -> Result<Vec<Affected>> {
 #[warren_env::boxed]
 pub async fn announce_stop(process: &dyn Process) -> Result<Vec<Affected>> {
     let broker = process.broker()?;
-    // Before the survey, so that of two nodes that begin together the later one sees the earlier.
+    // Announce before the survey, so that if two nodes begin to stop together, the later one sees the earlier one.
     broker.maintenance().announce_stop();
 
     let health = Health::survey(process).await?;
@@ -106,7 +106,7 @@ pub async fn announce_stop(process: &dyn Process) -> Result<Vec<Affected>> {
     Ok(by_name(health.depending_on(broker.me()).map(|group| &group.id)))
 }
 
-/// The queues that are unavailable while this node is stopped, however safe that is for the others.
+/// The non-exclusive queues that exist only on this node, and so are unavailable while it is stopped.
 pub fn unreplicated_queues(broker: &Broker) -> Vec<Affected> {
     let queues = survey::unreplicated(broker);
     by_name(queues.iter().filter(|queue| queue.home == broker.me() && !queue.is_exclusive).map(|queue| &queue.id))
@@ -118,11 +118,12 @@ pub(super) fn by_name<'a>(groups: impl Iterator<Item = &'a GroupName>) -> Vec<Af
     affected
 }
 
-/// The mirrored queues that other nodes could go on serving without this one, but not yet.
+/// The mirrored queues that still depend on this node, although their policy asks for enough mirrors to do without it.
 #[warren_env::boxed]
 pub async fn mirror_sync_critical(process: &dyn Process) -> Result<Vec<Affected>> {
     let broker = process.broker()?;
-    // A queue that is to have one or two members never has one to spare, so waiting for it would not end.
+    // Report only queues whose policy gives them at least three members. A smaller queue can never spare a member, so
+    // the check would never pass.
     let nodes = broker.metadata().nodes();
     let is_redundant = |queue: &warren_metastore::records::Queue| {
         let mirrors = broker.replicas().wanted_mirrors(queue).filter(|_| queue.kind == QueueKind::Classic);
@@ -191,14 +192,15 @@ pub struct ClusterSize {
 }
 
 impl ClusterSize {
-    /// As this node sees it.
+    /// Counts the members and running nodes that this node knows of.
     pub fn of(broker: &Broker) -> Self {
         let nodes = broker.metadata().nodes();
         let online = nodes.iter().filter(|node| node.id == broker.me() || broker.queue_transport().is_up(node.id));
         ClusterSize { members: nodes.len(), online: online.count(), target: broker.config().target_cluster_size }
     }
 
-    /// Members that are down count: this is a startup probe, and a node must be able to restart while another is away.
+    /// Whether the cluster has its target size. Members that are down count too: this is a startup probe, and a node
+    /// must be able to restart while another is away.
     pub fn is_reached(self) -> bool {
         self.members >= self.target
     }

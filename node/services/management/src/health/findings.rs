@@ -13,14 +13,14 @@ use super::GroupName;
 pub enum Severity {
     /// Clients are not served.
     Critical,
-    /// They are, but something is broken.
+    /// Clients are served, but something is broken.
     Warning,
-    /// An operator has chosen it, or it does no harm by itself. It fails no check.
+    /// The state was chosen by an operator, or is harmless by itself. Such a finding fails no check.
     Info,
 }
 
 impl Severity {
-    /// As in JSON and in metrics.
+    /// The severity's name in JSON and in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Severity::Critical => "critical",
@@ -79,7 +79,7 @@ pub enum Problem {
     NameUnresolved,
     /// Groups were given too few replicas to survive a failure.
     FewReplicas,
-    /// Queues stop with one node or zone, although their settings ask for more.
+    /// The loss of one node or zone would stop queues whose settings ask for more redundancy.
     WeakPlacement,
     /// Bindings of headers exchanges have a list or a table as a value.
     ListInBinding,
@@ -104,7 +104,7 @@ pub enum Problem {
 }
 
 impl Problem {
-    /// Each has a sample in the metrics at all times.
+    /// All problems. The metrics always have a sample for each one, even if it has no finding.
     pub const ALL: [Problem; 34] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
@@ -142,7 +142,7 @@ impl Problem {
         Problem::StandbyDrill,
     ];
 
-    /// As in JSON and in metrics.
+    /// The problem's name in JSON and in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Problem::NoMetadataLeader => "no_metadata_leader",
@@ -216,13 +216,13 @@ impl Serialize for Problem {
 pub struct Finding {
     /// What is wrong.
     pub problem: Problem,
-    /// That of the problem.
+    /// The severity of `problem`.
     pub severity: Severity,
     /// The nodes at fault.
     pub nodes: Vec<String>,
     /// The first of the affected queues, which may include the metadata store.
     pub queues: Vec<GroupName>,
-    /// How many there are.
+    /// The number of affected queues, including those that `queues` leaves out.
     pub queue_count: usize,
     /// What was seen and what follows from it, in a sentence or two.
     pub reason: String,
@@ -233,13 +233,14 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Whether it fails a check for findings of at least this severity, of one node or of all.
+    /// Whether this finding is at least as severe as `threshold` and, if `node` is given, names that node.
     pub fn fails(&self, threshold: Severity, node: Option<&str>) -> bool {
         self.severity <= threshold && node.is_none_or(|node| self.nodes.iter().any(|named| named == node))
     }
 }
 
-/// A finding for people. It takes the JSON, since that of a newer node may name a problem that is unknown here.
+/// Formats a finding as text. The input is JSON, because a newer node may report a problem that this release cannot
+/// decode.
 pub fn describe(item: &Value) -> String {
     let [problem, severity, reason, remedy, command] =
         ["problem", "severity", "reason", "remedy", "command"].map(|key| item[key].as_str().unwrap_or_default());

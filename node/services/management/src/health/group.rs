@@ -1,4 +1,4 @@
-//! A Raft group in the model.
+//! A Raft group in the health model.
 
 use serde::Serialize;
 use warren_metastore::projections::QueueTarget;
@@ -54,11 +54,11 @@ pub struct Member {
     pub node: String,
     /// Its state.
     pub state: RaftState,
-    /// Whether it counts towards the quorum. If nobody can tell, it is taken to.
+    /// Whether the member counts towards the quorum. True if no node reports its role.
     pub voter: bool,
     /// Log entries by which it trails the longest log. The nodes are not read at the same instant.
     pub lag: Option<u64>,
-    /// Whether it could stand in for a member that stops.
+    /// Whether the member is online, has complete data, and has reached the group's target index.
     pub up_to_date: bool,
     #[serde(skip)]
     pub(super) id: NodeId,
@@ -75,7 +75,7 @@ impl Member {
 /// A group with its members.
 #[derive(Debug, Clone, Serialize)]
 pub struct Group {
-    /// Which one.
+    /// The group's name.
     #[serde(flatten)]
     pub id: GroupName,
     /// The leader's node.
@@ -88,7 +88,7 @@ pub struct Group {
     pub members: Vec<Member>,
     #[serde(skip)]
     pub(crate) group: GroupId,
-    /// What a member had applied when the survey began. Those that have reached it are up to date.
+    /// The highest index that any member had applied when the survey began. A member must reach it to be up to date.
     #[serde(skip)]
     pub(super) target: u64,
 }
@@ -100,7 +100,7 @@ impl Group {
         for member in &mut members {
             let Some(report) = &member.report else { continue };
             member.lag = report.last_index.map(|index| longest - index);
-            // Releases before 0.3 report no position, which leaves no way but to trust them.
+            // Releases before 0.3 report no log position, so assume that their members have caught up.
             let has_reached = report.position().is_none_or(|position| position >= target);
             member.up_to_date = report.state.is_online() && !report.incomplete && has_reached;
         }

@@ -47,13 +47,13 @@ use crate::disk;
 use crate::policy_effect::Ineffective;
 use crate::standby::Lag;
 
-/// Queues that a finding or a node's summary names. The others are only counted.
+/// The most queues that a finding or a node's summary lists by name. Further queues are only counted.
 const MAX_NAMED: usize = 20;
 
 /// The cluster as one node found it.
 #[derive(Debug)]
 pub struct Health {
-    /// By name.
+    /// The nodes, sorted by name.
     pub nodes: Vec<Node>,
     /// The metadata store and the replicated queues, worst first.
     pub groups: Vec<Group>,
@@ -63,7 +63,7 @@ pub struct Health {
     network: Network,
     /// Set if the cluster is a warm standby.
     standby: Option<Lag>,
-    /// Set while it is promoted for a drill.
+    /// The seconds since the standby last copied anything, while it is promoted for a drill.
     drill_lag_seconds: Option<f64>,
     /// The bindings of headers exchanges that have a list or a table as a value.
     compound_bindings: Vec<Binding>,
@@ -81,7 +81,7 @@ struct Unreplicated {
     group: GroupId,
     id: GroupName,
     home: NodeId,
-    /// It ends with its connection, so nobody misses it while its node is down.
+    /// An exclusive queue is deleted with its connection, so it is not reported as unavailable while its node is down.
     is_exclusive: bool,
 }
 
@@ -113,7 +113,7 @@ impl Health {
         self.nodes.iter().filter(|node| node.state == NodeState::Running)
     }
 
-    /// The unreplicated queues that are unavailable while a node is.
+    /// The non-exclusive queues that exist only on `node`.
     fn only_on(&self, node: NodeId) -> impl Iterator<Item = &GroupName> {
         self.unreplicated.iter().filter(move |queue| queue.home == node && !queue.is_exclusive).map(|queue| &queue.id)
     }
@@ -124,12 +124,13 @@ impl Health {
         self.groups.iter().filter(move |group| is_up && self.needs_at(group, node, Fitness::Fit))
     }
 
-    /// Whether a group would stop at once with a node.
+    /// Whether `group` would lose its majority if `node` stopped now.
     fn needs(&self, group: &Group, node: NodeId) -> bool {
         self.needs_at(group, node, Fitness::Stopping)
     }
 
-    /// Whether a group lacks a connected majority of voters of that fitness without a node that votes or relays for it.
+    /// Whether `group` depends on `node`. That is so if the node votes or relays for the group, and the remaining
+    /// voters with the `needed` fitness form no connected majority.
     fn needs_at(&self, group: &Group, node: NodeId, needed: Fitness) -> bool {
         let has_majority = |part: &Vec<NodeId>| {
             let voters = group.voters().map(|voter| (voter.id, self.fitness(voter, part, node)));
@@ -144,7 +145,7 @@ impl Health {
         relays || group.member(node).is_some_and(|member| member.voter)
     }
 
-    /// What a voter is worth to the `connected` nodes by the time that `leaving` stops.
+    /// Rates whether the `connected` nodes can still count on `voter` when the node `leaving` stops.
     fn fitness(&self, voter: &Member, connected: &[NodeId], leaving: NodeId) -> Fitness {
         if !connected.contains(&voter.id) {
             Fitness::Unreachable
@@ -167,7 +168,8 @@ impl Health {
         self.node(node).is_some_and(|node| node.state == NodeState::Unresponsive)
     }
 
-    /// Why an unreplicated queue that its node did not report does not serve. `None` if it may.
+    /// Explains why the node `home` did not report one of its unreplicated queues. Returns `None` if the node did not
+    /// reply at all, since the queue may still be running.
     pub(crate) fn outage_on(&self, home: NodeId) -> Option<Outage> {
         match self.node(home).map(|node| node.state) {
             Some(NodeState::Running) => Some(Outage::NoLeader),
@@ -176,7 +178,8 @@ impl Health {
         }
     }
 
-    /// Why a group does not serve. `None` also if it may, with the help of a node that did not reply.
+    /// Why a group is unavailable. Returns `None` if it is available, or if a node that did not reply may be leading
+    /// it.
     pub(crate) fn outage(&self, group: &Group) -> Option<Outage> {
         let is_reachable = |member: &&Member| self.node(member.id).is_some_and(|node| node.state.is_reachable());
         if group.health != Condition::Unavailable {
@@ -196,6 +199,6 @@ pub(crate) enum Outage {
     HomeDown,
     /// Too few of its voters' nodes are up.
     Minority,
-    /// Enough nodes are up.
+    /// Enough of the queue's nodes are up, but none leads it.
     NoLeader,
 }

@@ -24,7 +24,7 @@ impl Network {
         self.0.get(&without).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// The most of `nodes` that reach each other.
+    /// The size of the largest subset of `nodes` that reach each other while the node `without` is stopped.
     pub fn most_connected(&self, nodes: &[NodeId], without: Option<NodeId>) -> usize {
         let count = |part: &Vec<NodeId>| nodes.iter().filter(|node| part.contains(node)).count();
         self.parts(without).iter().map(count).max().unwrap_or_default()

@@ -1,4 +1,4 @@
-//! A node in the model, and what it reports for it.
+//! A node in the health model, and the facts that it reports to a survey.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,13 +27,13 @@ pub(crate) struct Signs {
     pub slow_disk: bool,
     /// The time of a write in ms, if that has been slow for a while. Releases before 0.6 do not report it.
     pub slow_write_ms: Option<u64>,
-    /// The name and address of each second process of a peer that it has refused lately.
+    /// The name and address of each process that this node has recently refused for using a running peer's name.
     pub duplicates: Vec<(String, String)>,
     /// The groups of the queues whose outboxes are stalled.
     pub stalled_outboxes: Vec<u64>,
-    /// Releases before 0.5 report none.
+    /// The configured nodes that the cluster lacks. Releases before 0.5 do not report this.
     pub shortfall: Shortfall,
-    /// Releases before 0.6 report none.
+    /// Problems that will appear later, such as expiring certificates. Releases before 0.6 do not report them.
     pub outlook: Outlook,
     /// Catching up and repairing wait for disk space. Releases before 0.5 do not report it.
     pub lacks_room: bool,
@@ -71,7 +71,8 @@ impl Signs {
     }
 }
 
-/// A recovery takes nodes out of the metadata group, and leaves their records.
+/// The nodes that have a record in the metadata but no member in its Raft group, which is the state that a forced
+/// recovery leaves them in.
 fn left_behind(broker: &Broker) -> Vec<String> {
     let status = broker.metadata().host().and_then(|host| host.status(GroupId::METADATA));
     let Some(status) = status.filter(|_| !broker.cluster().recoveries.is_empty()) else { return Vec::new() };
@@ -122,7 +123,7 @@ impl Node {
         self.signs().is_some_and(|signs| signs.slow_disk)
     }
 
-    /// Its place in the line of the nodes that have announced their stop. The lowest goes first.
+    /// The key that orders the nodes that have announced their stop. The node with the lowest key stops first.
     pub(super) fn stop_ticket(&self) -> Option<(u64, NodeId)> {
         Some((self.signs()?.stopping_since?, self.id))
     }
@@ -143,7 +144,8 @@ impl Node {
         self.route_to(peer).is_some_and(<[String]>::is_empty)
     }
 
-    /// Whether leaders are as well off here as anywhere.
+    /// Whether the node is a good place for leaders: it is in service, has no alarm or slow disk, needs no relay, and
+    /// reaches the metadata leader.
     pub(crate) fn is_fit_to_lead(&self) -> bool {
         let is_well_connected = |facts: &NodeFacts| facts.relays.is_empty() && !facts.signs.lacks_metadata_leader;
         self.state == NodeState::Running

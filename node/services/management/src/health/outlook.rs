@@ -14,7 +14,8 @@ use crate::listener_health::expiring_certificates;
 const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 86_400);
 const ROLLING_RESTART: &str = "warren upgrade rolling_restart";
 
-/// A node's configuration, compared with its files. Monitoring users see it, so it quotes no line.
+/// A node's configuration, compared with its files. It quotes no line of the files, because monitoring users can read
+/// it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ConfigStatus {
@@ -41,7 +42,7 @@ pub(crate) struct Outlook {
 impl Outlook {
     pub fn read(process: &dyn Process, broker: &Broker) -> Self {
         let mut certificates = expiring_certificates(process, CERTIFICATE_NOTICE);
-        // A map keeps the last entry of each file.
+        // Sort the earliest expiry last, because the map below keeps the last entry for each file.
         certificates.sort_by(|a, b| b.expires_on.cmp(&a.expires_on));
         Outlook {
             config: process.config_status(),
@@ -90,7 +91,8 @@ fn files(name: &str, config: &ConfigStatus) -> Option<Finding> {
     Some(finding(Problem::ConfigChanged, &[name], reason, remedy, ROLLING_RESTART.to_owned()))
 }
 
-/// Another release may report other keys, so a key is compared only among the nodes that report it.
+/// Finds the keys that must be the same on all nodes, but differ. Another release may report other keys, so a key is
+/// compared only among the nodes that report it.
 fn differences(nodes: &[(&str, &Outlook)]) -> Vec<Finding> {
     let mut keys: BTreeMap<&str, BTreeMap<&str, Vec<&str>>> = BTreeMap::new();
     for &(name, outlook) in nodes {

@@ -1,4 +1,5 @@
-//! The queues that stop with one node or zone although their settings ask for more, and the commands that mend them.
+//! Finds queues that the loss of one node or zone would stop although their settings ask for more redundancy, and
+//! builds the commands that fix them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use warren_metastore::records::QueueKind;
 use super::rules::quoted;
 use super::{GroupName, Health};
 
-/// Queues that one command names. The finding returns with the next ones.
+/// The most queues that one suggested command names. Once these are fixed, the next survey names further ones.
 const MAX_IN_COMMAND: usize = 100;
 
 /// The queues of one type that have the same weakness.
@@ -49,7 +50,8 @@ impl WeakPlacement {
         }
     }
 
-    /// The command for those of `queues` that share the virtual host of the first. It changes the size of no other queue.
+    /// The command that fixes the weakness. If it changes the number of replicas, it selects only the given `queues`
+    /// that are in the same virtual host as the first one.
     pub fn command(&self, health: &Health, queues: &[&GroupName]) -> String {
         let vhost = queues.first().and_then(|first| first.vhost.as_deref()).unwrap_or_default();
         let neighbours = queues.iter().filter(|queue| queue.vhost.as_deref() == Some(vhost)).take(MAX_IN_COMMAND);

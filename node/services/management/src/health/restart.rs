@@ -1,4 +1,4 @@
-//! What a rolling restart asks of the model.
+//! The health queries that a rolling restart uses.
 
 use warren_proto::ids::{GroupId, NodeId};
 
@@ -8,9 +8,9 @@ use super::{Affected, Group, Health, NodeState};
 /// Whether a group without a spare voter may stop while one of its nodes restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pauses {
-    /// The restart waits for it.
+    /// The restart must not make such a group unavailable.
     Refused,
-    /// The operator has said so.
+    /// The operator accepts that such a group is unavailable during the restart.
     Accepted,
 }
 
@@ -31,21 +31,23 @@ impl Health {
         described.collect()
     }
 
-    /// Describes each node of a release that has no rolling restart. Such a node reports no configuration either.
+    /// Describes each node of a release that has no rolling restart. Such a node is recognised by reporting no shared
+    /// configuration keys.
     pub fn nodes_without_rolling_restart(&self) -> Vec<String> {
         let old =
             self.running().filter(|node| node.signs().is_some_and(|signs| signs.outlook.config.shared.is_empty()));
         old.map(|node| format!("node {} is older than 0.6: restart it with its supervisor", node.name)).collect()
     }
 
-    /// The groups that stop with one of their nodes, however long their replicas have had to catch up.
+    /// The groups that have too few voters to keep a majority without one of them, even when all replicas are up to
+    /// date.
     pub fn without_spare_voter(&self) -> Vec<Affected> {
         by_name(self.groups.iter().filter(|group| lacks_spare_voter(group)).map(|group| &group.id))
     }
 
     /// The groups for which a node's restart has to wait.
     pub fn blocking_restart(&self, node: NodeId, pauses: Pauses) -> Vec<Affected> {
-        // The consent does not cover groups that have lost their spare voter with a node.
+        // Accept pauses only while all nodes run: the operator did not agree to pauses that a failed node causes.
         let may_pause = pauses == Pauses::Accepted && self.running().count() == self.nodes.len();
         let blocking = self.depending_on(node).filter(|group| !(may_pause && lacks_spare_voter(group)));
         by_name(blocking.map(|group| &group.id))

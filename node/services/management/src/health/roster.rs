@@ -1,9 +1,10 @@
 //! Compares a node's cluster with the one that its configuration describes.
 //!
-//! An entry of the node list need not be a node's exact name, so an entry that names no member is asked who it is. That
-//! takes a while if its host is down, and is done in the background.
+//! An entry of the node list need not be a node's exact name, so the address of an entry that matches no member is
+//! probed for its identity. A probe is slow if the host is down, so it runs in the background.
 //!
-//! A process reads its configuration once. A node that an operator has removed since is therefore not missed.
+//! A process reads its configuration once. A node that an operator has removed since then may still be listed, and is
+//! not reported as missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +17,7 @@ use warren_broker::membership::formation::{self, Peer};
 
 use crate::Process;
 
-/// Interval between questions to the entries that were never found in the cluster.
+/// Interval between probes of the configured nodes that have never been seen in the cluster.
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How a node's cluster falls short of the node's configuration.
@@ -61,8 +62,8 @@ impl Roster {
         let unfound = listed.iter().map(|entry| entry.name.clone()).filter(|name| !self.found.contains(name));
         let (separate, mut absent): (Vec<_>, Vec<_>) = unfound.partition(|name| self.elsewhere.contains_key(name));
 
-        // In a cluster of the listed size, a silent entry is a node that was replaced, or a member that is down and is
-        // listed under another name.
+        // Report no absent nodes once the cluster has had the listed size. An entry that does not reply is then a node
+        // that was replaced, or a member that is down and is listed under another name.
         if self.peak_size >= listed.len().max(2) {
             absent.clear();
         }
@@ -79,7 +80,8 @@ impl SharedRoster {
     }
 }
 
-/// Follows the members, and asks the listed nodes that are none. Runs for as long as the node serves clients.
+/// Tracks the cluster's members, and probes the configured nodes that are not among them. Runs for as long as the node
+/// serves clients.
 #[warren_env::boxed]
 pub async fn keep_roster(process: Arc<dyn Process>) {
     let Ok(broker) = process.broker() else { return };

@@ -14,7 +14,7 @@ use crate::standby::State;
 
 /// The fewest voters that survive the loss of one.
 const REDUNDANT: usize = 3;
-/// Queues that a disk alarm names.
+/// The most queues that the finding for a disk alarm lists by name.
 const MAX_HOLDERS: usize = 5;
 /// A standby's lag from which it counts as behind. An election on either side takes a few seconds.
 const MAX_STANDBY_LAG_SECONDS: f64 = 30.0;
@@ -25,7 +25,7 @@ impl Health {
         self.findings_in(&|_| true)
     }
 
-    /// The same without the queues of virtual hosts that are not visible.
+    /// All findings, leaving out the queues of virtual hosts that `is_visible` rejects.
     pub fn findings_in(&self, is_visible: &dyn Fn(&str) -> bool) -> Vec<Finding> {
         let mut rules = Rules { health: self, is_visible, found: Vec::new() };
         for node in &self.nodes {
@@ -346,7 +346,8 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// The running nodes by what `describe` says of them. Nodes with equal configurations share a finding.
+    /// Groups the running nodes by the text that `describe` returns for their shortfall, so that nodes with the same
+    /// text share a finding.
     fn by_shortfall(&self, describe: impl Fn(&Shortfall) -> Option<String>) -> BTreeMap<String, Vec<&'a Node>> {
         let mut nodes: BTreeMap<String, Vec<&'a Node>> = BTreeMap::new();
         for node in self.health.running() {
@@ -425,7 +426,8 @@ impl<'a> Rules<'a> {
 
         let is_behind = |group: &Group| group.member(node.id).is_some_and(Member::is_behind);
         let is_damaged = |group: &Group| node.signs().is_some_and(|signs| signs.damaged.contains(&group.group.0));
-        // The signs are older than the replica's report, and most repairs take a moment.
+        // Report damage only if the replica is also behind. The node listed its damaged groups earlier in the survey,
+        // and a repair may have finished since.
         let damaged = self.groups(|group| is_behind(group) && is_damaged(group));
         if let Some(first) = damaged.first() {
             let reason = format!("Replicas on node {name} have damaged entries, which no peer has replaced yet.");
@@ -538,7 +540,8 @@ impl<'a> Rules<'a> {
             self.add(Problem::AtRisk, &[], &weakened, reason.to_owned(), remedy, status_command(first));
         }
 
-        // Two replicas are what a removed node leaves behind. Mirrors follow their policy instead.
+        // Find quorum queues and streams with two replicas, as the removal of a node leaves them. Mirrored queues are
+        // skipped, because their policy sets their size.
         let has_shrunk = |group: &Group| {
             let can_grow = matches!(group.id.queue_kind, Some(QueueKind::Quorum | QueueKind::Stream));
             can_grow && group.members.len() == 2 && health.nodes.len() >= REDUNDANT
@@ -580,7 +583,7 @@ fn status_command(group: &GroupName) -> String {
     format!("warren {verb} -p {} {}", quoted(vhost), quoted(&group.name))
 }
 
-/// Clients choose these names, and operators paste the command into a shell.
+/// Quotes a name for a shell. Clients choose the names, and operators paste the command into a shell.
 pub(super) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }

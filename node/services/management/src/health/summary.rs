@@ -1,4 +1,4 @@
-//! The model by node, by link and by replica that catches up.
+//! Views of the health model: node summaries, links between nodes, and replicas that are catching up.
 
 use std::cmp::Reverse;
 
@@ -14,7 +14,7 @@ pub struct NodeSummary {
     pub name: String,
     /// Whether it is reachable.
     pub running: bool,
-    /// The same in more detail.
+    /// How the node answered the survey.
     pub state: NodeState,
     /// Warren's version, if it replied.
     pub version: Option<String>,
@@ -34,13 +34,13 @@ pub struct NodeSummary {
     pub max_lag: u64,
     /// Queues that only this node has. They are unavailable while it is stopped.
     pub unreplicated_queues: usize,
-    /// The first of those that are not exclusive.
+    /// The first few unreplicated queues that are not exclusive.
     pub unreplicated: Vec<GroupName>,
     /// Whether every group has a connected majority of up-to-date members without it.
     pub safe_to_stop: bool,
-    /// Groups that do not.
+    /// The number of groups that would lack such a majority without this node.
     pub critical_count: usize,
-    /// The first of them.
+    /// The names of the first few groups that `critical_count` counts.
     pub critical: Vec<GroupName>,
 }
 
@@ -49,7 +49,7 @@ pub struct NodeSummary {
 pub struct Link<'a> {
     /// The node that dials.
     pub from: &'a str,
-    /// The other one.
+    /// The node that is dialled.
     pub to: &'a str,
     /// `direct`, `relayed` or `down`.
     pub state: &'static str,
@@ -67,7 +67,7 @@ pub struct CatchingUp<'a> {
     pub node: &'a str,
     /// The log index that it has applied.
     pub applied: u64,
-    /// The one that it has to reach.
+    /// The log index that the replica must reach to be up to date.
     pub target: u64,
     /// What it lacks of a stream's history.
     pub missing_bytes: u64,

@@ -107,7 +107,8 @@ async fn nodes(process: &dyn Process, broker: &Broker) -> Vec<Node> {
     peers::all(broker).into_iter().map(node).collect()
 }
 
-/// `None` if the queue was deleted meanwhile, or is not replicated.
+/// Builds a group's model from the reports of its replicas. Returns `None` if the queue was deleted meanwhile, or is
+/// not replicated.
 fn group(broker: &Broker, nodes: &[Node], replicas: &Replicas, group: GroupId, target: u64) -> Option<Group> {
     let (name, mut hosts, local) = if group == GroupId::METADATA {
         (GroupName::metadata(), peers::all(broker), broker.metadata().host().and_then(|host| host.status(group)))
@@ -117,7 +118,7 @@ fn group(broker: &Broker, nodes: &[Node], replicas: &Replicas, group: GroupId, t
         (GroupName::of(queue), queues::hosts(queue), broker.queues().status(group))
     };
 
-    // Records lag behind a change of members, and the quorum goes by the group's own list.
+    // Add the voters from the Raft membership. It decides the quorum, and the metadata record may lag behind it.
     for voter in local.iter().flat_map(|status| status.membership.voters()) {
         if !hosts.contains(&voter.node) {
             hosts.push(voter.node);
@@ -134,7 +135,8 @@ fn group(broker: &Broker, nodes: &[Node], replicas: &Replicas, group: GroupId, t
                 .find(|node| node.id == id)
                 .map_or_else(|| broker.transport().name_of(id), |node| node.name.clone()),
             state: report.as_ref().map_or_else(|| RaftState::unreported(broker, id), |report| report.state),
-            // Either of the two may not have applied a promotion yet.
+            // Count the member as a voter if this node or the member itself says so, since either may not have applied
+            // its promotion yet.
             voter: votes_here.max(report.as_ref().and_then(|report| report.voter)).unwrap_or(true),
             lag: None,
             up_to_date: false,
@@ -145,7 +147,8 @@ fn group(broker: &Broker, nodes: &[Node], replicas: &Replicas, group: GroupId, t
     Some(Group::new(group, name, hosts.into_iter().map(member).collect(), target))
 }
 
-/// Whether a group may look better in a moment, although no further node replies.
+/// Whether the group is worth polling again: a member is behind or still missing from its node's reply, or a majority
+/// is online but has no leader yet.
 fn may_settle(group: &Group, replying: &[NodeId]) -> bool {
     let is_late = |member: &Member| member.is_behind() || (member.report.is_none() && replying.contains(&member.id));
     group.members.iter().any(is_late) || (group.leader.is_none() && group.has_majority_online())

@@ -3,7 +3,8 @@
 use warren_broker::Broker;
 use warren_metastore::records::Parameter;
 
-/// Their parameters, by virtual host. Global parameters make no link, so they do not count.
+/// The parameters with a URI that cannot be decrypted, sorted by virtual host. Global parameters are skipped, because
+/// they start no link.
 pub(super) fn undecryptable(broker: &Broker) -> Vec<Parameter> {
     let view = broker.metadata().projections().load();
     let mut found = Vec::new();

@@ -8,7 +8,8 @@ use warren_broker::events::{Category, PendingEntry};
 /// One thing that happened.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Entry {
-    /// By the node's clock, in UTC with microseconds. Its width is fixed, so times compare as text.
+    /// The time of the event by the node's clock, in UTC with microseconds. Its width is fixed, so times compare as
+    /// text.
     pub time: String,
     /// The node that recorded it.
     pub node: String,
@@ -16,7 +17,7 @@ pub struct Entry {
     pub category: String,
     /// Such as `queue.purged`.
     pub event: String,
-    /// Who did it; `None` for what just happened.
+    /// The user who caused the event, or `None` if no user did.
     pub user: Option<String>,
     /// The virtual host of what was affected.
     pub vhost: Option<String>,

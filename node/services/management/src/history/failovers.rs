@@ -12,17 +12,18 @@ use warren_proto::ids::{GroupId, NodeId};
 use crate::peers;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A failover is over once no further queue has come for this long. A split vote takes a second round.
+/// A failover counts as finished once this node has taken over no queue for this long. The wait allows for a second
+/// election after a split vote.
 const QUIET: Duration = Duration::from_secs(2);
 /// Queues that the summary names.
 const MAX_NAMED: usize = 5;
 
-/// The queues that came from one node in a row.
+/// The queues that this node took over from one peer in quick succession.
 struct Takeover {
     queues: usize,
     first: Vec<GroupId>,
     last_at: Instant,
-    /// The node was out of reach meanwhile. Otherwise it has handed its queues over, as in a rebalance.
+    /// Whether the peer was unreachable during the takeover. If not, it handed its queues over, as in a rebalance.
     has_failed: bool,
 }
 

@@ -9,7 +9,7 @@ use super::entry::{Entry, format_time};
 use crate::{Code, Error, Result};
 
 const DEFAULT_LIMIT: usize = 100;
-/// Keeps a node's reply to a few MiB. Readers page with `until`.
+/// The most entries that one request may ask for. This keeps a node's reply to a few MiB. Readers page with `until`.
 const MAX_LIMIT: usize = 1000;
 
 /// Conditions that an entry must all meet.
@@ -21,11 +21,11 @@ pub struct Filter {
     user: Option<String>,
     vhost: Option<String>,
     node: Option<String>,
-    /// In lower case.
+    /// Text that the entry must contain, in lower case.
     search: Option<String>,
-    /// Inclusive, in the form of [`Entry::time`].
+    /// The earliest time, inclusive, in the form of [`Entry::time`].
     since: Option<String>,
-    /// Exclusive.
+    /// The latest time, exclusive.
     until: Option<String>,
     pub(super) limit: usize,
 }
@@ -59,7 +59,7 @@ impl Filter {
         })
     }
 
-    /// Narrows it to one category; `None` if it asks for another.
+    /// Narrows the filter to `category`. Returns `None` if the filter already selects a different one.
     pub fn within(self, category: Category) -> Option<Self> {
         self.selects_category(category).then_some(Filter { category: Some(category.name().to_owned()), ..self })
     }
@@ -93,7 +93,7 @@ impl Filter {
     }
 }
 
-/// An operation on several virtual hosts lists them among its details.
+/// Whether an entry is about `vhost`. An operation on several virtual hosts lists them among its details.
 fn concerns(entry: &Entry, vhost: &str) -> bool {
     let listed = entry.details.get("vhosts").and_then(Value::as_array);
     entry.vhost.as_deref() == Some(vhost) || listed.is_some_and(|listed| listed.iter().any(|name| name == vhost))

@@ -12,7 +12,7 @@ use warren_raft::transport::{PeerEvent, PeerStatus};
 
 use crate::peers;
 
-/// Relays and the leader change without an event.
+/// Interval between polls of the relays and the metadata leader, whose changes raise no event.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What was last recorded of a peer.
@@ -29,9 +29,11 @@ pub(super) async fn watch(broker: Arc<Broker>) {
         let members = peers::all(&broker);
         known.retain(|node, _| members.contains(node));
         for node in members.into_iter().filter(|node| *node != broker.me()) {
-            // A peer is suspected until it is first heard, which is no news.
+            // Start from `Suspected`, the status of every peer before its first heartbeat, so that this is not recorded
+            // as a change.
             let peer = known.entry(node).or_insert(Peer { status: PeerStatus::Suspected, relays: Vec::new() });
-            // Events that wait are older than the present status, and go first.
+            // Record the current status only when no events are queued, because queued events are older and must be
+            // recorded first.
             if events.is_empty() {
                 peer.set_status(&broker, node, broker.transport().status(node));
                 peer.check_link(&broker, node);
@@ -75,7 +77,8 @@ impl Peer {
     }
 
     fn check_link(&mut self, broker: &Broker, node: NodeId) {
-        // A peer that is out of reach or being redialled has no relays either, and its link is not direct for that.
+        // Skip a peer that is unreachable or being redialled: its empty list of relays would be mistaken for a direct
+        // link.
         let relays = broker.transport().relays_to(node);
         if !broker.transport().is_up(node) || !broker.transport().has_route(node) || relays == self.relays {
             return;

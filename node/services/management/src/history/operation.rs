@@ -1,4 +1,4 @@
-//! Entries for commands and requests whose effect the metadata does not show, or not with its user.
+//! History entries for commands and requests that change no metadata, or whose change does not name the user.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,12 +13,12 @@ use warren_env::time::Instant;
 /// An argument with one of these words in its name may hold a secret or a part of a message.
 const SECRET_WORDS: [&str; 10] =
     ["password", "passphrase", "secret", "token", "url", "uri", "json", "pem", "header", "payload"];
-/// A longer pause between two like operations begins a new series.
+/// Repeats of an operation form a series. A pause longer than this starts a new series.
 const SERIES_GAP: Duration = Duration::from_secs(600);
 /// Series that a node remembers, at about 40 bytes each.
 const MAX_SERIES: usize = 4096;
 
-/// What somebody did. One that failed is recorded too, since it may have done a part of its work.
+/// An action of a user, for the history. A failed action is recorded too, since it may have done a part of its work.
 #[derive(Debug)]
 pub struct Operation {
     event: String,
@@ -31,7 +31,7 @@ pub struct Operation {
 pub enum Repeats {
     /// It is kept among the routine entries.
     Routine,
-    /// It has nothing to add to the first one.
+    /// The repeat is not recorded.
     Omitted,
 }
 
@@ -50,8 +50,8 @@ impl Operation {
         Operation { event: event.to_owned(), user: user.to_owned(), fields: Map::new() }
     }
 
-    /// Adds an argument, unless it is null. Of documents, only lists of texts are kept. Another document, or an argument
-    /// whose name suggests a secret, is only named in the field `omitted`.
+    /// Adds an argument, unless it is null. Scalars and lists of strings are stored with their value. Any other value,
+    /// or an argument whose name suggests a secret, is only named in the field `omitted`.
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         let value = value.into();
         let is_plain = match &value {
@@ -77,9 +77,11 @@ impl Operation {
         self.add_to(&broker.metadata().events().history, Importance::Notable);
     }
 
-    /// Records an operation that programs repeat all day, so that only the first of a series takes room from others.
-    /// A series has one event, user, virtual host and name. Gets also have one mode, so that one which removes messages
-    /// does not pass for a repeat of one which only looked.
+    /// Records an operation that programs repeat often. Only the first of a series is stored as notable, so that the
+    /// repeats do not evict other entries.
+    ///
+    /// The operations of a series share their event, user, virtual host, name and `ackmode`. The last keeps a get that
+    /// removes messages from counting as a repeat of a get that requeued them.
     pub fn record_in_series(self, broker: &Broker, repeats: Repeats) {
         let mut hasher = DefaultHasher::new();
         let subject = ["vhost", "vhosts", "name", "ackmode"].map(|name| self.fields.get(name).map(Value::to_string));
@@ -101,7 +103,7 @@ impl Operation {
 impl Series {
     fn continues(&self, series: u64, now: Instant) -> bool {
         let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Forgetting a series costs one more entry, and loses none.
+        // Clearing the map is safe: the next operation of each series is only recorded as a first one again.
         if latest.len() >= MAX_SERIES {
             latest.clear();
         }

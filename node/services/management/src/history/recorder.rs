@@ -17,7 +17,7 @@ use crate::{Code, Error, Result};
 /// The least `history.max_size`, at which a segment still has room for the largest entry.
 pub const MIN_SIZE: u64 = 256 << 10;
 
-/// Below the node's own directory.
+/// The history's directory, relative to the node's data directory.
 const DIRECTORY: &str = "history";
 /// Pause after a write, in which further entries gather.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
@@ -46,7 +46,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Writer {
-    /// Dropped entries that the history itself tells of.
+    /// The number of dropped entries that `history.dropped` entries have already reported.
     reported_drops: u64,
     is_failing: bool,
 }
@@ -88,7 +88,8 @@ impl Recorder {
         Recorder { shared, tasks }
     }
 
-    /// Stops watching the peers, which all seem to leave when this node does. Entries wait for [`Recorder::finish`].
+    /// Stops the background tasks, because during a shutdown every peer would be recorded as down. Later entries stay
+    /// in memory until [`Recorder::finish`].
     #[warren_env::boxed]
     pub async fn begin_shutdown(&self) {
         self.tasks.shutdown().await;
@@ -106,7 +107,8 @@ impl Recorder {
 
 impl Shared {
     async fn flush(self: &Arc<Self>) {
-        // The lock moves into the work, so a disk that hangs holds one thread however many callers give up.
+        // Move the lock into the blocking task, so that a hung disk ties up only one thread, however many callers time
+        // out.
         let mut writer = Arc::clone(&self.writer).lock_owned().await;
         let shared = Arc::clone(self);
         let _ = warren_env::blocking::spawn(move || shared.write_waiting(&mut writer)).await;
@@ -130,7 +132,8 @@ impl Shared {
             writer.is_failing = stored.is_err();
         }
 
-        // Not while writes fail: this entry would be dropped too, and cause the next one.
+        // Report dropped entries only while writes succeed. Otherwise the report would be dropped too, and cause
+        // another report.
         let unreported = history.dropped() - writer.reported_drops;
         if unreported > 0 && !writer.is_failing {
             writer.reported_drops += unreported;

@@ -10,7 +10,7 @@ use super::{Entry, Filter};
 
 /// A category has at least so many segments, so that deleting one loses a quarter of it at most.
 const MIN_SEGMENTS: u64 = 4;
-/// Readers hold a whole segment in memory.
+/// The largest segment. It is small because a reader loads a whole segment into memory.
 const MAX_SEGMENT_BYTES: u64 = 1 << 20;
 
 struct Segment {
@@ -18,7 +18,8 @@ struct Segment {
     bytes: u64,
 }
 
-/// The files are its only state, so it needs no recovery after a crash or an error. It allows one writer at a time.
+/// The history's segment files. They are the store's only state, so it needs no recovery after a crash or an error. It
+/// allows one writer at a time.
 pub(super) struct Store {
     directory: PathBuf,
     category_bytes: u64,
@@ -86,7 +87,8 @@ impl Store {
         let mut file = File::options().create(true).append(true).mode(0o600).open(path)?;
         file.write_all(text.as_bytes())?;
 
-        // Clients cause these all day, and their syncs would compete with those of messages.
+        // Skip the sync for categories that clients produce constantly, since it would compete with the syncs of
+        // messages.
         if self.syncs && !matches!(category, Category::Topology | Category::Login | Category::Routine) {
             file.sync_data()?;
             if segment.bytes == 0 {

@@ -22,7 +22,7 @@ fn texts(properties: &mut Properties) -> [(&'static str, &mut Option<ShortStr>);
     ]
 }
 
-/// Unknown keys are ignored.
+/// Parses message properties from JSON. Unknown keys are ignored, and a null in the headers is an error.
 pub fn parse(json: &Value) -> Result<Properties> {
     if json["headers"].as_object().is_some_and(|headers| headers.values().any(has_null)) {
         return Err(Error::new(Code::Invalid, "null_not_allowed: properties.headers has a null"));
@@ -30,7 +30,7 @@ pub fn parse(json: &Value) -> Result<Properties> {
     parse_with_nulls(json)
 }
 
-/// The same for what [`render`] wrote, in which a null header is one without a value.
+/// Like [`parse`], but accepts null headers, which [`render`] writes for headers without a value.
 pub fn parse_with_nulls(json: &Value) -> Result<Properties> {
     let not_int = |error: Error| Error::new(error.code, format!("not_int: {error}"));
     let byte = |value: &Value| u8::try_from(value.as_u64()?).ok();
@@ -83,7 +83,7 @@ fn binary_as_text(value: &FieldValue) -> FieldValue {
     }
 }
 
-/// No properties are an empty array, as in RabbitMQ.
+/// Converts properties to a JSON object. If none is set, the result is an empty array, as in RabbitMQ.
 pub fn render(mut properties: Properties) -> Value {
     let others = [
         ("headers", properties.headers.as_ref().map(field_json::object)),

@@ -17,7 +17,7 @@ use super::{CONFIRM_TIMEOUT, open_session, properties};
 use crate::{Code, Error, Result};
 
 const TICK: Duration = Duration::from_millis(100);
-/// Properties reach a consumer in one frame, which has 128 KiB by default.
+/// The size limit of the encoded properties. They must reach a consumer in one frame, which has 128 KiB by default.
 const MAX_PROPERTIES: usize = 127 << 10;
 
 /// A message to publish.
@@ -33,7 +33,8 @@ pub struct Publication<'a> {
     pub payload: Bytes,
 }
 
-/// Publishes with the caller's permissions. Returns once all queues have confirmed, and whether there was any.
+/// Publishes with the caller's permissions. Waits until all queues have confirmed, and returns whether the message was
+/// routed to any.
 #[warren_env::boxed]
 pub async fn publish(broker: &Arc<Broker>, caller: &Context, publication: Publication<'_>) -> Result<bool> {
     broker.check_not_standby(&caller.vhost)?;

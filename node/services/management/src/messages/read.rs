@@ -21,7 +21,7 @@ use crate::{Code, Error, Progress, Result, peers, queues};
 /// A fetch takes no further message once it holds this many bytes or has run this long.
 const GET_BYTES: usize = 32 << 20;
 const GET_TIME: Duration = Duration::from_secs(10);
-/// About what the view of an empty message takes.
+/// The approximate size of a message's JSON view without its payload.
 const VIEW_BYTES: usize = 1024;
 
 /// How payloads are shown.
@@ -106,7 +106,7 @@ pub async fn peek_for_peer(broker: &Broker, request: &Request) -> Result<Vec<Val
     let messages = broker.peek_local(&queue, offset as usize, count as usize).await.ok_or_else(unavailable)?;
     let mut views = Vec::new();
     for (position, message) in (offset..).zip(messages) {
-        // Consumed while it was being read.
+        // Skip a message that was consumed while it was being read.
         let Body::Here(container) = message.body else { continue };
         let counts =
             if queues::is_replicated(&queue) { (message.acquired_count, message.delivery_count) } else { (0, 0) };

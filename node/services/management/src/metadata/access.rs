@@ -137,7 +137,7 @@ pub async fn set_permissions_globally(broker: &Broker, actor: &Actor, grant: Per
     for vhost in Vhost::list(&broker.metadata().tree())? {
         let grant = Permission { vhost: Arc::clone(&vhost.name), ..grant.clone() };
         match broker.accounts().set_permissions(actor, grant).await.map_err(Error::from) {
-            // One that was deleted meanwhile needs none.
+            // Skip a virtual host that was deleted meanwhile.
             Ok(()) | Err(Error { code: Code::NoSuchVhost, .. }) => {}
             Err(error) => return Err(error),
         }

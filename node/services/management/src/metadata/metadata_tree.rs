@@ -64,7 +64,8 @@ fn summary(path: &Path, node: &Node) -> Value {
     })
 }
 
-/// Only fields with names are shown, never a payload's bytes, which may be a password's hash or a retained message.
+/// The named fields of a record, with secrets masked. The raw payload is never shown, since it may be a password's hash
+/// or a retained message.
 fn fields(payload: &Payload) -> Option<Map<String, Value>> {
     let (_, named) = described(payload)?;
     let shown = named.into_iter().map(|(name, value)| match (name, value) {

@@ -1,4 +1,5 @@
-//! Finds the keys of a policy that do nothing on what it names, or that keep it from applying at all.
+//! Finds policy keys that have no effect on the matching queues and exchanges, or that keep the policy from applying at
+//! all.
 
 use warren_broker::Broker;
 use warren_broker::policy::{Kind, QuorumSettings, dead_letters_rejected, predates_options};
@@ -8,7 +9,8 @@ use warren_queues::quorum::Config;
 
 use Target::{Classic, Exchange, Quorum, Stream};
 
-/// Names that one call matches against patterns. Beyond them, a policy is judged by its `apply-to` alone.
+/// The most queue names that one call matches against patterns. After that, policies are checked by their `apply-to`
+/// alone.
 const MAX_MATCHES: usize = 200_000;
 
 /// What a policy can apply to.
@@ -39,7 +41,7 @@ impl Target {
         }
     }
 
-    /// Whether it would take a policy with this `apply-to` and these keys, if the name matched.
+    /// Whether this type of target would accept a policy with this `apply-to` and these keys, if the name matched.
     fn takes(self, apply_to: &ApplyTo, definition: Definition) -> bool {
         let policies =
             Policies::default().with_draft(Policy { apply_to: apply_to.clone(), definition, ..Policy::default() });
@@ -47,7 +49,7 @@ impl Target {
         applied.policy.is_some()
     }
 
-    /// Whether it acts on a key of a policy that it has taken.
+    /// Whether `key` has an effect on this type of target, given that the policy applies.
     fn acts_on(self, key: &str) -> bool {
         match key {
             "max-in-memory-bytes" | "max-in-memory-length" | "queue-mode" | "queue-version" => false,
@@ -63,7 +65,7 @@ impl Target {
     }
 }
 
-/// A policy that does less than it says.
+/// A policy that is partly or wholly without effect.
 #[derive(Debug)]
 pub struct Ineffective {
     /// Its virtual host.
@@ -77,7 +79,7 @@ pub struct Ineffective {
 }
 
 impl Ineffective {
-    /// A sentence without its full stop.
+    /// Describes the problem in one sentence, without a final full stop.
     pub fn describe(&self) -> String {
         let noun = if self.kind == Kind::Operator { "Operator policy" } else { "Policy" };
         format!("{noun} '{}' in vhost '{}' {}", self.name.escape_debug(), self.vhost.escape_debug(), self.reason)
@@ -89,7 +91,7 @@ impl Ineffective {
     }
 }
 
-/// Judges all policies and operator policies.
+/// Finds the ineffective policies and operator policies of all virtual hosts.
 pub fn all(broker: &Broker) -> Vec<Ineffective> {
     let view = broker.metadata().projections().load();
     let mut vhosts: Vec<&str> = view.vhosts().map(|vhost| &*vhost.name).collect();
@@ -128,7 +130,8 @@ fn judge(view: &View, kind: Kind, policy: &Policy, budget: &mut usize) -> Option
     targets.retain(|target| target.takes(&policy.apply_to, Definition::new()));
     targets.retain(|target| kind == Kind::Policy || *target != Exchange);
 
-    // Most policies suit every type of queue that they allow, and then no name needs matching.
+    // Match queue names only if the policy is ineffective on some queue type that it allows. Most policies are not,
+    // which saves the matching.
     let has_doubt = |target: &Target| *target != Exchange && reason(policy, &[*target]).is_some();
     let vhost = view.vhost(&policy.vhost)?;
     if targets.iter().any(has_doubt)
@@ -142,7 +145,8 @@ fn judge(view: &View, kind: Kind, policy: &Policy, budget: &mut usize) -> Option
             declared.any(|queue| selecting.of_queue(&queue.name, queue.kind).policy.is_some())
         };
         let named: Vec<Target> = warren_env::blocking::in_place(|| targets.iter().copied().filter(is_named).collect());
-        // A policy that names no queue yet may be meant for any type.
+        // Keep only the queue types that the pattern matches. If it matches no queue yet, keep all, since it may be
+        // meant for any type.
         if !named.is_empty() {
             targets.retain(|target| *target == Exchange || named.contains(target));
         }
@@ -154,7 +158,8 @@ fn judge(view: &View, kind: Kind, policy: &Policy, budget: &mut usize) -> Option
     Some(Ineffective { vhost: policy.vhost.to_string(), kind, name: policy.name.to_string(), reason })
 }
 
-/// What is wrong with a policy whose `reject-publish-dlx` was set before quorum queues had it, if it names such a queue.
+/// Reports a policy that set `reject-publish-dlx` before quorum queues supported it, if the policy matches a quorum
+/// queue of that time. Such a queue still drops its head.
 fn outdated_overflow(view: &View, policy: &Policy, budget: &mut usize) -> Option<String> {
     if !dead_letters_rejected(&policy.definition) || policy.rejects_in_older_queues() {
         return None;
@@ -196,8 +201,8 @@ const DEPENDENTS: [Dependent; 2] = [
     },
 ];
 
-/// What is wrong with a policy that has a [`Dependent`] which works on none of its quorum queues. The other settings may
-/// come from a queue's arguments or its other policy, so each queue is asked.
+/// Reports a [`Dependent`] value that works on none of the policy's quorum queues. Each queue's effective settings are
+/// checked, because the prerequisites may come from its arguments or from its other policy.
 fn missing_prerequisite(view: &View, kind: Kind, policy: &Policy, budget: &mut usize) -> Option<String> {
     let is_set = |dependent: &&Dependent| {
         policy.definition.get(dependent.key).is_some_and(|value| dependent.values.iter().any(|one| value == *one))
@@ -219,7 +224,7 @@ fn missing_prerequisite(view: &View, kind: Kind, policy: &Policy, budget: &mut u
     Some(format!("sets {key} without effect on quorum queues that lack {needs}"))
 }
 
-/// What is wrong with a policy that names these targets.
+/// Explains why the policy is ineffective on these types of target, if it is.
 fn reason(policy: &Policy, targets: &[Target]) -> Option<String> {
     let Policy { apply_to, definition, .. } = policy;
     let (taking, refusing): (Vec<Target>, Vec<Target>) =

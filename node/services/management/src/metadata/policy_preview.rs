@@ -33,7 +33,7 @@ pub struct Match {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PolicyEffect {
-    /// It does.
+    /// The policy takes effect.
     Applies,
     /// Another policy comes first.
     Outranked,

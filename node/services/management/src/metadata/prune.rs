@@ -1,5 +1,5 @@
-//! Deletions for `warren migrate`. It decides from exported definitions, so these refuse to destroy what an export does
-//! not show: messages, consumers and exclusive queues.
+//! Deletions for `warren migrate`. That tool sees only exported definitions, so these functions refuse to destroy what
+//! an export does not show: messages, consumers and exclusive queues.
 
 use std::time::Duration;
 
@@ -68,7 +68,8 @@ pub async fn exchange(broker: &Broker, actor: &Actor, vhost: &str, name: &str, t
         return Err(Error::new(Code::Invalid, "an exclusive queue is bound to it"));
     }
 
-    // MQTT's exchange can have delayed messages whatever its type.
+    // Look for a holding queue whatever the exchange's type, because the MQTT exchange can have one for delayed
+    // messages.
     let holding = metadata.queue_target(vhost, &exchange.hold().unwrap_or(Hold::Delay).queue_name(name));
     if let Some(queue) = &holding {
         require_empty(broker, queue, timeout).await?;

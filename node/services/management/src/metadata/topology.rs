@@ -67,7 +67,8 @@ pub fn exchange_outlines(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInf
         internal: exchange.internal,
         arguments: Value::Null,
         policy: broker.metadata().exchange_policies(vhost, &exchange.name).policy.map(|policy| policy.name.to_string()),
-        // That of MQTT can have one whatever its type.
+        // Look for a holding queue whatever the exchange's type, because the MQTT exchange can have one for delayed
+        // messages.
         holding_queue: Some(exchange.hold().unwrap_or(Hold::Delay).queue_name(&exchange.name))
             .filter(|name| broker.metadata().queue_target(vhost, name).is_some()),
         messages_delayed: None,

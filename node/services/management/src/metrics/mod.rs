@@ -19,7 +19,7 @@ use crate::health::{Health, NodeSummary, Problem};
 use crate::standby::{Lag, State, drill_lag_seconds};
 use crate::{Process, Result, peers};
 
-/// One of a database's two sets of groups.
+/// The statistics of one of the node's two Raft databases: that of the metadata or that of the queues.
 pub struct Database {
     /// Its label.
     pub name: &'static str,
@@ -125,7 +125,7 @@ fn recent_history(page: &mut Page, broker: &Broker) {
 }
 
 fn certificates(page: &mut Page, process: &dyn Process) {
-    // Listeners may share a file.
+    // Collect the expiry times by file, because several listeners may share a certificate file.
     let mut ends = BTreeMap::new();
     for listener in process.listeners() {
         for file in listener.tls.iter().flat_map(|tls| [tls.certfile(), tls.cacertfile()]).flatten() {
@@ -218,7 +218,8 @@ pub fn write(page: &mut Page, process: &dyn Process, databases: &[Database]) -> 
     Ok(())
 }
 
-/// This node's alarms and what they go by, under RabbitMQ's names. What cannot be told has no sample.
+/// Writes this node's alarms, with their limits and measurements, under RabbitMQ's names. An unknown value has no
+/// sample.
 fn alarms(page: &mut Page, broker: &Broker) {
     let short = broker.alarms().own();
     let stats = broker.alarms().stats();
@@ -242,7 +243,8 @@ fn alarms(page: &mut Page, broker: &Broker) {
     }
 }
 
-/// Only virtual hosts with a quota have samples. All nodes report the same.
+/// Writes the limit and usage of each virtual host that has a quota. The values are cluster-wide, so all nodes report
+/// the same.
 fn quotas(page: &mut Page, broker: &Broker) {
     let quotas = broker.quotas().all();
     let label = |vhost: &str| labels(&[("vhost", vhost)]);

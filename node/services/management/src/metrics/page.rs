@@ -9,7 +9,7 @@ use warren_raft::histogram::Histogram;
 
 /// A metric of an object: name, help and value.
 pub type Column<T> = (&'static str, &'static str, fn(&T) -> u64);
-/// The same for a value of a meter.
+/// A counter that is read from a meter: name, help and metric.
 pub type Counter = (&'static str, &'static str, Metric);
 /// An object with its labels.
 pub type Row<T> = (String, T);
@@ -21,7 +21,7 @@ pub fn labels(pairs: &[(&str, &str)]) -> String {
     format!("{{{}}}", pairs.join(","))
 }
 
-/// The text of one scrape. Of several metrics with one name, it has the first.
+/// The text of one scrape. If a metric name is written twice, only the first is kept.
 pub struct Page {
     /// Goes before the names of the metrics that follow.
     pub prefix: &'static str,
@@ -71,7 +71,8 @@ impl Page {
         }
     }
 
-    /// The samples of one histogram. Its buckets end at 2 to the `exponents`; `scale` of its values make one unit.
+    /// Writes one histogram, with a bucket bound of 2^e for each e in `exponents`. The bounds and the sum are divided
+    /// by `scale`.
     pub fn histogram(
         &mut self,
         name: &str,

@@ -67,7 +67,7 @@ pub struct NodeFacts {
     cpu_cores: usize,
     listeners: Vec<ListenerInfo>,
     rabbitmq_version: String,
-    /// Warren 0.1 sends none.
+    /// Warren's own version. Warren 0.1 does not report it.
     pub(crate) product_version: Option<String>,
     pub(crate) ready: bool,
     partitions: Vec<String>,

@@ -9,7 +9,7 @@ use warren_metastore::projections::ResourcePattern;
 
 use crate::{Actor, Code, Error, Result};
 
-/// Bytes at which a chunk takes no further event.
+/// A chunk is sent once it has reached this many bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 /// Only a send shows that the reader has left, so an empty chunk is sent after this long without an event.
 const KEEPALIVE: Duration = Duration::from_secs(1);

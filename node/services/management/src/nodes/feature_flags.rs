@@ -91,7 +91,8 @@ pub async fn list(broker: &Broker) -> Vec<FlagInfo> {
 pub async fn deprecated(broker: &Broker) -> Vec<DeprecatedInfo> {
     let features = broker.feature_flags().states().await.into_iter().filter_map(|(feature, state)| {
         let (phase, is_denied) = if feature.name == CLASSIC_QUEUE_MIRRORING {
-            // Its flag is enabled in every cluster, because `khepri_db` depends on it.
+            // Ignore the state of the mirroring flag: it is enabled in every cluster, because `khepri_db` depends on
+            // it.
             (Phase::PermittedByDefault, !broker.feature_flags().permits_mirroring())
         } else {
             // Enabling a deprecated feature's flag denies the feature.
@@ -112,7 +113,8 @@ pub async fn deprecated(broker: &Broker) -> Vec<DeprecatedInfo> {
 /// The names of the deprecated features that are in use.
 pub fn used_features(broker: &Broker) -> Vec<String> {
     let mut used = broker.feature_flags().used_features();
-    // The flags must not learn of this use: a node does not start while a feature with an enabled flag is used.
+    // Detect mirroring here and not in the feature flags. Its flag is always enabled, and a node refuses to start if
+    // the flags find such a deprecated feature in use.
     let view = broker.metadata().projections().load();
     if view.vhosts().filter_map(|vhost| view.vhost(&vhost.name)).any(|vhost| vhost.policies().mirror())
         || view.queues().any(|queue| queue.kind == QueueKind::Classic && queue.is_replicated())

@@ -21,10 +21,10 @@ use crate::{Actor, Code, Error, Progress, Result, peers};
 pub const COMMAND: &str = "forget_cluster_node";
 /// The flag that stands for [`LastReplica::Delete`] in the admin protocol.
 pub const RESETS: &str = "resets";
-/// A node whose app is stopped votes for its removal until it has not been asked to for this long.
+/// How long a node whose app is stopped keeps voting for its own removal after the latest request to do so.
 pub const VOTE_LEASE: Duration = Duration::from_secs(15);
 const VOTE_RENEWAL: Duration = Duration::from_secs(1);
-/// How long that node may take to open its databases, and the interval between looks at whether it has.
+/// How long the node that is being removed may take to open its databases for voting, and how often that is polled.
 const VOTER_START_TIMEOUT: Duration = Duration::from_secs(120);
 const VOTER_POLL: Duration = Duration::from_millis(100);
 /// Most queues that an error message names.
@@ -53,7 +53,7 @@ pub(crate) fn request(name: &str, last: LastReplica) -> Request {
 /// What a removal has done. One that fails may have deleted queues too.
 #[derive(Debug)]
 pub struct Forgotten {
-    /// Names the durable queues that went with the node.
+    /// Names the durable queues that were deleted with the node.
     pub warnings: Vec<String>,
     /// Whether the node is removed.
     pub result: Result<()>,
@@ -73,7 +73,8 @@ pub async fn forget(
     let mut held = only_on(broker, name).await;
     let result = remove_with_vote(broker, name, last, timeout, progress).await;
 
-    // A removal that succeeds may have spared a queue too, if that has gained a replica meanwhile.
+    // Report only the queues that are really gone. Even a successful removal spares a queue that has gained another
+    // replica meanwhile.
     if !held.is_empty() && (catch_up(broker).await || result.is_err()) {
         held.retain(|queue| !broker.metadata().has_queue(queue.group));
     }
@@ -91,7 +92,8 @@ pub async fn plan(broker: &Broker, actor: &Actor, name: &str) -> Result<Vec<Stri
     let refusal = |reason: String| format!("it would be refused now: {reason}");
     let blocking = replicated.iter().take(NAMED).map(|queue| format!("{}: {}", describe(queue), MemberError::LastNode));
     warnings.extend(blocking.map(refusal));
-    // Without a leader the check would only time out, although the node's own vote may make a majority.
+    // Skip the check without a metadata leader, since it would only time out. The removal may still succeed, because
+    // the removed node's own vote may complete a majority.
     if !broker.metadata().reaches_leader() {
         warnings.push("the metadata has no leader, so this node may not know all queues".to_owned());
     } else if let Err(error) = broker.node_removal().check_forgettable(name).await {
@@ -100,7 +102,7 @@ pub async fn plan(broker: &Broker, actor: &Actor, name: &str) -> Result<Vec<Stri
     Ok(warnings)
 }
 
-/// A warning for each durable queue that goes with a node's data. The `verb` is `was` or `would be`.
+/// A warning for each durable queue that is deleted with a node's data. The `verb` is `was` or `would be`.
 pub fn name_deleted<'a>(queues: impl Iterator<Item = &'a Queue>, verb: &str) -> Vec<String> {
     // An exclusive queue ends with its connection anyway.
     let durable = queues.filter(|queue| queue.durable && queue.exclusive_owner.is_none());
@@ -115,7 +117,7 @@ pub fn name_deleted<'a>(queues: impl Iterator<Item = &'a Queue>, verb: &str) -> 
     warnings
 }
 
-/// A queue as messages name it, on one line whatever its name.
+/// Names a queue for warnings and errors. The names are escaped, so the text stays on one line.
 pub fn describe(queue: &Queue) -> String {
     format!("queue '{}' in vhost '{}'", queue.name.escape_debug(), queue.vhost.escape_debug())
 }
@@ -135,12 +137,13 @@ async fn only_on(broker: &Broker, name: &str) -> Vec<Arc<Stored<Queue>>> {
     broker.node_removal().durable_queues_only_on(NodeId::of_name(name))
 }
 
-/// Returns whether this node's metadata is current. The other node of a cluster of two has no majority to ask.
+/// Waits for this node's metadata to be current, and returns whether it is. This fails without a majority, as in a
+/// cluster of two with one node stopped.
 async fn catch_up(broker: &Broker) -> bool {
     broker.metadata().fence(LISTING_TIMEOUT).await.is_ok()
 }
 
-/// Has the node vote for its own removal, if a group needs that.
+/// Removes the node. If a group has no majority without it, first asks the node to vote for its own removal.
 async fn remove_with_vote(
     broker: &Arc<Broker>,
     name: &str,
@@ -225,7 +228,7 @@ async fn checked_leader(broker: &Broker, name: &str) -> Result<NodeId, ForgetErr
 async fn remove(broker: &Arc<Broker>, name: &str, last: LastReplica, progress: &Progress) -> Result<()> {
     let busy = |_| Error::new(Code::Unavailable, "another node is being removed from the cluster");
     let _guard = REMOVING.try_lock().map_err(busy)?;
-    // The node may be running and partitioned from this one only.
+    // Ask all peers whether they see the node: it may be running, and be partitioned from this node only.
     let seen =
         peers::ask::<bool>(broker, &peers::all(broker), LOCAL_SEES, Request::default().with("member", name)).await;
     if seen.iter().any(|(_, seen)| *seen) {

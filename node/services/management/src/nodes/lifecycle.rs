@@ -28,7 +28,7 @@ pub struct Expected {
     pub incarnation: u64,
     /// Its process id, which a restart keeps.
     pub pid: u32,
-    /// Names the durable queues that went with its data.
+    /// Names the durable queues that were deleted with the node's data.
     pub warnings: Vec<String>,
 }
 
@@ -134,7 +134,7 @@ async fn leave(process: &dyn Process, others: &[Peer], timeout: Duration) -> Res
             Ok(Some(reply)) => return Ok(serde_json::from_value(reply["warnings"].clone()).unwrap_or_default()),
             Ok(None) => why = format!("{}: malformed reply", peer.name),
             Err(CallError::Failed { code, message }) => match Error::from_wire(&code, message) {
-                // An earlier attempt got this far.
+                // An earlier attempt has already removed this node.
                 Error { cause: Some(Cause::NotMember), .. } => return Ok(Vec::new()),
                 error if error.code == Code::Timeout => return Err(error),
                 error => why = format!("{}: {error}", peer.name),

@@ -44,7 +44,8 @@ pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
     let mut drained = broker.maintenance().drained().lock().await;
     mark(broker).await?;
     tracing::info!(%actor, "entering maintenance mode");
-    // Shovels and links stop by themselves. Those that are connected to this node still need their confirms.
+    // Wait for shovels and federation links, which stop by themselves, before closing client connections. Those that
+    // are connected to this node still need their confirms.
     await_closed(|| broker.parameters().extension().is_none_or(|extension| extension.worker_states().is_empty())).await;
     let staying = shut_out_clients(process, broker).await?;
     *drained = true;
@@ -56,8 +57,8 @@ pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
     Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections, warnings: name_kept(broker) })
 }
 
-/// Stores the node's maintenance mode. The last nodes of a cluster that is being stopped have no majority for that, and
-/// do without: their announced stop already tells the others not to count on them.
+/// Stores the node's maintenance mode. If the node has announced its stop, a failed write is ignored: the last nodes of
+/// a stopping cluster have no majority, and the announcement already tells the peers not to count on this node.
 async fn mark(broker: &Broker) -> Result<()> {
     let maintenance = broker.maintenance();
     if maintenance.stopping_since().is_none() {

@@ -17,7 +17,7 @@ pub struct Group {
     pub stream: String,
     /// The name that they share.
     pub reference: String,
-    /// The stream's place in the super stream that they named, or -1.
+    /// The stream's index in the super stream that the consumers named, or -1.
     pub partition_index: i64,
     /// How many are on running nodes.
     pub consumers: usize,
@@ -84,8 +84,8 @@ pub async fn members(broker: &Broker, vhost: &str, stream: &str, reference: &str
     Ok(Listing { items, unresponsive })
 }
 
-/// Unless a group has an active consumer on a running node, does at once what the stream's leader does after the
-/// timeout for disconnected consumers: it passes over those on unreachable nodes, in all groups of the stream.
+/// Forces a group to choose an active consumer, unless it has one on a running node. Consumers on unreachable nodes are
+/// passed over in all groups of the stream, without waiting for the timeout for disconnected consumers.
 #[warren_env::boxed]
 pub async fn activate(
     broker: &Broker,

@@ -12,22 +12,24 @@ use warren_proto::message::directives::Directives;
 use crate::stats::{self, Kind, Query, Row};
 use crate::{Code, Error, Process, Result};
 
-/// Groups that are listed. Each takes the read of one message.
+/// The most groups that are listed. Finding a group's name costs one message read.
 const MAX_GROUPS: usize = 10;
-/// The field of a queue's row.
+/// The field of a queue's statistics row that lists its largest groups.
 const LARGEST: &str = "largest_groups";
 
 /// A group in which messages wait behind others.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MessageGroup {
-    /// The start of its name, unless the message that has it left meanwhile or too much had to be read before it.
+    /// The start of the group's name, read from one of its messages. `None` if that message has left the queue, or the
+    /// read limit was reached.
     pub group: Option<String>,
     /// Its messages, waiting or unacknowledged.
     pub messages: u64,
 }
 
-/// The largest first. Their names are part of messages, so the caller must be allowed to read the queue.
+/// Lists a queue's message groups, the largest first. Group names are part of messages, so the caller must be allowed
+/// to read the queue.
 #[warren_env::boxed]
 pub async fn list(process: &dyn Process, caller: &Context, queue: &str) -> Result<Vec<MessageGroup>> {
     let queue = process.broker()?.topology().queue_to_read(caller, queue).await?;

@@ -58,7 +58,7 @@ pub struct QueueInfo {
     pub mirroring: Option<MirrorInfo>,
     pub paused: bool,
     pub paused_by: Option<String>,
-    /// Wall clock ms.
+    /// When the queue was paused, in milliseconds since the Unix epoch.
     pub paused_at: Option<u64>,
     pub protected_from_deletion: bool,
     /// Absent if the queue was not asked or is unavailable.
@@ -132,7 +132,8 @@ pub async fn list(broker: &Arc<Broker>, vhost: &str, filters: &[Filter], detail:
     Ok(listing)
 }
 
-/// Asks the running queues without a replica on this node who leads them, since only members know.
+/// Fills in the leaders of the running queues that have no replica on this node. Only members know the leader, so each
+/// of these queues is asked.
 #[warren_env::boxed]
 pub async fn find_leaders(broker: &Arc<Broker>, vhost: &str, queues: &mut [QueueInfo], timeout: Duration) {
     let remote = |queue: &QueueInfo| {
@@ -201,7 +202,7 @@ pub(crate) fn hosts(target: &QueueTarget) -> Vec<NodeId> {
     }
 }
 
-/// The nodes whose majority the queue needs. Only a member knows who votes; elsewhere all members are taken to.
+/// The nodes whose majority the queue needs. Only a member knows who votes; other nodes assume that all members do.
 fn voters(broker: &Broker, target: &QueueTarget) -> Vec<NodeId> {
     let Some(status) = broker.queues().status(target.group) else { return hosts(target) };
     let voters = status.membership.members.iter().filter(|member| member.role == MemberRole::Voter);
@@ -220,8 +221,8 @@ pub(crate) fn state(broker: &Broker, target: &QueueTarget) -> QueueState {
     if target.is_replicated() { QueueState::Minority } else { QueueState::Down }
 }
 
-/// Whether a queue without a member on this node runs if its members that are down have no vote. Initial members have
-/// one.
+/// Whether a queue without a member on this node may still have a majority. This node cannot know who votes, so it
+/// assumes that, of the members that are down, only the initial ones do.
 fn may_be_running(broker: &Broker, target: &QueueTarget) -> bool {
     let members = target.members();
     let up = members.iter().filter(|member| peers::is_up(broker, member.node)).count();

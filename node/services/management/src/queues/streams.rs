@@ -40,7 +40,7 @@ pub struct Client {
     /// What its node reports.
     #[serde(flatten)]
     pub info: ClientInfo,
-    /// Messages behind the last one delivered to a subscription.
+    /// The number of messages in the stream after the last one that was delivered to the subscription.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset_lag: Option<u64>,
     /// Of a subscription: `up`, `single_active` or `waiting`.
@@ -57,7 +57,7 @@ pub enum Side {
     Consumers,
 }
 
-/// Asks each replica.
+/// Asks each replica of a stream for its status.
 #[warren_env::boxed]
 pub async fn status(broker: &Broker, stream: &QueueTarget) -> Vec<ReplicaInfo> {
     let leader = broker.replicas().queue_leader(stream).await;
@@ -78,7 +78,7 @@ pub async fn status(broker: &Broker, stream: &QueueTarget) -> Vec<ReplicaInfo> {
     join_all(crate::queues::hosts(stream).into_iter().map(describe)).await
 }
 
-/// Asks the leader.
+/// Asks the stream's leader for the stored offsets and publishing ids.
 #[warren_env::boxed]
 pub async fn tracking(broker: &Broker, stream: &QueueTarget) -> Result<Tracking> {
     let reply = broker.router().call_stream(broker.router().nobody(), stream, Operation::QueryStatus(true)).await?;

@@ -19,7 +19,7 @@ use crate::{Code, Error, Process, Result};
 
 /// Consumers that are listed. The deliveries of the others are only counted.
 const MAX_CONSUMERS: usize = 100;
-/// The field of a queue's row.
+/// The field of a queue's statistics row that lists its [`Holder`]s.
 const HOLDERS: &str = "holders";
 
 /// What one consumer holds.
@@ -34,7 +34,8 @@ pub struct Holder {
     pub messages_unacknowledged: u64,
     /// The seconds for which it has held the oldest.
     pub oldest_unacknowledged_age: Option<u64>,
-    /// That message in one line, unless it was settled meanwhile or too much had to be read before it.
+    /// A one-line summary of the oldest message. `None` if the message was settled meanwhile, or the read limit was
+    /// reached.
     pub oldest_message: Option<String>,
 }
 

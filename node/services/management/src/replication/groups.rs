@@ -126,13 +126,13 @@ pub struct Replica {
     /// Whether it lacks part of a stream's history, or has damaged entries.
     #[serde(default)]
     pub incomplete: bool,
-    /// How much. Releases before 0.4 do not report it.
+    /// The bytes of a stream's history that the replica lacks. Releases before 0.4 do not report them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_bytes: Option<u64>,
 }
 
 impl Replica {
-    /// How far it has come. Warren 0.3 reports only the end of its log.
+    /// The replica's applied index, or its last log index if it runs Warren 0.3, which reports only that.
     pub(crate) fn position(&self) -> Option<u64> {
         self.applied.or(self.last_index)
     }
@@ -187,7 +187,8 @@ pub fn local_replicas(broker: &Broker, request: &Request) -> Vec<Replica> {
             log: status.last_index.saturating_sub(status.snapshot_index),
             effective: status.version.0,
             last_index: Some(status.last_index),
-            // A member may apply entries ahead of its disk, but stands in for others only with what it has synced.
+            // Cap the index at what is synced. A member may apply entries before they are on its disk, but only durable
+            // entries make it safe to stop another member.
             applied: Some(status.applied.min(status.last_written)),
             voter: status.membership.member(status.me).map(|own| own.role == MemberRole::Voter),
             incomplete: streams.is_incomplete(status.group) || damaged.binary_search(&status.group).is_ok(),

@@ -1,8 +1,9 @@
 //! Gives leaderships back to the nodes that lost them.
 //!
 //! A queue's record names its preferred leader: the node on which its declaration, `transfer_leadership` or `rebalance`
-//! placed it. Elections, drains and slow disks move the leader and leave that name, so returning to it never undoes
-//! what an operator did. Each node returns the queues that it leads, and calls no peer while all are in their place.
+//! placed it. Elections, drains and slow disks move the leader without changing the preference, so a return never
+//! undoes what an operator did. Each node returns the queues that it leads, and calls no peer while it is the preferred
+//! leader of them all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,14 +25,14 @@ use crate::{Process, Progress, Result, peers, queues, rebalance};
 /// Bounds of the interval between rounds, which is a third of the delay.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// Leaders that move on the strength of one survey.
+/// The most leaders that are moved before the health survey is repeated.
 const BATCH: usize = 128;
 
-/// A queue that is led here and belongs elsewhere.
+/// A queue that this node leads, but whose preferred leader is another node.
 struct Displaced {
     queue: Arc<QueueTarget>,
     to: NodeId,
-    /// Since when that node has been fit to take it.
+    /// Since when the preferred node has been fit to lead.
     since: Instant,
 }
 
@@ -45,7 +46,8 @@ pub async fn run(process: Arc<dyn Process>, delay: Duration) {
         tokio::time::sleep((delay / 3).clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
         restart_after_breaks(&mut waiting, &mut events);
 
-        // An older node would move a leader for its operator without recording it.
+        // Wait for the 0.4 flag. Older nodes do not record an operator's transfer as the preferred leader, so a return
+        // could undo it.
         if broker.feature_flags().has_warren_0_4()
             && broker.metadata().nodes().len() > 1
             && let Err(error) = round(&*process, &mut waiting, delay).await
@@ -55,7 +57,8 @@ pub async fn run(process: Arc<dyn Process>, delay: Duration) {
     }
 }
 
-/// A node that was away between two rounds has not been steady.
+/// Restarts the delay for queues whose preferred node has reconnected since the last round, or for all queues if peer
+/// events were missed.
 fn restart_after_breaks(waiting: &mut BTreeMap<GroupId, Displaced>, events: &mut Receiver<PeerEvent>) {
     loop {
         match events.try_recv() {
@@ -70,7 +73,7 @@ fn restart_after_breaks(waiting: &mut BTreeMap<GroupId, Displaced>, events: &mut
 async fn round(process: &dyn Process, waiting: &mut BTreeMap<GroupId, Displaced>, delay: Duration) -> Result<()> {
     let broker = process.broker()?;
     let before = std::mem::take(waiting);
-    // The records here may be out of date.
+    // Skip the round without a metadata leader, since the local records of preferred leaders may be stale.
     if !broker.metadata().reaches_leader() {
         return Ok(());
     }
@@ -95,7 +98,7 @@ async fn round(process: &dyn Process, waiting: &mut BTreeMap<GroupId, Displaced>
     let health = Health::survey_groups(process, &[]).await?;
     waiting.retain(|_, displaced| health.node(displaced.to).is_some_and(Node::is_fit_to_lead));
 
-    // One that cannot move now waits for the whole delay again.
+    // Remove the due queues from `waiting`, so that a leader that cannot move now waits for the whole delay again.
     let due: Vec<GroupId> =
         waiting.values().filter(|one| one.since.elapsed() >= delay).map(|one| one.queue.group).collect();
     let due: Vec<Displaced> = due.iter().filter_map(|group| waiting.remove(group)).collect();
@@ -130,7 +133,7 @@ async fn give_back(process: &dyn Process, batch: &[Displaced]) -> Result<()> {
         let member = health.groups.iter().find(|group| group.group == queue.group).and_then(|group| group.member(*to));
         let is_ready = member.is_some_and(|member| member.voter && member.up_to_date)
             && health.node(*to).is_some_and(Node::is_fit_to_lead);
-        // An operator may have moved it since the round began.
+        // Check again, since an operator may have moved the leader after the round began.
         let is_wanted = preferred(queue) == Some(*to) && broker.queues().role(queue.group) == Some(Role::Leader);
         if is_ready && is_wanted {
             moves.push((Arc::clone(queue), *to));

@@ -70,7 +70,8 @@ pub async fn transfer_leadership(broker: &Broker, actor: &Actor, queue: &QueueTa
     actor.require_administrator()?;
     broker.replicas().transfer_leadership(queue, node).await?;
 
-    // A queue can have a majority while the metadata has none.
+    // The transfer can succeed while the metadata has no majority. The preferred leader cannot be recorded then, so
+    // only warn.
     if !broker.metadata().reaches_leader() {
         tracing::warn!(queue = %queue.name, vhost = %queue.vhost, "leader moved without a metadata leader; it may return");
         return Ok(());
@@ -177,7 +178,7 @@ pub async fn reclaim_memory(broker: &Broker, actor: &Actor, queue: &QueueTarget)
             format!("This operation is not applicable to {} queues", queue.kind.name()),
         ));
     }
-    // Replicas that are down hold no memory.
+    // Ignore errors, since replicas that are down have no memory to reclaim.
     let _ = snapshot(broker, queue).await;
     Ok(())
 }

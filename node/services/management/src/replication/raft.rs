@@ -28,7 +28,7 @@ pub async fn local_members(broker: &Broker, with_digests: bool) -> Vec<Value> {
     views
 }
 
-/// As this node sees it, without asking the member.
+/// A member's state as this node sees it, without asking the member.
 fn member_state(broker: &Broker, status: &GroupStatus, member: &Member) -> RaftState {
     match member.node {
         node if node == broker.me() => RaftState::of(status),

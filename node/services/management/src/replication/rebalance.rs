@@ -71,21 +71,23 @@ async fn rebalance_here(broker: &Arc<Broker>, selector: &Selector, progress: &Pr
     let fit: Vec<NodeId> = nodes.iter().copied().filter(|node| !broker.replicas().has_slow_disk(*node)).collect();
     spread_replicas(broker, &targets, progress).await;
 
-    // Those with the shortest logs move first: it costs least.
+    // Move the leaders with the shortest logs first, since their transfers are cheapest.
     let before = leaders(broker, &targets).await;
     let mut led: Vec<_> = targets.iter().zip(before).filter_map(|(queue, leader)| Some((queue, leader?))).collect();
     led.sort_by_key(|(_, (_, log))| *log);
     let groups: Vec<_> =
         led.iter().map(|(queue, (leader, _))| Leadership { members: queues::hosts(queue), leader: *leader }).collect();
 
-    // The plan is recorded first, so that no leader returns to where it was. It includes the leaders that stay.
+    // Record the preferred leaders before the transfers, so that `leader_return` does not move them back. Leaders that
+    // stay are recorded too.
     let mut placements = Vec::new();
     let mut moves = Vec::new();
     for ((queue, (leader, _)), to) in led.into_iter().zip(spread_leaders(&groups, &fit)) {
         placements.push((Arc::clone(queue), to));
         moves.extend((to != leader).then(|| (Arc::clone(queue), to)));
     }
-    // A node that is away or slow had no share in the plan, and keeps its claims.
+    // Keep a queue's preferred leader if that node is down, drained or slow, because the plan did not consider such
+    // nodes.
     placements.retain(|(queue, _)| queue.record().preferred_leader().is_none_or(|node| fit.contains(&node)));
     record(broker, placements, Placement::Chosen).await;
     transfer(broker, moves, progress).await;
@@ -102,7 +104,7 @@ pub(crate) async fn transfer(broker: &Arc<Broker>, moves: Vec<(Arc<QueueTarget>,
     concurrently(CONCURRENT_TRANSFERS, moves, progress, |(queue, to)| {
         let broker = Arc::clone(broker);
         async move {
-            // A queue takes no writes while it waits for its next leader.
+            // Skip a target that is down: the queue would accept no writes while it waited for the transfer.
             if peers::is_up(&broker, to)
                 && let Err(error) = broker.replicas().transfer_leadership(&queue, &peers::name(&broker, to)).await
             {

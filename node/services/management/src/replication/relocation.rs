@@ -11,11 +11,12 @@ use crate::forget::describe;
 use crate::queues::Selector;
 use crate::{Actor, Code, Error, Result, peers};
 
-/// The command of the admin protocol behind `rebalance --replicas`. An older node would ignore the option.
+/// The command of the admin protocol behind `rebalance --replicas`. It is a separate command, because an older node
+/// would ignore an unknown option.
 pub const REBALANCE: &str = "rebalance_replicas";
-/// The one that lists the moves of a rebalance or, given a `member`, of a decommission.
+/// The command that lists the moves of a rebalance or, given a `member`, of a decommission.
 pub const PLAN: &str = "plan_relocation";
-/// The one that returns the [`Status`].
+/// The command that returns the [`Status`].
 pub const STATUS: &str = "relocation_status";
 /// Most deleted queues that the warnings name, which keeps a reply below the transport's limit.
 const MAX_NAMED: usize = 5_000;
@@ -77,7 +78,7 @@ pub enum State {
 /// The latest rebalance of replicas or decommission.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Status {
-    /// Tells it from the next one. It is text, since JavaScript would round the number.
+    /// Identifies the relocation. It is text, since JavaScript would round the number.
     pub id: String,
     /// Where it stands.
     pub state: State,
@@ -85,13 +86,13 @@ pub struct Status {
     pub node: Option<String>,
     /// Moves in all.
     pub total: u64,
-    /// Those that are finished.
+    /// The number of finished moves.
     pub done: u64,
-    /// The live bytes of the others.
+    /// The live bytes of the unfinished moves.
     pub bytes_left: u64,
-    /// What holds it up.
+    /// What the relocation is waiting for.
     pub waiting: Option<String>,
-    /// What it deletes or leaves out. Only the call that starts it has these.
+    /// What the relocation deletes or leaves out. Only the reply to [`start`] has warnings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -126,7 +127,7 @@ impl Status {
             State::Draining => "draining the node".to_owned(),
             State::Removing => "removing the node".to_owned(),
             State::Done => format!("done after {total} moves"),
-            // The count would leave out the moves that were too far on to be undone.
+            // Show no count, since it would miss the moves that were too far along to be cancelled.
             State::Cancelled => "cancelled; the replicas that were copied already stay on their new nodes".to_owned(),
         };
         let waiting = self.waiting.as_ref().map(|reason| format!("; waiting: {reason}"));
@@ -228,7 +229,7 @@ fn warnings(broker: &Broker, proposal: &Proposal) -> Vec<String> {
         };
         warnings.push(format!("{sort} {} is deleted with the node", describe(queue)));
     }
-    // The durable ones sort first.
+    // Sorting puts the warnings on durable queues first, so that they survive the cut below.
     warnings.sort();
     if warnings.len() > MAX_NAMED {
         let more = warnings.split_off(MAX_NAMED).len();

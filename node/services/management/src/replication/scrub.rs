@@ -24,7 +24,8 @@ pub struct ScrubbedReplica {
 /// Reads the local replicas of the selected queues. It fails if one cannot be read for another reason than damage.
 #[warren_env::boxed]
 pub async fn run(broker: &Broker, selector: &Selector) -> Result<Vec<ScrubbedReplica>> {
-    // Until then damage stops its replica, so scrubbing two nodes could cost a serving queue its majority.
+    // Before the 0.5 flag, damage that is found stops its replica, so scrubbing two nodes could cost a serving queue
+    // its majority.
     if !broker.feature_flags().has_warren_0_5() {
         return Err(Error::new(Code::Unavailable, "scrubbing needs the feature flag 'warren_0.5.0': enable it first"));
     }

@@ -9,9 +9,9 @@ use warren_proto::ids::GroupId;
 
 use crate::Result;
 
-/// A measurement that is older no longer counts: the follower stores one twice a second unless it is stuck.
+/// The age at which a stored lag measurement is stale. The follower stores one twice a second unless it is stuck.
 const MEASUREMENT_LIFETIME_MS: u64 = 3000;
-/// Uncovered queues that are named. The others are only counted.
+/// The most uncovered queues (whose messages are not copied) that are listed by name. Further ones are only counted.
 const MAX_NAMED: usize = 100;
 
 /// What a cluster does as a standby.
@@ -51,7 +51,7 @@ impl From<State> for &'static str {
 /// How far a standby is behind.
 #[derive(Debug, Clone, Serialize)]
 pub struct Lag {
-    /// What it does.
+    /// What the standby is doing.
     pub state: State,
     /// How much of the primary's latest work a promotion would lose. During the first copy, the time since it began.
     pub lag_seconds: f64,
@@ -110,11 +110,11 @@ pub struct Status {
     pub complete_until: Option<String>,
     /// The number of queues and streams whose messages are copied.
     pub queue_count: usize,
-    /// The first of them that are catching up or stuck.
+    /// The first few copied queues that are catching up or stuck.
     pub behind: Vec<Behind>,
     /// The first of the durable queues whose messages are not copied.
     pub uncovered_queues: Vec<QueueName>,
-    /// How many there are.
+    /// The number of durable queues whose messages are not copied.
     pub uncovered_queue_count: usize,
     /// The first of the primary's virtual hosts that are not followed.
     pub uncovered_vhosts: Vec<String>,
@@ -136,12 +136,12 @@ pub struct QueueName {
 /// A queue whose copy does not follow the primary's log.
 #[derive(Debug, Clone, Serialize)]
 pub struct Behind {
-    /// Which.
+    /// The queue's virtual host and name.
     #[serde(flatten)]
     pub queue: QueueName,
     /// `catching_up`, `no_leader`, `no_leader_on_primary`, `deleted_on_primary` or `needs_upgrade`.
     pub state: String,
-    /// What it lacks.
+    /// The bytes that the copy lacks.
     pub lag_bytes: u64,
 }
 
@@ -183,14 +183,15 @@ pub fn status(broker: &Broker) -> Result<Status> {
     })
 }
 
-/// The shovels and upstreams with which a copy of these virtual hosts would move another broker's messages.
+/// The shovels and upstreams of these virtual hosts that connect to another broker. A promoted standby would start
+/// them, and so move that broker's messages.
 pub fn remote_links(broker: &Broker, vhosts: &[String]) -> Vec<String> {
     let shovels = broker.parameters().extension().filter(|_| !vhosts.is_empty());
     shovels.map(|shovels| shovels.remote_links(vhosts)).unwrap_or_default()
 }
 
-/// Whether a load balancer should send its requests to this cluster. A primary that yields still counts while it is in
-/// touch with its standby, which copies the rest through that balancer.
+/// Whether a load balancer should send its requests to this cluster. During a planned switchover, the old primary still
+/// counts while it is in touch with its standby, because the standby copies the remaining data through that balancer.
 pub fn is_primary(broker: &Broker) -> bool {
     Lag::read(broker).is_none_or(|lag| lag.state == State::Yielding && lag.error.is_none())
         && !StandbyDrill::exists(&broker.metadata().tree())

@@ -65,8 +65,8 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
     shares.into_iter().chain(bursts).collect()
 }
 
-/// Estimates the memory outside the budget from the numbers of objects. `unaccounted` is what that and the `budget`
-/// leave of the `allocated` bytes.
+/// Estimates the memory outside the budget from the numbers of objects. `unaccounted` is the `allocated` bytes minus
+/// these estimates and the use of the `budget`.
 pub async fn objects(
     broker: &Broker,
     budget: &BTreeMap<&'static str, Usage>,

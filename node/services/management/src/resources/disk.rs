@@ -101,7 +101,8 @@ pub(crate) async fn local(broker: &Arc<Broker>) -> Option<Usage> {
             return Some(usage.clone());
         }
 
-        // The lock moves into a task, so a stalled store holds up one measurement however many callers give up.
+        // Move the lock into a task, so that a stalled store blocks only one measurement, however many callers time
+        // out.
         let measuring = tokio::spawn(async move {
             let usage = measure(&broker).await;
             *cache = Some((Instant::now(), usage.clone()));
@@ -120,9 +121,9 @@ async fn measure(broker: &Broker) -> Usage {
     warren_env::blocking::in_place(|| {
         let mut sizes: BTreeMap<GroupId, u64> = BTreeMap::new();
         for ((group, (live, dead)), stored) in logs.into_iter().zip(stored) {
-            // The store's estimate leaves out what it is just flushing.
+            // Take the larger figure, because the store's estimate leaves out data that is being flushed.
             let in_log = stored.max(live + dead);
-            // A stream's log only passes its messages on to its segments.
+            // For a stream, count the segments. Its Raft log holds messages only until they are in a segment.
             let segments = broker.router().streams().local_status(group).and_then(|replica| replica.extent);
             sizes.insert(group, segments.map_or(in_log, |extent| extent.bytes));
         }

@@ -1,11 +1,11 @@
 //! Charges listings and exports of definitions to the memory budget, whichever interface asks for them.
 //!
-//! A listing is built whole, in several times the size of its reply. So it first reserves an estimate, for which large
-//! listings take turns. The finished reply then counts in a second account until its client has it, so that a slow
-//! client does not keep the turn.
+//! Building a listing takes several times the size of its reply. So a listing first takes a [`ListingPermit`] for an
+//! estimate of that memory, and large listings queue for their permits. The finished reply is charged to a separate
+//! account until it is sent, so that a slow client does not hold the permit.
 //!
-//! A node's share of another node's listing takes no turn: two nodes that waited for each other would deadlock. The
-//! turns on the node that asks bound those shares.
+//! A node takes no permit for its part of a peer's listing, since two nodes that waited for each other would deadlock.
+//! The permits on the asking node bound those parts.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use warren_broker::reservations::Reservation;
 
 use crate::{Code, Error, Result};
 
-/// The longest wait for a turn. Monitoring has given up by then.
+/// The longest wait for a permit. Monitoring clients have timed out by then.
 const TURN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks whether clients have taken their replies.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SMALL: usize = 1 << 20;
 
 // Estimates in bytes, for each object.
-/// A row with statistics, as gathered, as merged and as text.
+/// A row with statistics, counting its three copies: gathered, merged and serialised.
 const FULL_ROW: usize = 8 << 10;
 /// A row without statistics, or what it takes to sort a full one.
 const PLAIN_ROW: usize = 2 << 10;
@@ -60,11 +60,11 @@ pub enum Subject {
 /// How many of the objects get a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rows {
-    /// Each of them.
+    /// Every object gets a row.
     All,
-    /// So many, chosen by their names.
+    /// This many objects, chosen by their names.
     Page(usize),
-    /// So many, chosen by a field that has to be gathered for all.
+    /// This many objects, chosen by a field that has to be gathered for all.
     SortedPage(usize),
 }
 
@@ -81,7 +81,7 @@ pub fn estimate(broker: &Broker, subject: Subject, vhost: Option<&str>, rows: Ro
     match subject {
         Subject::Queues => rows.bytes(vhosts.map(|vhost| vhost.queue_count()).sum(), FULL_ROW),
         Subject::Exchanges => rows.bytes(vhosts.map(|vhost| vhost.exchange_count()).sum(), FULL_ROW),
-        // These are all built before a page is chosen. Each queue has a binding to the default exchange.
+        // The rows of all bindings are built before a page is chosen. Each queue has a binding to the default exchange.
         Subject::Bindings => vhosts.map(|vhost| vhost.binding_count() + vhost.queue_count()).sum::<usize>() * PLAIN_ROW,
         Subject::Clients => {
             let own = broker.connections().len() + broker.connections().channel_count();
@@ -107,19 +107,19 @@ impl Rows {
 
 /// The right to build one listing.
 #[derive(Debug)]
-pub struct Turn<'a> {
+pub struct ListingPermit<'a> {
     estimate: usize,
     /// `None` for a small listing, which counts as a reply from the start.
     _reservation: Option<Reservation<'a>>,
     reply: Charge,
 }
 
-impl<'a> Turn<'a> {
+impl<'a> ListingPermit<'a> {
     /// Waits until there is room for `estimate` bytes. A listing that exceeds the limit is built alone. Cancel safe.
     pub async fn take(budget: &'a Budget, estimate: usize) -> Result<Self> {
         let is_small = estimate <= SMALL;
         if is_small && !budget.replies.is_spent() {
-            return Ok(Turn { estimate, _reservation: None, reply: budget.replies.charge(estimate) });
+            return Ok(ListingPermit { estimate, _reservation: None, reply: budget.replies.charge(estimate) });
         }
 
         let reserve = async {
@@ -129,7 +129,8 @@ impl<'a> Turn<'a> {
                     return reservation;
                 }
 
-                // It waits outside the line, so that clients that do not read cannot hold up small listings.
+                // Release the reservation while waiting for replies to be sent, so that clients that do not read cannot
+                // block small listings.
                 drop(reservation);
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -137,10 +138,11 @@ impl<'a> Turn<'a> {
         let reservation = tokio::time::timeout(TURN_TIMEOUT, reserve).await.map_err(|_| {
             Error::new(Code::Timeout, "the node is busy with other listings; try again later, or ask for a page")
         })?;
-        Ok(Turn { estimate, _reservation: Some(reservation), reply: budget.replies.charge(0) })
+        Ok(ListingPermit { estimate, _reservation: Some(reservation), reply: budget.replies.charge(0) })
     }
 
-    /// Lets the next listing in. The reply counts until the charge is dropped: with its size, or else as estimated.
+    /// Releases the permit, and returns a charge to hold until the reply is sent. The charge is `reply_bytes`, or the
+    /// estimate if the size is unknown.
     pub fn finish(self, reply_bytes: Option<usize>) -> Charge {
         let mut reply = self.reply;
         reply.set(reply_bytes.unwrap_or(self.estimate));
@@ -161,10 +163,10 @@ mod tests {
     #[tokio::test]
     async fn large_listings_take_turns_and_small_ones_pass() {
         let budget = Budget::new(LIMIT as u64);
-        let first = Turn::take(&budget, 2 * LIMIT).await.unwrap();
-        let mut second = pin!(Turn::take(&budget, 2 * SMALL));
+        let first = ListingPermit::take(&budget, 2 * LIMIT).await.unwrap();
+        let mut second = pin!(ListingPermit::take(&budget, 2 * SMALL));
         assert!(second.as_mut().now_or_never().is_none());
-        assert!(Turn::take(&budget, SMALL).now_or_never().is_some());
+        assert!(ListingPermit::take(&budget, SMALL).now_or_never().is_some());
 
         let _reply = first.finish(Some(100));
         assert_eq!((budget.listings.used(), budget.replies.used()), (0, 100));
@@ -174,10 +176,10 @@ mod tests {
     #[tokio::test]
     async fn unread_replies_hold_up_only_large_listings() {
         let budget = Budget::new(LIMIT as u64);
-        let unread = Turn::take(&budget, LIMIT).await.unwrap().finish(None);
-        let mut large = pin!(Turn::take(&budget, 2 * SMALL));
+        let unread = ListingPermit::take(&budget, LIMIT).await.unwrap().finish(None);
+        let mut large = pin!(ListingPermit::take(&budget, 2 * SMALL));
         assert!(large.as_mut().now_or_never().is_none());
-        assert!(Turn::take(&budget, SMALL).now_or_never().is_some());
+        assert!(ListingPermit::take(&budget, SMALL).now_or_never().is_some());
 
         drop(unread);
         assert!(large.await.is_ok());

@@ -1,4 +1,5 @@
-//! Names the bindings behind a hop, and the nearest of those that do not match. The router's tables keep neither.
+//! Finds the bindings that caused a routing hop, and the bindings that came closest to matching. The router's tables
+//! keep neither.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use warren_metastore::records::{Binding, DestinationKind, ExchangeKind};
 use warren_metastore::tree::Tree;
 use warren_proto::amqp091::{FieldTable, PropertiesRef};
 
-/// Bindings and queue names that one explanation reads. Beyond them it only lacks words: the way is always exact.
+/// The most bindings and queue names that one explanation reads. Past this limit the route is still exact, but its
+/// bindings are no longer named.
 const MAX_READ: usize = 20_000;
 /// Bindings that are named for one hop or one miss.
 const MAX_NAMED: usize = 3;
@@ -19,7 +21,7 @@ const MAX_ARGUMENT_BYTES: usize = 200;
 /// Bytes of a key that are compared, since an edit distance takes quadratic time.
 const COMPARED_BYTES: usize = 64;
 
-/// A binding that does not match: in words, and what it leads to.
+/// A binding that does not match: its description, and the kind and name of its destination.
 pub(super) type Miss = (String, DestinationKind, String);
 
 pub(super) struct Bindings<'a> {
@@ -92,7 +94,7 @@ impl<'a> Bindings<'a> {
         ranked.into_iter().take(MAX_NAMED).map(miss).collect()
     }
 
-    /// The same for the default exchange, whose bindings are the names of the queues.
+    /// The queue names that come closest to `key`, for the default exchange, which routes by queue name.
     pub fn nearest_queues(&mut self, vhost: &VhostView, key: &[u8]) -> Vec<Miss> {
         let names = vhost.queues().take(self.budget).map(|queue| &*queue.name);
         let mut ranked: Vec<(usize, &str)> = names.map(|name| (distance(name.as_bytes(), key), name)).collect();
@@ -133,7 +135,8 @@ fn label(binding: &Binding) -> String {
     if binding.key.is_empty() { format!("{shown}{more}") } else { format!("{} {shown}{more}", quoted(&binding.key)) }
 }
 
-/// The edits that would make a routing key fit a binding's. Wildcards fit the words in their place.
+/// The edit distance between a routing key and a binding's pattern, after each wildcard is replaced by the key's words
+/// at its position.
 fn distance(pattern: &[u8], key: &[u8]) -> usize {
     let [pattern, key] = [pattern, key].map(|bytes| String::from_utf8_lossy(&bytes[..bytes.len().min(COMPARED_BYTES)]));
     let pattern: Vec<&str> = pattern.split('.').collect();

@@ -1,7 +1,7 @@
 //! Explains where a message would go, without publishing it.
 //!
-//! The way comes from the router that publishes take, which reports its hops. This module only arranges them as a tree,
-//! and puts them into words.
+//! The route comes from the same router that real publishes use, which reports its hops. This module only arranges them
+//! as a tree, and puts them into words.
 
 mod bindings;
 mod tree;
@@ -19,14 +19,14 @@ use crate::{Code, Error, Result};
 /// The longest routing key, as in a publish.
 const MAX_KEY_BYTES: usize = 255;
 
-/// The way of one message.
+/// The route of one message.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Explanation {
     /// The outcome, in a sentence or two.
     pub summary: String,
     /// Whether the message reaches a queue other than a holding queue.
     pub routed: bool,
-    /// The tree of its way, depth first.
+    /// The steps of the route, as a tree in depth-first order.
     pub steps: Vec<Step>,
     /// Whether steps were left out, because there are too many.
     pub truncated: bool,
@@ -82,8 +82,8 @@ impl Explanation {
     }
 }
 
-/// Routes a message as if it were published on this node. It shows bindings, which all who see the virtual host may
-/// list, and checks no permission to publish.
+/// Routes a message as if it were published on this node. No permission to publish is checked: the result shows only
+/// bindings, which anyone who sees the virtual host may list.
 #[warren_env::boxed]
 pub async fn explain(
     broker: &Arc<Broker>,

@@ -24,7 +24,7 @@ const MAX_NAMED: usize = 5;
 /// One pass through the router.
 struct Pass<'k> {
     keys: &'k [&'k [u8]],
-    /// By the exchange that they start from. Those of an exchange that was shown are removed.
+    /// The hops, by the exchange that they start from. An exchange's hops are removed once it has been shown.
     hops: BTreeMap<String, Vec<Hop>>,
     shown: BTreeSet<String>,
 }
@@ -66,7 +66,8 @@ impl<'a> Builder<'a> {
         Explanation { summary, routed: !queues.is_empty(), ..self.found }
     }
 
-    /// The queues that have the message once all holding queues have released it, and whether it passes any.
+    /// The queues that have the message once all holding queues have released it, and whether the message passes
+    /// through a holding queue.
     fn final_queues(&self, first: &Pass<'_>) -> (BTreeSet<String>, bool) {
         let mut queues = BTreeSet::new();
         let mut holding = BTreeSet::new();
@@ -185,7 +186,7 @@ impl<'a> Builder<'a> {
             return;
         }
 
-        // An argument counts before a policy.
+        // A queue argument takes precedence over a policy.
         let arguments = encoded(&queue.record().arguments);
         let policy = merged(&self.broker.metadata().queue_policies(&queue.vhost, &queue.name, queue.kind));
         let setting = |key: &str| arguments.get(format!("x-{key}")).or(policy.get(key)).and_then(Value::as_str);

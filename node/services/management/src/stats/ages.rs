@@ -12,7 +12,7 @@ use warren_queues::Arrival;
 #[derive(Debug, Clone, Copy)]
 pub struct Age {
     pub seconds: u64,
-    /// It may be older: a classic queue stores no times, so this counts from the node's start.
+    /// The message may be older: a classic queue stores no times, so this counts from the node's start.
     pub is_lower_bound: bool,
 }
 

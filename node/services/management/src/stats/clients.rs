@@ -56,7 +56,7 @@ pub fn of_sessions(broker: &Broker, query: &Query) -> Vec<Row> {
     query.keys.iter().flatten().filter_map(row).collect()
 }
 
-/// The HTTP API writes versions with dashes, except those of STOMP.
+/// The connection's protocol name. The HTTP API writes versions with dashes, except those of STOMP.
 fn protocol(connection: &Connection) -> String {
     let name = connection.info.protocol;
     if name.contains("STOMP") { name.to_owned() } else { name.replace('.', "-") }

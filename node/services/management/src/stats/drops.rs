@@ -1,4 +1,5 @@
-//! The messages that queues dropped. Every node reports those of its time as leader, as readings, so that they add up.
+//! The messages that queues dropped. Each node reports the drops that happened while it led a queue. They are
+//! [`Reading`]s, so merging the nodes' rows adds them up.
 
 use serde::Serialize;
 use serde_json::json;
@@ -10,7 +11,7 @@ use warren_proto::ids::GroupId;
 
 use super::{Kind, Query, Reading, Row};
 
-/// A reading's name is this and the reason.
+/// The prefix of a reading's name. The reason for the drop follows it.
 const PREFIX: &str = "dropped:";
 
 /// One queue's drops for one reason.

@@ -38,7 +38,7 @@ pub enum Kind {
     Vhosts,
     /// By group id in decimal.
     Queues,
-    /// The same, with what may take a disk read.
+    /// Like `Queues`, with further fields that may need a disk read.
     QueueDetails,
     /// By the queue's key, with one field: `consumer_details`.
     Consumers,
@@ -52,7 +52,8 @@ pub enum Kind {
     Sessions,
     /// Pairs among `channel_pid`, `exchange` and `queue`, selected by the key of either.
     Flows,
-    /// Findings by the queue's key, and by each node's name the queues that it serves.
+    /// A row of findings for each queue, by the queue's key, and a row for each node, by name, with the queues that it
+    /// serves.
     Attention,
     /// By the queue's key, with one field: `publishers`.
     Publishers,
@@ -261,7 +262,8 @@ fn metered(broker: &Broker, query: &Query) -> Vec<Row> {
         if query.wants(&key) {
             let mut row = Row { key, ..Row::default() };
             query.read(broker, &meter, &metrics, &mut row);
-            // Only their history counts: the queues report their current depths themselves.
+            // Zero the current depths and keep only their samples. The queues report the current depths, which would
+            // otherwise count twice.
             for depth in DEPTHS {
                 row.readings.entry(depth.name().to_owned()).and_modify(|reading| reading.value = 0);
             }

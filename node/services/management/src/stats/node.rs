@@ -10,7 +10,8 @@ use super::{CHURN, IO_TIMES, Query, RESOURCES, Reading, Row, TRAFFIC};
 use crate::node::NOT_APPLICABLE;
 use crate::{Listening, Process};
 
-/// Tools divide by the limit of Erlang processes. Tasks have no limit, so this is Erlang's highest.
+/// The reported limit of Erlang processes, which monitoring tools divide by. Warren's tasks have no limit, so this is
+/// Erlang's maximum.
 pub const PROCESS_LIMIT: u32 = (1 << 27) - 1;
 
 pub fn row(process: &dyn Process, broker: &Broker, query: &Query) -> Row {
@@ -113,7 +114,8 @@ fn usage(process: &dyn Process, broker: &Broker) -> Value {
     })
 }
 
-/// The queues that have messages to pass on. No count of a quorum queue includes its `at-most-once` dead letters.
+/// The queues with messages in their outbox, and how many. These are listed separately because a quorum queue's own
+/// counts leave out its `at-most-once` dead letters.
 fn outboxes(broker: &Broker) -> Value {
     let backlogs = broker.dead_letters().backlogs().into_iter();
     backlogs

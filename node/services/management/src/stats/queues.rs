@@ -16,7 +16,7 @@ use warren_queues::quorum::{DelayedRetry, RetryOn};
 use super::{DEPTHS, Query, Reading, Row, SERVED, ages};
 use crate::queues::{ConsumerInfo, QueueCounts, session_pid};
 
-/// Samples that a consumer capacity covers, beside the present: one minute.
+/// The past samples that consumer capacity is computed from. With the current value they cover one minute.
 const CAPACITY_SAMPLES: u64 = 11;
 
 type Led = [(GroupId, QueueStats)];
@@ -43,14 +43,15 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         let exclusive = stats.consumers.iter().find(|consumer| consumer.exclusive);
         counts["exclusive_consumer_tag"] =
             exclusive.map(|consumer| ConsumerInfo::new(broker, "", consumer).consumer_tag).into();
-        // The asking node adds up the drops of all nodes.
+        // This is a placeholder: the asking node replaces it with the sum of all nodes' drops.
         counts["messages_dropped"] = 0.into();
         counts["node"] = broker.name().into();
-        // The asking node may have no member, and then does not know who votes.
+        // Report the state from here, because the asking node may have no member of the queue, and then does not know
+        // who votes.
         counts["state"] = json!(crate::queues::state(broker, queue));
 
         let mut row = query.row(group.0.to_string(), counts);
-        // Where messages are not counted, a busy queue would look idle.
+        // Omit this reading if message rates are turned off, since it would make a busy queue look idle.
         if let Some(since) =
             broker.stats().served_since(*group).filter(|_| broker.stats().rates_mode() != RatesMode::None)
         {

@@ -19,7 +19,8 @@ pub const MESSAGES: &[Metric] = &[
     Redeliver,
     Ack,
 ];
-/// The name of a queue's reading that is no metric: its `changed_at` says since when its leader has served it.
+/// The name of a pseudo-reading of a queue. Its `changed_at` is the time at which the current leader began to serve the
+/// queue.
 pub const SERVED: &str = "served";
 /// Queue depths.
 pub const DEPTHS: &[Metric] = &[Messages, Ready, Unacknowledged];
@@ -99,7 +100,8 @@ pub struct Reading {
     pub value: u64,
     /// Change per second between the last two samples.
     pub rate: f64,
-    /// When the value last changed, in seconds since the Unix epoch, as of the next sample; `u64::MAX` until then.
+    /// The time of the first sample after the value last changed, in seconds since the Unix epoch. It is `u64::MAX`
+    /// until that sample is taken.
     pub changed_at: u64,
     /// Values at the times of the range, if one was asked for. Missing ones are zero.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -15,7 +15,7 @@ use super::nodes::Nodes;
 use super::snapshot::Queue;
 use super::source::Source;
 use super::take::Take;
-use super::turn::{Failure, Findings, Held, Turn};
+use super::turn::{Failure, Findings, Held, QueueTransfer};
 use crate::amqp::Amqp;
 use crate::api::{Api, Name};
 use crate::error::Error;
@@ -153,7 +153,7 @@ impl Mover {
             let route = destination.open_route(&to.1, queue).map_err(Failure::Target)?;
             let findings = self.findings.entry(name.clone()).or_default();
             let take = Take::new(&self.api, name, findings.is_shared);
-            let mut turn = Turn {
+            let mut turn = QueueTransfer {
                 source: &mut session.source,
                 destination: &mut destination,
                 route: &route,

@@ -93,7 +93,7 @@ pub struct Findings {
     is_uncountable: bool,
 }
 
-pub struct Turn<'a> {
+pub struct QueueTransfer<'a> {
     pub source: &'a mut Source,
     pub destination: &'a mut Destination,
     pub route: &'a Route<'a>,
@@ -105,7 +105,7 @@ pub struct Turn<'a> {
     pub moved: Vec<u64>,
 }
 
-impl Turn<'_> {
+impl QueueTransfer<'_> {
     pub fn run(
         &mut self,
         name: &str,
