@@ -51,7 +51,8 @@ pub(crate) fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn E
     let mut commands = match entries.read_commands(group, &references) {
         Ok(commands) => commands.into_iter(),
         Err(error) => {
-            // Damage is reported once by its repair, and readers keep asking until that is done.
+            // Do not log corruption here. The log's repair reports it once, whereas readers retry until the repair is
+            // done.
             if !matches!(error.0, StoreError::Corrupt(_)) {
                 tracing::error!(%group, %error, "failed to read message bodies");
             }
@@ -75,14 +76,15 @@ impl Body {
         Body::Here([&message.head()[..], message.body()].concat().into())
     }
 
-    /// Takes a body that is in the log from the command that published it; without one it is gone.
+    /// Replaces a [`Body::InLog`] with the message in `command`, the log command that published it. Without that
+    /// command the body becomes [`Body::Gone`].
     pub(crate) fn load_from(&mut self, command: Option<Bytes>) {
         let Body::InLog(_, annotations) = &*self else { return };
         let container = command.as_ref().and_then(warren_queues::quorum::stored_message);
         *self = container.map_or(Body::Gone, |message| Body::annotated(message.into_container(), annotations.as_ref()));
     }
 
-    /// Bytes that it keeps in memory.
+    /// The bytes that the body occupies in memory.
     pub fn len(&self) -> usize {
         match self {
             Body::Here(container) => container.len(),
@@ -90,7 +92,7 @@ impl Body {
         }
     }
 
-    /// Whether it keeps none.
+    /// Whether the body occupies no memory.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -100,7 +102,7 @@ impl Body {
         matches!(self, Body::InLog(..) | Body::InStore(..))
     }
 
-    /// Where it is in the log, if it is only there.
+    /// The body's position in the log, if it has yet to be read from there.
     pub fn in_log(&self) -> Option<Reference> {
         match self {
             Body::InLog(reference, _) => Some(*reference),

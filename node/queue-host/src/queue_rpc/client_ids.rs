@@ -1,9 +1,10 @@
-//! Keeps each MQTT client identifier with one connection in the cluster.
+//! Ensures that only one connection in the cluster uses each MQTT client identifier.
 //!
-//! A new connection sends a *claim* with an epoch from a hybrid clock to all nodes. Each closes its older connections
-//! of that identifier and replies once they have ended, so their wills precede whatever the new one publishes. A node
-//! with a newer connection sends that one's claim back. Nodes repeat their claims to a peer that comes back, and of two
-//! connections the one with the higher epoch survives. Until then the frontend fences the nodes that did not reply.
+//! A new connection sends a *claim* with an epoch from a hybrid clock to all nodes. Each node closes its older
+//! connections of that identifier and replies once they have ended, so their wills precede whatever the new one
+//! publishes. A node with a newer connection replies with that connection's claim. Nodes repeat their claims to a peer
+//! that comes back, and of two connections the one with the higher epoch survives. Until then the frontend fences the
+//! nodes that did not reply.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,15 +23,16 @@ use super::router::QueueRouter;
 
 /// How long a new connection waits for older ones to end.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval at which it checks whether the nodes that it waits for are still up.
+/// Interval at which a new connection checks whether the nodes that it waits for are still up.
 const PEER_CHECK: Duration = Duration::from_millis(100);
-/// Time after which it first sends its claim again. That doubles, so a peer that is only busy gets few copies.
+/// Time after which an unanswered claim is first resent. The interval then doubles, so a busy peer gets few copies.
 const RESEND_AFTER: Duration = Duration::from_millis(200);
-/// Claims that are repeated at a time, and the pause after them. The peer handles them on the thread of its heartbeats.
+/// Claims that are repeated at a time, and the pause after them. A larger burst could delay the peer's heartbeats,
+/// which are handled on the same thread.
 const REPEAT_BATCH: usize = 1024;
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
-/// Pause between two repeats of all claims, per batch and at most, so that they add little to the load of a peer that
-/// flaps.
+/// The pause between two rounds of repeating all claims is this long for each batch sent, up to `MAX_REPEAT_PAUSE`. It
+/// limits the load on a peer that keeps disconnecting.
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 const MAX_REPEAT_PAUSE: Duration = Duration::from_secs(5);
 /// Bits of an epoch that count within one millisecond.
@@ -48,9 +50,9 @@ pub struct Takeover {
 
 struct Holder {
     epoch: u64,
-    /// `None` once it was taken over.
+    /// Tells the connection to end. `None` once it has been told.
     takeover: Option<oneshot::Sender<Takeover>>,
-    /// The claims that wait for its end.
+    /// The node and epoch of each claim that is granted when this connection ends.
     successors: Vec<(NodeId, u64)>,
 }
 
@@ -58,7 +60,7 @@ struct Holder {
 #[derive(Default)]
 pub(super) struct ClientIds {
     clock: u64,
-    /// Oldest first.
+    /// The connections that hold each client identifier, oldest first.
     holders: HashMap<Key, SmallVec<[Holder; 1]>>,
     /// For each claim of this node, the nodes that have not replied, and a sender to drop when all have.
     waiting: HashMap<u64, (Vec<NodeId>, oneshot::Sender<()>)>,
@@ -158,8 +160,8 @@ impl QueueTransport {
                 missed_by.extend(late);
             }
 
-            // A peer drops its grant while it suspects this node, as it does just after a pause of this node. No
-            // event here tells of that.
+            // Resend the claim to the nodes that have not replied. A peer drops its reply while it suspects this node,
+            // for example just after this node was paused, and this node cannot observe that.
             if Instant::now() >= resend_at
                 && let Some((awaited, _)) = ids.waiting.get(&epoch)
             {
@@ -234,7 +236,7 @@ impl QueueTransport {
         let (older, newer) =
             holders.split_at_mut(holders.partition_point(|holder| (holder.epoch, self.me) < (epoch, from)));
 
-        // The claimant has already lost to a newer connection here, and has to learn that.
+        // This node has a newer connection. Send its claim back, so that the claiming node closes the older one.
         if let Some(newest) = newer.last().filter(|_| from != self.me) {
             self.send_claim(from, key, newest.epoch, false);
         }
@@ -256,7 +258,7 @@ impl QueueTransport {
         if to == self.me { self.granted(to, epoch) } else { self.to_node(to, Kind::MqttGranted(epoch)) }
     }
 
-    /// A node has no older connection left for this node's claim of `epoch`.
+    /// Records that the node `from` has granted this node's claim of `epoch`: it has no older connection left.
     pub(super) fn granted(&self, from: NodeId, epoch: u64) {
         let mut ids = self.client_ids.lock();
         ids.silent.remove(&from);

@@ -1,8 +1,8 @@
-//! What was taken from the clients of nodes that are gone.
+//! Tracks the nodes that are gone, and which of their clients have lost deliveries, consumers or exclusive queues.
 //!
-//! A node that is cut off finds all others gone, so its own view is not enough to give away what they own. A node is
-//! *evicted* once this one finds it gone while in touch with a majority. If it was only paused or cut off, it is told
-//! on its return which of its clients have lost something, and closes them.
+//! A node that is cut off sees all other nodes as gone, so its own view does not justify releasing what their clients
+//! own. A peer is *evicted* once this node finds it gone while this node can reach a majority. If the peer was only
+//! paused or cut off, it is told on its return which of its clients have lost something, and it closes those clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,10 +13,11 @@ use warren_env::time::Instant;
 use warren_metastore::records::SessionOwner;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
-/// After a partition the peers come back one by one. The first makes a majority, and the rest get this long to follow.
+/// How long evictions are postponed after a peer returns. After a partition, peers reconnect one by one, and the first
+/// may restore the majority before the others are back.
 const RECONNECT_TIME: Duration = Duration::from_secs(3);
-/// How long clients wait for the eviction of a node that is gone, which may take an election. Without a majority it
-/// never comes.
+/// How long clients wait for the eviction of a node that is gone, which may take an election. The wait needs a limit
+/// because no node is evicted without a majority.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the clients of one node may have lost.
@@ -37,7 +38,7 @@ enum Stage {
     Evicted {
         gone_since: Instant,
     },
-    /// It is back, and has not been told yet.
+    /// The node is back, and has not been told of its clients' losses yet.
     Returned,
 }
 
@@ -52,7 +53,7 @@ struct Absence {
 pub struct Evictions {
     nodes: Mutex<BTreeMap<NodeId, Absence>>,
     last_return: Mutex<Option<Instant>>,
-    /// Notified when a node is to be evicted or told, or has lost more.
+    /// Notified when a node is gone, has returned, or has a new loss recorded.
     pub changed: Notify,
 }
 
@@ -83,7 +84,7 @@ impl Evictions {
         self.changed.notify_one();
     }
 
-    /// Adds to what a node that was gone is to be told, even if it is back already.
+    /// Records more losses to report to a node that was gone, even if it is already back.
     pub fn add_losses(&self, node: NodeId, mut losses: Losses) {
         let mut nodes = self.nodes.lock();
         let absence = nodes.entry(node).or_default();
@@ -94,7 +95,7 @@ impl Evictions {
         absence.losses.exclusive.append(&mut losses.exclusive);
     }
 
-    /// What the nodes that are or were gone have yet to be told.
+    /// The losses that have yet to be reported, for each node that is or was gone.
     pub fn untold(&self) -> BTreeMap<NodeId, Losses> {
         let nodes = self.nodes.lock();
         let is_owed = |absence: &Absence| absence.stage != Stage::Suspected && absence.losses != Losses::default();
@@ -110,7 +111,8 @@ impl Evictions {
         self.nodes.lock().values().any(|absence| matches!(absence.stage, Stage::GoneSince(_)))
     }
 
-    /// A majority has replied to a request of `asked_at`. Evicts and returns the nodes that were gone by then.
+    /// Evicts and returns the nodes that were already gone at `asked_at`. Call it once a majority has replied to a
+    /// request sent at that time.
     pub fn evict(&self, asked_at: Instant, now: Instant) -> Vec<NodeId> {
         let recent_return = self.last_return.lock().filter(|at| now.saturating_duration_since(*at) < RECONNECT_TIME);
         let mut evicted = Vec::new();
@@ -149,15 +151,15 @@ impl Evictions {
         }
     }
 
-    /// The exclusive queues that the evicted nodes had at their eviction. A later one belongs to a node that is back,
-    /// although this one has not heard it yet.
+    /// The exclusive queues that the evicted nodes had at their eviction. Queues declared later are left out: their
+    /// owner's node must be back, even if this node has not noticed yet.
     pub fn exclusive_queues(&self) -> Vec<GroupId> {
         let nodes = self.nodes.lock();
         let evicted = nodes.values().filter(|absence| matches!(absence.stage, Stage::Evicted { .. }));
         evicted.flat_map(|absence| absence.losses.exclusive.keys().copied()).collect()
     }
 
-    /// Takes what the nodes that are back have to be told.
+    /// Removes the nodes that are back, and returns them with the losses to report to each.
     pub fn take_returned(&self) -> Vec<(NodeId, Losses)> {
         let mut nodes = self.nodes.lock();
         let returned = nodes.extract_if(.., |_, absence| absence.stage == Stage::Returned);

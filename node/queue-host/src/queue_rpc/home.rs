@@ -1,7 +1,7 @@
 //! Waiting for a classic queue whose node has crashed.
 //!
-//! A crashed node is often back in seconds, and many clients give up for good on a 404. So their declares, consumes
-//! and gets wait, as in RabbitMQ. A node that stops in order says so first, and nobody waits for it.
+//! A crashed node is often back in seconds, and many clients give up for good on a 404. So their declares, consumes and
+//! gets wait, as in RabbitMQ. A node that shuts down cleanly announces that first, and requests do not wait for it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -23,9 +23,11 @@ use crate::error::{BrokerError, Missing};
 /// How long a request waits for a crashed node.
 const CRASH_WAIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
-/// The call with which a node says that it stops. An older node refuses it, and waits for nobody anyway.
+/// The peer call with which a node announces a clean shutdown. An older node refuses the call, which is harmless
+/// because it never waits for a crashed node.
 const STOPPING: &str = "queues/stopping";
-/// A peer that misses the call takes the stop for a crash, which costs its clients only time.
+/// How long a stopping node waits for each peer's reply. A peer that misses the call treats the stop as a crash, so its
+/// clients merely wait longer for their error.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The peers that announced their stop and have not been back since.
@@ -49,7 +51,7 @@ impl QueueRouter {
         });
     }
 
-    /// Tells the running peers that this node stops in order.
+    /// Tells the running peers that this node is shutting down cleanly.
     #[warren_env::boxed]
     pub async fn announce_stop(&self, transport: &Transport) {
         let nodes = self.metadata.nodes().into_iter().map(|node| node.id);
@@ -82,10 +84,10 @@ impl QueueRouter {
         target.sole_node().is_some_and(has_ended) && !target.record().durable
     }
 
-    /// Waits after a request has failed for want of its queue's node. Returns whether to try again.
+    /// Waits after a request has failed because its queue's node is down. Returns whether to try again.
     #[warren_env::boxed]
     pub async fn await_home(&self, target: &QueueTarget, error: &BrokerError, since: Instant) -> bool {
-        // A node that is back replies to its peers before it has recovered its queues.
+        // Retry after a timeout too, because a restarted node is reachable before it has recovered its queues.
         if *error != home_is_down(target) && !matches!(error, BrokerError::Timeout(_)) {
             return false;
         }
@@ -102,8 +104,8 @@ impl QueueRouter {
         false
     }
 
-    /// [`call_queue_behind`](Self::call_queue_behind), which with `waits` outlasts a crash of the queue's node. The
-    /// queue may get the request twice.
+    /// Like [`call_queue_behind`](Self::call_queue_behind). If `waits` is set and the queue's node has crashed, waits
+    /// for the node and tries again, so the queue may get the request twice.
     pub(crate) async fn call_queue_waiting(
         &self,
         from: SessionRef,

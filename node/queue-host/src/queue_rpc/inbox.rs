@@ -19,9 +19,9 @@ use crate::direct_reply::NO_QUEUE;
 /// Something that a connection has to hand to one of its sessions, or to all.
 #[derive(Debug)]
 pub enum SessionEvent {
-    /// A queue said something to one session.
+    /// An event from a queue for one session.
     Queue(ToSession),
-    /// Deliveries of a queue to a session were dropped, because more waited than may: to be asked for again.
+    /// Deliveries from a queue were dropped because the inbox had no room. The session has to request them again.
     Missed {
         /// The session.
         session: SessionRef,
@@ -61,7 +61,7 @@ impl SessionEvent {
 pub enum CloseReason {
     /// The node stops.
     Shutdown,
-    /// An operator said so.
+    /// An operator closed the connection, with this reason.
     Operator(String),
     /// The connection's vhost was deleted.
     VhostDeleted(String),
@@ -78,17 +78,17 @@ const INBOX_RESERVE: usize = 256 << 10;
 /// Unsent output at which deliveries pause while the node's budget is spent.
 const OUTPUT_RESERVE: usize = 64 << 10;
 
-/// Where a connection's events go. Unbounded as a channel, bounded in content: the bodies of deliveries by
-/// `INBOX_BYTES`, their number by consumers' credit, replies by the sessions' pending limits, one signal per node and
-/// per close.
+/// The sending end of a connection's event channel. The channel has no limit of its own, but each kind of event is
+/// bounded: delivery bodies by `INBOX_BYTES`, the number of deliveries by consumers' credit, and replies by the
+/// sessions' limits on pending operations. A node's return and a close add one event each.
 #[derive(Clone, Debug)]
 pub struct EventSender {
-    /// Boxed, because an empty channel has room for 32.
+    /// Events are boxed because even an empty channel allocates 32 slots.
     events: mpsc::UnboundedSender<Box<SessionEvent>>,
     inbox: Arc<Mutex<Inbox>>,
 }
 
-/// What waits for one connection.
+/// The memory accounting for the events that wait for one connection.
 #[derive(Debug, Default)]
 struct Inbox {
     /// The connection, unless the broker itself is the client.
@@ -101,7 +101,7 @@ struct Inbox {
     pacing: Option<Arc<Pacing>>,
     /// The connection's unsent output, which counts in the budget too.
     output: usize,
-    /// Whose deliveries were dropped since the last `Missed`.
+    /// The sessions and queues whose deliveries were dropped since the last `Missed` event.
     missed: FxHashSet<(SessionRef, GroupId)>,
 }
 
@@ -165,7 +165,8 @@ impl Inbox {
         // Once a delivery is dropped, later ones from that queue are dropped too, since the session needs them in
         // order.
         if self.bytes >= INBOX_BYTES || self.missed.contains(&(session, group)) {
-            // A direct reply cannot be asked for again, and the next one does not depend on it.
+            // Do not record a dropped direct reply: it cannot be requested again, and later replies do not depend on
+            // it.
             self.missed.extend((group != NO_QUEUE).then_some((session, group)));
             return false;
         }
@@ -187,7 +188,8 @@ pub struct EventReceiver {
     sender: mpsc::WeakUnboundedSender<Box<SessionEvent>>,
     inbox: Arc<Mutex<Inbox>>,
     entries: EntriesHandle,
-    /// A read, and the bytes that the inbox has set aside for it. No event moves until it ends.
+    /// The running read of bodies, and the bytes that the inbox has reserved for it. No event is returned until the
+    /// read ends.
     loading: Option<(tokio::task::JoinHandle<Loaded>, usize)>,
     /// Events that were taken from the channel to be read ahead. They come after the deferred ones.
     ahead: VecDeque<SessionEvent>,
@@ -196,9 +198,9 @@ pub struct EventReceiver {
     deliveries_paused: bool,
     /// Events that were skipped during a pause. They still count against the inbox.
     deferred: VecDeque<SessionEvent>,
-    /// Their body bytes.
+    /// The body bytes of the `deferred` events.
     deferred_bytes: usize,
-    /// What the inbox knows of the unsent output.
+    /// The size of the unsent output that was last reported to the inbox.
     output: usize,
 }
 
@@ -223,7 +225,7 @@ impl EventReceiver {
     /// Counts a connection's `unsent` output in the budget, and pauses deliveries while that is at `high_water`. The
     /// mark is lower while the budget is spent, so that many clients that do not read cost little each.
     pub fn pause_for_output(&mut self, unsent: usize, high_water: usize) {
-        // A client that keeps up takes no lock.
+        // Count a small output as zero, so that a client that keeps up never needs the inbox's lock.
         let counted = if unsent < OUTPUT_RESERVE { 0 } else { unsent };
         if counted == 0 && self.output == 0 {
             return self.pause_deliveries(false);
@@ -299,7 +301,7 @@ impl EventReceiver {
         let bytes = event.body_bytes();
         if let SessionEvent::Queue(to) = &event
             && bytes > 0
-            // A direct reply is in no queue, so this is its only copy.
+            // Never drop a direct reply here: no queue holds a copy of it.
             && to.group != NO_QUEUE
             && self.deferred_bytes >= INBOX_RESERVE
             && let mut inbox = self.inbox.lock()
@@ -375,7 +377,8 @@ impl EventReceiver {
         SessionEvent::Queue(first)
     }
 
-    /// Frees room in the inbox. Sessions that missed deliveries hear of it behind the events that already wait.
+    /// Frees room in the inbox. Sessions that missed deliveries get a `Missed` event after the events that already
+    /// wait.
     fn release_bytes(&self, bytes: usize) {
         let missed = self.inbox.lock().release(bytes);
         if missed.is_empty() {

@@ -47,7 +47,8 @@ impl QueueRouter {
             return Err(not_for_streams("queue.purge", &target.vhost, &target.name));
         }
 
-        // An older node or machine version lacks the purge that is safe to repeat.
+        // Prefer `PurgeOnce`, which is safe to repeat. Fall back to `Purge` if the node or machine version is too old
+        // for it.
         let mut reply = QueueReply::Unsupported;
         if self.speaks_0_2(target) {
             reply = self.command(target, QueueRequest::PurgeOnce { id: random::id() }, QUEUE_TIMEOUT).await?;

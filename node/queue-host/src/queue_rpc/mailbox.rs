@@ -45,12 +45,13 @@ impl MailBatch {
 
 #[derive(Debug, Default)]
 struct State {
-    /// With the number of messages in each.
+    /// The waiting batches, each with its number of messages.
     batches: VecDeque<(MailBatch, usize)>,
     messages: usize,
     bytes: usize,
     stalled: bool,
-    /// The messages have waited for the broker rather than the subscriber, and not all were taken since.
+    /// Whether the backlog was caused by the broker rather than by a slow subscriber. Set by [`Mailbox::hold_back`],
+    /// and cleared once the mailbox has been emptied.
     held_back: bool,
     /// Charges `bytes` to the node's budget if the subscriber was stalled when the last batch arrived.
     charge: Option<Charge>,
@@ -101,8 +102,8 @@ impl Mailbox {
         Some(batch)
     }
 
-    /// Lifts the limits for a stalled subscriber until it has caught up, as far as the budget allows. For one whose
-    /// socket is full of retained messages, which go first.
+    /// Lifts the limits for a stalled subscriber until it has caught up, as far as the budget allows. Use it when the
+    /// subscriber's socket is full of retained messages, which have to be sent first.
     pub fn hold_back(&self) {
         self.state.lock().held_back = true;
     }
@@ -119,7 +120,8 @@ impl Mailbox {
         Poll::Pending
     }
 
-    /// Like [`push`](Self::push) for a batch from an outbox: leaves out the repeats, and takes the stamps off.
+    /// Like [`push`](Self::push) for a batch from an outbox: skips messages whose stamp shows that they arrived before,
+    /// and removes the stamps from the others.
     fn push_stamped(&self, batch: &MailBatch, budget: &Meter) -> usize {
         let mut fresh: Vec<u8> = Vec::with_capacity(batch.0.len());
         let mut count = 0;
@@ -134,7 +136,8 @@ impl Mailbox {
         if count == 0 { 0 } else { self.push(MailBatch(fresh.into()), count, budget) }
     }
 
-    /// Returns how many messages were dropped to make room. The newest always stays.
+    /// Appends a batch, and returns how many old messages were dropped to make room. The newest message is never
+    /// dropped.
     fn push(&self, batch: MailBatch, count: usize, budget: &Meter) -> usize {
         let mut state = self.state.lock();
         state.messages += count;

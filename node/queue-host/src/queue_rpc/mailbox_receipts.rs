@@ -1,7 +1,8 @@
-//! Which envelopes of outboxes a mailbox has taken, so that QoS 0 stays at most once when a source changes its leader.
+//! Records which messages from outboxes a mailbox has received. QoS 0 thus stays at most once when the sending queue
+//! changes its leader and resends them.
 //!
-//! A queue's receipts treat every number below a stamp's floor as taken. These cannot: a mailbox sends no confirm, so
-//! an envelope that its source has settled may still be on its way from a former leader.
+//! A queue's receipts treat every number below a stamp's floor as taken. A mailbox's receipts cannot do that: a mailbox
+//! sends no confirm, so an envelope that its source has settled may still be on its way from a former leader.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,9 +1,10 @@
 //! Back-pressure on the publishers of a queue whose consumers wait for the broker.
 //!
-//! Taking from a backlog costs more than adding to it, and each publisher brings a window of its own, so without this a
-//! backlog that has formed once grows for ever. Whoever sees consumers wait ([`waits`]) reports it to the queue's node,
-//! which then paces the queue's confirms by its deliveries for a while. A session takes only so many publishes without
-//! a confirm, so this also slows clients that ask for none.
+//! Delivering from a backlog costs more than adding to it, and every publisher has its own window of publishes in
+//! flight. Without pacing, a backlog that has once formed would therefore keep growing. The code that measures
+//! consumers' waits ([`waits`]) reports the queue to its node, which for a while sends confirms only in proportion to
+//! deliveries. A session limits the publishes that its queue has not confirmed, so this also slows clients that do not
+//! use confirms.
 
 mod waits;
 
@@ -24,20 +25,21 @@ use super::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToSession};
 pub(super) use waits::ReadWaits;
 pub(crate) use waits::{AckWaits, Acks};
 
-/// Deliveries that pay for one confirm. More than one, so that the backlog shrinks.
+/// The number of deliveries needed to release one confirm. It is more than one so that the backlog shrinks.
 const DELIVERIES_PER_CONFIRM: i64 = 2;
 /// Deliveries that can be saved up for a burst of publishes.
 const MAX_BALANCE: i64 = 4096;
-/// The longest that a confirm is held, well below the silence after which sessions resend.
+/// The longest that a confirm is held, well below the timeout after which sessions resend.
 const MAX_HOLD: Duration = Duration::from_millis(500);
-/// How long one report paces a queue. Consumers that are stuck report nothing, and publishers cannot help them.
+/// How long a queue stays paced after a report. Stuck consumers cause no further reports, so pacing ends for them;
+/// slowing the publishers would not help them.
 const LEASE: Duration = waits::WINDOW.saturating_mul(3);
 /// Consumers that together hold fewer messages and bytes than these are limited by their own round trips, so slowing
 /// publishers would not speed them up.
 const MIN_HELD: u64 = 32;
 const MIN_HELD_BYTES: u64 = 1 << 20;
 
-/// Where pacing sends things.
+/// Sends the confirms that pacing releases, and its reports to other nodes.
 pub(super) trait Outlet: Send + Sync + 'static {
     /// Sends a confirm that was held.
     fn release(&self, confirm: ToSession);
@@ -74,7 +76,8 @@ struct Held {
     since: Instant,
 }
 
-/// Whether consumers are more than their window behind, and would catch up if publishers made way.
+/// Whether more messages are ready than the consumers hold, and the consumers hold enough that slowing the publishers
+/// would help them catch up.
 fn has_backlog(Depth { ready, held, held_bytes }: Depth) -> bool {
     ready > held.min(MAX_BALANCE as u64) && (held >= MIN_HELD || held > 1 && held_bytes >= MIN_HELD_BYTES)
 }
@@ -94,12 +97,13 @@ impl Pacing {
         self.paced.load(Ordering::Relaxed)
     }
 
-    /// Says where timers run and where its messages go. The first call counts.
+    /// Sets the runtime for timers and the outlet for confirms and reports. Later calls have no effect.
     pub(super) fn connect(&self, runtime: Handle, outlet: impl Outlet) {
         let _ = self.outlet.set((runtime, Box::new(outlet)));
     }
 
-    /// Consumers of the queue that `leader` serves have waited for the broker lately.
+    /// Starts or extends the pacing of a queue whose consumers have recently waited for the broker. If `leader` is
+    /// another node, forwards the report to it.
     pub fn report(self: &Arc<Self>, leader: NodeId, group: GroupId) {
         let Some((runtime, outlet)) = self.outlet.get() else { return };
         if leader != self.me {
@@ -150,8 +154,8 @@ impl Pacing {
                 }
                 None
             }
-            // A session that heard of a rejection, a deletion or another leader first would take its publishes for
-            // lost.
+            // Release the held confirms before any other event. A session that first heard of a rejection, a deletion
+            // or another leader would treat those publishes as lost.
             _ => {
                 self.release_all(queue);
                 Some(to)

@@ -13,7 +13,7 @@ pub(crate) use super::body::load;
 pub use super::body::{Body, BodySource, load_bodies};
 pub use super::stats::{ConsumerStats, Continuity, QueueStats};
 
-/// Everything that one session sends one queue at once: what one read of the client's socket gave it.
+/// One request from a session to a queue. It typically holds the operations from one read of the client's socket.
 #[derive(Debug)]
 pub struct ToQueue {
     /// The queue.
@@ -22,7 +22,8 @@ pub struct ToQueue {
     pub from: SessionRef,
     /// In the session's order.
     pub items: Vec<QueueItem>,
-    /// `None` for a request that stands by itself, and from nodes before 0.4.0.
+    /// The request's place in the session's ordered stream. `None` for a request outside that stream, and from nodes
+    /// before 0.4.0.
     pub position: Option<Position>,
 }
 
@@ -32,7 +33,7 @@ impl ToQueue {
         ToQueue { group, from, items, position: None }
     }
 
-    /// Whether it has anything that a sealed queue must refuse.
+    /// Whether the request publishes or subscribes, which a sealed queue must refuse.
     pub(crate) fn publishes_or_subscribes(&self) -> bool {
         self.items.iter().any(|item| match item {
             QueueItem::Publishes { .. } | QueueItem::Command { request: QueueRequest::Attach { .. }, .. } => true,
@@ -65,7 +66,8 @@ pub enum QueueItem {
         first_seq: u64,
         /// The messages.
         messages: Vec<QueuedMessage>,
-        /// The queue may have taken them before it forgot the session. A classic queue marks them as redelivered.
+        /// Whether the queue may have stored these messages before it forgot the session. A classic queue marks them as
+        /// redelivered.
         may_repeat: bool,
     },
     /// A command of the queue machine, whose reply is [`QueueEvent::Replied`] with the same correlation.
@@ -83,15 +85,15 @@ pub enum QueueItem {
         /// [`QueueReply::NotFound`].
         renew: bool,
     },
-    /// Asks for the deliveries of a consumer again, from a message id on, because the session missed them. To be
-    /// repeated, from behind the last id of the reply, until the reply is empty.
+    /// Asks for the deliveries of a consumer again, from a message id on, because the session missed them. The session
+    /// repeats the request, starting after the last id of each reply, until a reply is empty.
     Redeliver {
         /// The consumer's tag.
         tag: Bytes,
         /// The first id that the session did not get.
         from_msg_id: u64,
     },
-    /// The session does not exist (any more): its node says so when a queue talks to it.
+    /// The session no longer exists. Its node sends this when it receives an event for an unknown session.
     Ended,
 }
 
@@ -102,8 +104,8 @@ impl QueueItem {
     }
 }
 
-/// A command in the form that no machine version changes. All but `Purge` are safe to apply twice; `Sent` merely lets a
-/// few more messages out.
+/// A command for a queue, in a form that is independent of the queue's machine version. All commands but `Purge` are
+/// safe to apply twice. A repeated `Sent` merely allows a few extra deliveries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueueRequest {
     /// Subscribe, or change a subscription.
@@ -116,7 +118,7 @@ pub enum QueueRequest {
         exclusive: bool,
         /// Deliveries are bounded by [`Credit`](Self::Credit), not by `prefetch`.
         credited: bool,
-        /// Unsettled deliveries at most; 0 = no limit of the client's.
+        /// The most unsettled deliveries that the client allows; 0 means no limit.
         prefetch: u32,
         /// Higher is served first.
         priority: i32,
@@ -133,10 +135,10 @@ pub enum QueueRequest {
     Dequeue {
         /// Unique in the session; a repeat gets the same message again until the message is settled.
         tag: Bytes,
-        /// How long it may be held, in ms, if the queue does not say.
+        /// The acknowledgement timeout in ms that applies if the queue has none of its own.
         default_timeout_ms: Option<u64>,
     },
-    /// Make the session known before it publishes, to hear whether it may.
+    /// Register the session as a publisher. The reply says whether the queue is full.
     Register,
     /// Settle deliveries.
     Settle {
@@ -147,16 +149,17 @@ pub enum QueueRequest {
         /// In the client's order.
         ids: MsgIds,
     },
-    /// Deliveries to a consumer without a prefetch limit have left for the client: more may follow (classic queues).
+    /// Report that deliveries were sent to a consumer without a prefetch limit, so that a classic queue may assign
+    /// more.
     Sent {
         /// The consumer's key.
         key: Reference,
         /// The deliveries since the last such report.
         count: u32,
     },
-    /// Take back deliveries that the client has not seen, without marking them, and assign none until the next attach.
-    /// Replies `Credited` with the next message id, or `NotFound`. Only classic queues support it. It needs
-    /// `warren_0.5.0`, and in a mirrored queue machine version 6.
+    /// Take back deliveries that the client has not seen, without marking them as redelivered, and assign none until
+    /// the next attach. Replies `Credited` with the next message id, or `NotFound`. Only classic queues support it. It
+    /// needs `warren_0.5.0`, and in a mirrored queue machine version 6.
     Withhold {
         /// The consumer's key.
         key: Reference,
@@ -169,7 +172,7 @@ pub enum QueueRequest {
     Credit {
         /// The consumer's key.
         key: Reference,
-        /// Messages that it may be given, counted from `delivery_count`.
+        /// Messages that the consumer may be given, counted from `delivery_count`.
         credit: u32,
         /// The queue's delivery count as far as the session has seen deliveries.
         delivery_count: u32,
@@ -241,7 +244,7 @@ pub struct Modification {
 /// How a client settles deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Settlement {
-    /// Done with it.
+    /// The client has processed the message.
     Ack,
     /// Back to the queue; `failed` if it counts as a failed delivery.
     Requeue {
@@ -271,7 +274,7 @@ pub enum QueueReply {
         key: Reference,
         /// The message.
         message: Delivery,
-        /// Messages ready behind it.
+        /// The number of messages that are still ready.
         ready: u64,
     },
     /// The consumer's state after the deliveries of a grant.
@@ -285,9 +288,9 @@ pub enum QueueReply {
     },
     /// No such consumer, or the queue is being deleted.
     NotFound,
-    /// The queue's machine version does not define it; nothing changed.
+    /// The queue's machine version does not support the request; nothing changed.
     Unsupported,
-    /// There is an exclusive consumer, or the new one would not be alone.
+    /// There is an exclusive consumer, or the new consumer is exclusive and the queue has others.
     ExclusiveUse,
     /// The queue has a single active consumer, which a dequeue must not bypass.
     SingleActive,
@@ -295,7 +298,7 @@ pub enum QueueReply {
     Stream(Box<warren_proto::peer::StreamReply>),
     /// The session is known.
     Registered {
-        /// Its publishes are to be refused.
+        /// Whether the queue is full, so that the session must refuse publishes.
         reject: bool,
     },
 }
@@ -316,7 +319,7 @@ pub struct QueuedMessage {
     pub head: Bytes,
     /// The body.
     pub body: Bytes,
-    /// What quorum queues have to know of it.
+    /// The message's priority, time to live and delivery count, which quorum queues need.
     pub attributes: Attributes,
 }
 
@@ -326,7 +329,7 @@ impl QueuedMessage {
         self.head.len() + self.body.len()
     }
 
-    /// Whether it is empty, which no message is.
+    /// Whether head and body are both empty, which is never true of a valid message.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -368,9 +371,9 @@ pub struct ToSession {
     pub session: SessionRef,
     /// The queue.
     pub group: GroupId,
-    /// The node that led the queue when it said so.
+    /// The node that led the queue when the event was sent.
     pub leader: NodeId,
-    /// The Raft term in which it said so, or [`NO_TERM`].
+    /// The Raft term in which the event was sent, or [`NO_TERM`].
     pub term: u64,
     /// What happened.
     pub event: QueueEvent,
@@ -379,7 +382,7 @@ pub struct ToSession {
 /// How publishes ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EnqueueOutcome {
-    /// In the queue, or there already: the confirm is owed.
+    /// The messages were enqueued, now or by an earlier attempt, and can be confirmed.
     Enqueued,
     /// A gap: the session resends everything that is pending.
     OutOfSequence,
@@ -387,7 +390,7 @@ pub enum EnqueueOutcome {
     UnknownEnqueuer,
     /// The queue refuses messages.
     Rejected,
-    /// No member could read it: not enqueued.
+    /// The queue's members cannot decode the publish, so it was not enqueued.
     Unsupported,
 }
 
@@ -398,7 +401,8 @@ impl<M> From<&warren_queues::Reply<M>> for EnqueueOutcome {
             warren_queues::Reply::Ok => EnqueueOutcome::Enqueued,
             warren_queues::Reply::OutOfSequence { .. } => EnqueueOutcome::OutOfSequence,
             warren_queues::Reply::UnknownEnqueuer => EnqueueOutcome::UnknownEnqueuer,
-            // From a full queue that refuses each publish itself, or for an invalid schedule id.
+            // `NotFound` comes from a full queue that refuses each publish itself, or means that the schedule id is
+            // invalid.
             warren_queues::Reply::NotFound => EnqueueOutcome::Rejected,
             _ => EnqueueOutcome::Unsupported,
         }
@@ -419,7 +423,7 @@ pub enum QueueEvent {
     },
     /// A command was applied.
     Replied {
-        /// The session's number for it.
+        /// The number that the session gave the command.
         correlation: u64,
         /// The reply.
         reply: QueueReply,
@@ -432,14 +436,15 @@ pub enum QueueEvent {
         key: Reference,
         /// In ascending message id.
         messages: Vec<Delivery>,
-        /// It is the reply to [`QueueItem::Redeliver`]: what is checked out from the asked id on, as far as one event
-        /// goes.
+        /// Whether this is the reply to [`QueueItem::Redeliver`]. It then has the consumer's unsettled deliveries from
+        /// the requested id on, as many as fit into one event.
         again: bool,
     },
     /// Another member leads now: resend what is pending. Publishes are not refused any more, unless the new leader
     /// reports that the queue is full.
     LeaderChanged,
-    /// Whether publishes of the session are to be refused: the queue is, or was, over its limit.
+    /// The queue has exceeded its length limit, or has room again. The session refuses publishes while the queue is
+    /// full.
     Status {
         /// True while the queue is full.
         reject: bool,
@@ -455,7 +460,7 @@ pub enum QueueEvent {
         /// Whether a `basic.get` held them.
         dequeue: bool,
     },
-    /// The node that was asked could not append; nothing was appended for these.
+    /// The node refused the request, and appended none of the listed operations to the log.
     NotLeader {
         /// The leader that it knows of.
         leader: Option<NodeId>,
@@ -463,7 +468,7 @@ pub enum QueueEvent {
         correlations: Vec<u64>,
         /// Lowest publish that was refused.
         first_seq: Option<u64>,
-        /// It leads, but is not ready or is full: ask it again.
+        /// Whether the node is the leader but is not ready or is overloaded, so that the session should retry there.
         busy: bool,
     },
     /// Asks whether the session is still there; the session itself need not reply.

@@ -1,12 +1,13 @@
-//! The way between sessions and queues, on this node and across nodes.
+//! Carries requests and events between sessions and queues, on this node and across nodes.
 //!
-//! For each peer one task forwards what is for it, in order: it reads bodies that are still in the log, packs
-//! everything that waits into one frame, and waits when the lane is full. Where that makes much wait, bodies are left
-//! in the log until their turn comes.
+//! Each peer has a *forwarder*, a task that sends the peer's messages in order. It reads bodies that are still in the
+//! log, packs the waiting messages into frames, and waits while the transport's lane is full. When many bytes wait for
+//! a peer, queues leave further bodies in the log until the forwarder is ready to send them.
 //!
-//! Most of this traffic has a copy in a session or a queue. That is dropped while its peer is not reachable, so that
-//! nothing stale arrives later: a session resends what is pending and asks for missed deliveries once the peer is back.
-//! Direct replies and MQTT QoS 0 messages have no other copy. They are *retained* until the peer has them or is gone.
+//! Most of this traffic has a copy in a session or a queue. Such traffic is dropped while its peer is not reachable, so
+//! that nothing stale arrives later: a session resends what is pending and asks for missed deliveries once the peer is
+//! back. Direct replies and MQTT QoS 0 messages have no other copy. They are *retained* until the peer has them or is
+//! gone.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,16 +40,18 @@ use crate::queue_rpc::registry::Sessions;
 const FRAME_BYTES: usize = 2 << 20;
 /// Messages that one wake-up of a forwarder takes.
 const DRAIN: usize = 1024;
-/// Body bytes of deliveries that wait for one peer in memory, about; of others the bodies stay in the log.
+/// Roughly how many body bytes may wait in memory for one peer. Further deliveries leave their bodies in the log.
 const CROWDED: usize = 16 << 20;
 /// Bytes of retained messages on the lane of a suspected peer at which the senders of direct replies are held up. Well
 /// below what a connection's inbox takes, since they all arrive at once.
 const CONGESTED_LANE: usize = 2 << 20;
 /// Like [`CONGESTED_LANE`], for the messages that wait in a forwarder for room on a lane.
 const CONGESTED_FORWARDER: usize = 8 << 20;
-/// Beyond this they are dropped. Each publisher notices congestion only after it has added to it.
+/// Bytes of retained messages in a forwarder beyond which new ones are dropped. This is above the congestion limits
+/// because a publisher notices congestion only after it has sent.
 const MAX_RETAINED: usize = 16 << 20;
-/// Interval between frames to a suspected peer. A lane also bounds its frames, which small messages would use up first.
+/// Interval between frames to a suspected peer. The pause batches small messages, which would otherwise reach the
+/// lane's limit on frames long before its limit on bytes.
 const SUSPECTED_FRAME_INTERVAL: Duration = Duration::from_millis(20);
 
 enum Outgoing {
@@ -67,7 +70,7 @@ enum Parcel {
 /// A parcel in a forwarder.
 struct Addressed {
     parcel: Parcel,
-    /// The peer's [process](Transport::start_of) when it was sent.
+    /// The peer's [process](Transport::start_of) when the parcel was queued.
     start: Option<u64>,
 }
 
@@ -97,14 +100,14 @@ struct Forwarder {
     sender: mpsc::UnboundedSender<Addressed>,
     /// Body bytes of deliveries that wait.
     waiting: Arc<AtomicUsize>,
-    /// The part of them that is in retained messages.
+    /// The part of `waiting` that is in retained messages.
     retained: Arc<AtomicUsize>,
     /// Messages that are not on the lane yet.
     queued: Arc<AtomicUsize>,
 }
 
 impl QueueTransport {
-    /// Links of this node; call [`connect`](Self::connect) before the first use.
+    /// Creates this node's transport; call [`connect`](Self::connect) before the first use.
     pub fn new(sessions: Arc<Sessions>, transport: Transport, runtime: tokio::runtime::Handle) -> Self {
         QueueTransport {
             me: sessions.node(),
@@ -121,7 +124,7 @@ impl QueueTransport {
         }
     }
 
-    /// Names the queues of this node and the reader of its log. The first call counts.
+    /// Sets this node's queues and the reader of its log. Later calls have no effect.
     pub fn connect(
         self: &Arc<Self>,
         local: Arc<dyn LocalQueues>,
@@ -170,12 +173,13 @@ impl QueueTransport {
         })
     }
 
-    /// What was taken from the clients of nodes that are gone.
+    /// The record of absent nodes and of their clients' losses.
     pub fn evictions(&self) -> &Evictions {
         &self.evictions
     }
 
-    /// Lets no queue expire on this node for so long. No client can keep a queue alive during a restore.
+    /// Keeps all queues on this node from expiring for `ttl`. A restore needs this, because no client can use a queue
+    /// to keep it alive meanwhile.
     pub fn hold_expiry(&self, ttl: Duration) {
         *self.expiry_held_until.lock() = Some(warren_env::time::Instant::now() + ttl);
     }
@@ -191,7 +195,7 @@ impl QueueTransport {
 
     /// Whether a wait that has lasted until now has reached `timeout`, without the time in which any node was paused.
     pub(crate) fn has_timed_out(&self, waited: Duration, timeout: Duration) -> bool {
-        // The first comparison spares most calls a lock.
+        // The first comparison lets most calls avoid the lock in `paused_within`.
         waited >= timeout && waited.saturating_sub(self.transport.paused_within(waited)) >= timeout
     }
 
@@ -258,8 +262,8 @@ impl QueueTransport {
         }
     }
 
-    /// [`to_queue`](Self::to_queue) for all that a session has gathered. With `warren_0.5.0`, each peer gets a
-    /// message once, however many of its queues that is for.
+    /// [`to_queue`](Self::to_queue) for all that a session has gathered. With `warren_0.5.0`, each peer gets a message
+    /// once, even if the message goes to several queues there.
     pub(crate) fn to_queues(&self, requests: &mut Vec<(NodeId, ToQueue)>, flags: &FeatureFlags) {
         let may_share = |(node, to): &(NodeId, ToQueue)| *node != self.me && shared_frame::may_share(to);
         if requests.len() < 2 || !requests.iter().any(may_share) || !flags.has_warren_0_5() {
@@ -277,7 +281,7 @@ impl QueueTransport {
         }
     }
 
-    /// Sends an event to a session. Never blocks. A confirm may be held back for the queue's consumers.
+    /// Sends an event to a session. Never blocks. Pacing may delay a confirm, to let the queue's consumers catch up.
     pub fn to_session(&self, to: ToSession) {
         if let Some(to) = self.sessions.pacing.admit(to) {
             self.send_event(to);
@@ -336,7 +340,8 @@ impl QueueTransport {
                     Ok(())
                 }
                 Some(Kind::Mail(mail)) => {
-                    // Copied: a slice would pin the whole frame, which a mailbox does not count.
+                    // Copy the batch. A slice would keep the whole frame in memory, while the mailbox counts only the
+                    // batch's size.
                     let batch = MailBatch(Bytes::copy_from_slice(&mail.batch));
                     self.mailboxes.deliver(mail.groups.into_iter().map(GroupId), &batch);
                     Ok(())
@@ -353,7 +358,7 @@ impl QueueTransport {
                     self.sessions.pacing.report(self.me, GroupId(group));
                     Ok(())
                 }
-                // Something that a newer peer knows.
+                // Ignore a kind of message that only a newer release knows.
                 None => Ok(()),
             };
             if let Err(error) = result {
@@ -429,7 +434,8 @@ impl QueueTransport {
         let _ = forwarder.sender.send(Addressed { parcel, start });
     }
 
-    /// Puts a small message on the lane itself if nothing waits before it. Otherwise returns it.
+    /// Sends a small message without going through the forwarder, if the forwarder has nothing queued. Returns the
+    /// message if it was not sent.
     fn send_directly(&self, node: NodeId, outgoing: Outgoing) -> Option<Outgoing> {
         let is_first = || self.forwarders.lock().get(&node).is_none_or(|f| f.queued.load(Ordering::Acquire) == 0);
         if !(outgoing.is_small() && is_first()) {
@@ -470,12 +476,12 @@ impl Parcel {
 }
 
 impl Outgoing {
-    /// Whether this is the message's only copy, so that it must outwait a suspected peer.
+    /// Whether this is the message's only copy, so that it must be kept while its peer is suspected.
     fn is_retained(&self) -> bool {
         match self {
             Outgoing::Session(to) => to.group == NO_QUEUE,
             Outgoing::Node(kind) => match &**kind {
-                // A message to a session that was encoded, and then found its lane full.
+                // `send_directly` had already encoded this event when it found the lane full.
                 peer::broker_message::Kind::ToSession(to) => to.group == NO_QUEUE.0,
                 other => matches!(other, peer::broker_message::Kind::Mail(_)),
             },
@@ -568,7 +574,8 @@ impl ForwardBatch {
             to = self.read(to).await?;
         }
         if to.event.is_unreadable() {
-            // A get is repeated for want of a reply. A consumer has to be told, since no later delivery may show the gap.
+            // Drop the reply to a get, which the session repeats after a timeout. For a consumer, send a refusal
+            // instead, because there may be no later delivery that reveals the gap.
             let QueueEvent::Deliver { .. } = to.event else { return None };
             to.event = QueueEvent::NotLeader {
                 leader: Some(to.leader),
@@ -600,9 +607,9 @@ struct Outlet {
     transport: Transport,
     drops: Drops,
     frame: peer::BrokerFrame,
-    /// A frame has only retained messages, or none.
+    /// Whether the frame holds retained messages. They never share a frame with other messages.
     is_retained: bool,
-    /// The process that all its messages are for.
+    /// The run of the peer's process that the frame's messages are addressed to.
     start: Option<u64>,
     bytes: usize,
 }
@@ -639,11 +646,13 @@ impl Outlet {
         self.send(payload).await;
     }
 
-    /// Waits for room on the lane, unless the peer's status makes the frame pointless.
+    /// Puts a frame on the lane, waiting for room if necessary. Drops the frame if the peer is gone. A frame that is
+    /// not retained is also dropped if the peer is suspected or has restarted.
     async fn send(&mut self, payload: Bytes) {
         loop {
             match (self.transport.status(self.node), self.is_retained) {
-                // It has restarted between two looks, and would take a resend for a new publish.
+                // Drop the frame: the peer has restarted since it was queued, and would treat a resent publish as a new
+                // one.
                 (PeerStatus::Reachable, false) if self.transport.start_of(self.node) != self.start => return,
                 (PeerStatus::Reachable, _) | (PeerStatus::Suspected, true) => {}
                 (PeerStatus::Gone, true) => return self.drops.count_frame(payload),

@@ -1,5 +1,5 @@
-//! Reads the bodies of several waiting events in one trip to the blocking pool, which costs more than a cached read
-//! does.
+//! Reads the bodies of several waiting events in one blocking task, because starting such a task costs more than a
+//! cached read.
 
 use std::sync::Arc;
 
@@ -17,11 +17,12 @@ pub(super) const READ_AHEAD_EVENTS: usize = 32;
 #[derive(Debug)]
 pub(super) struct Loaded {
     pub first: ToSession,
-    /// The messages of later events, by their place among those that waited.
+    /// The loaded messages of later events, each with its event's index among the waiting events.
     pub later: Vec<(usize, Vec<Delivery>)>,
 }
 
-/// The events of one read. The later ones stay where they wait, so a read that panics loses only the first.
+/// The events of one read. The later events are only copied and stay queued, so a read that panics loses only the
+/// first.
 pub(super) struct ReadAhead(Loaded);
 
 impl ReadAhead {
@@ -62,9 +63,11 @@ impl ReadAhead {
                 }
                 load_bodies(first.group, messages, &entries);
                 bytes += messages.iter().map(|message| message.body.len()).sum::<usize>();
-                // A body that could not be read is tried again in its turn, where the failure is dealt with.
+                // Stop at an unreadable body. It is read again when its event comes first, and the failure is handled
+                // then.
                 failed = messages.iter().any(|message| matches!(message.body, Body::Unreadable));
-                // Sizes are not known before the read. A very large body must not fill the inbox while it waits.
+                // Discard a result that far exceeds the limit, since sizes are not known before the read. A very large
+                // body must not fill the inbox while its event waits.
                 !failed && bytes < 2 * limit
             });
             Loaded { first, later }

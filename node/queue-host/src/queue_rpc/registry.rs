@@ -68,7 +68,7 @@ impl Sessions {
         &self.budget
     }
 
-    /// Publishes so far whose confirms this node's queues have held back for their consumers.
+    /// The total number of publishes whose confirms were delayed by pacing on this node.
     pub fn paced_publishes(&self) -> u64 {
         self.pacing.paced()
     }
@@ -92,13 +92,14 @@ impl Sessions {
         self.dropped_replies.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether deliveries to a session of this node should leave their bodies in the log: much waits for its
-    /// connection, or the budget for deliveries is spent and its connection is one of those that hold it.
+    /// Whether deliveries to a session of this node should leave their bodies in the log. They should if its
+    /// connection's inbox is half full, or if the budget for deliveries is spent and the connection holds more than its
+    /// reserve.
     pub fn is_crowded(&self, session: SessionRef) -> bool {
         session.node == self.me && self.shard(session.id).lock().get(&session.id).is_some_and(EventSender::is_crowded)
     }
 
-    /// This process's start, part of every session's identity.
+    /// The number that identifies this run of the node's process. It is part of every session's identity.
     pub fn incarnation(&self) -> u64 {
         self.incarnation
     }
@@ -193,12 +194,12 @@ impl Sessions {
         }
     }
 
-    /// Starts waiting for a reply: its correlation, and where it arrives.
+    /// Registers a call. Returns the correlation to send with the request, and the receiver for the reply.
     pub fn call(&self) -> (u64, oneshot::Receiver<ToSession>) {
         let correlation = self.next_call.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         let mut calls = self.calls.lock();
-        // Calls that timed out left their sender behind.
+        // Now and then, remove the senders that calls have left behind after a timeout.
         if calls.len() > 64 && calls.len().is_power_of_two() {
             calls.retain(|_, sender| !sender.is_closed());
         }

@@ -20,7 +20,7 @@ use crate::queue_rpc::registry::Sessions;
 /// How long an operation waits for a queue that has no leader.
 pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Short, because a newly declared queue elects its leader within milliseconds.
+/// The first pause between attempts. It is short because a newly declared queue elects its leader within milliseconds.
 const MIN_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_millis(30);
 
@@ -53,7 +53,7 @@ pub struct QueueRouter {
     pub queue_transport: Arc<QueueTransport>,
     /// Says where queues are.
     pub metadata: Metadata,
-    /// Say which requests all nodes understand.
+    /// The feature flags, which tell which requests all nodes understand.
     pub flags: Arc<FeatureFlags>,
     /// This node's counters.
     pub stats: Arc<crate::stats::Stats>,
@@ -69,7 +69,7 @@ pub struct QueueRouter {
     pub streams: Arc<crate::stream::Streams>,
     /// The messages that exchanges remember.
     pub history: Arc<crate::recent_history::RecentHistory>,
-    /// Peers that have stopped in order.
+    /// Peers that have announced a clean shutdown.
     pub stopped: StoppedPeers,
 }
 
@@ -84,7 +84,7 @@ impl QueueRouter {
         &self.sessions
     }
 
-    /// The way to queues and sessions.
+    /// The transport for requests to queues and events to sessions.
     pub fn queue_transport(&self) -> &QueueTransport {
         &self.queue_transport
     }
@@ -110,12 +110,13 @@ impl QueueRouter {
         self.locator.find_leader(target, member)
     }
 
-    /// The leader that this node's member of the queue follows, if there are both.
+    /// The leader that this node's member of the queue follows. `None` if this node has no member, or the member knows
+    /// no leader.
     pub(crate) fn known_leader(&self, target: &QueueTarget) -> Option<NodeId> {
         self.locator.known_leader(target)
     }
 
-    /// Whether an unreplicated queue's node is gone, and the queue is not about to be deleted for that.
+    /// Whether an unreplicated queue's node is gone, and the queue is not about to be deleted as a result.
     pub fn home_is_lost(&self, target: &QueueTarget) -> bool {
         self.locator.home_is_lost(target)
     }
@@ -189,7 +190,8 @@ impl QueueRouter {
                     loading.await.map_err(|e| BrokerError::from(Failure::TaskFailed { cause: e.to_string() }))?;
             }
 
-            // The leader gives the same reply once its log is repaired, and so does a successor.
+            // Ask again while the body is unreadable. The leader returns the same message once its log is repaired, and
+            // so does a new leader.
             if !response.event.is_unreadable() || tokio::time::Instant::now() >= deadline {
                 break;
             }
@@ -235,7 +237,8 @@ impl QueueRouter {
         timeout: Duration,
     ) -> Result<Option<(NodeId, QueueStats)>, BrokerError> {
         let from = self.nobody();
-        // The barrier is the end of a session that never existed, which every queue type passes through its log.
+        // As a barrier, send `SessionGone` for a session that never existed. It changes nothing, and every queue type
+        // applies it in order with earlier requests.
         let session = SessionRef { id: u64::MAX, ..from };
         let barrier = |correlation| QueueItem::Command { correlation, request: QueueRequest::SessionGone { session } };
         let passed = self.ask_queue(from, target, &[], timeout, barrier).await?;
@@ -298,7 +301,7 @@ impl QueueRouter {
                         hint = other.filter(|node| !busy && *node != leader);
                     }
                     Ok(Ok(reply)) => return Ok(reply),
-                    // This process stood still, which is not the queue's fault.
+                    // The timeout fired very late, so this process was stalled. Extend the deadline by the lost time.
                     Err(_) if until.elapsed() > ATTEMPT_TIMEOUT && is_idempotent => deadline += until.elapsed(),
                     Ok(Err(_)) | Err(_) => {}
                 }
@@ -320,7 +323,7 @@ impl QueueRouter {
         }
     }
 
-    /// The session of requests that no client session makes.
+    /// The session identity for requests that the node makes on its own behalf.
     pub fn nobody(&self) -> SessionRef {
         SessionRef { node: self.me, incarnation: self.sessions.incarnation(), id: 0 }
     }

@@ -5,8 +5,8 @@
 //! acknowledgement.
 //!
 //! Nothing here is stored or replicated. Within one term, a Raft entry commits only if all before it do, so it is
-//! enough that the leader appends requests in order. Forgetting is always safe: the session is refused, and sends again
-//! from its oldest operation without a reply, which depends on nothing.
+//! enough that the leader appends requests in order. It is always safe to forget a session: its next chained request is
+//! refused, and it resends from its oldest unanswered operation in a request that needs no predecessor.
 
 use rustc_hash::FxHashMap;
 use warren_proto::ids::SessionRef;
@@ -50,7 +50,7 @@ impl Sequencer {
             self.accepted.insert(session, Accepted { number: position.number, at_ms: now_ms });
         }
 
-        // The sessions of a node that crashed never say that they are gone.
+        // Sweep out idle sessions, because those of a crashed node never send `SessionGone`.
         if self.accepted.len() > MIN_SESSIONS.max(2 * self.swept_to) {
             self.accepted.retain(|_, last| now_ms.saturating_sub(last.at_ms) < IDLE_MS);
             self.swept_to = self.accepted.len();
@@ -58,7 +58,8 @@ impl Sequencer {
         true
     }
 
-    /// Accepted requests may have been lost: their entry was not appended, or the term has ended.
+    /// Forgets all sessions. Call it when accepted requests may have been lost, because their entry was not appended or
+    /// the term has ended.
     pub fn reset(&mut self) {
         *self = Sequencer::default();
     }

@@ -1,7 +1,8 @@
 //! Frames of broker traffic in which several requests share their messages, so that a fan-out crosses a link once.
 //!
-//! The heads and bodies of a frame's publishes are its *parts*, numbered from 0 in the order in which they stand. A part
-//! that repeats an earlier one travels empty. Sharing needs `warren_0.5.0`, since an older node would enqueue it so.
+//! The heads and bodies of a frame's publishes are its *parts*, numbered from 0 in the order in which they stand. A
+//! part that repeats an earlier one travels empty. Sharing needs `warren_0.5.0`, since an older node would enqueue the
+//! empty part.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};
@@ -11,7 +12,7 @@ use warren_proto::peer::current as peer;
 use super::protocol::{QueueItem, ToQueue};
 use super::wire;
 
-/// A shorter part costs less to send again than to look up.
+/// The smallest part that is shared. A shorter one costs less to send again than to look up.
 const MIN_SHARED_BYTES: usize = 256;
 
 /// A [`peer::BrokerFrame`] with one more field.
@@ -33,7 +34,8 @@ pub(super) enum FrameError {
     DanglingRepeat,
 }
 
-/// The copies of one message are slices of the same memory, so their content need not be compared.
+/// A part's address and length. Copies of one message are slices of the same memory, so their content need not be
+/// compared.
 type Identity = (usize, usize);
 
 fn identity(part: &Bytes) -> Option<Identity> {
@@ -63,13 +65,14 @@ pub(super) fn may_share(request: &ToQueue) -> bool {
 #[derive(Default)]
 struct Builder {
     frame: SharedFrame,
-    /// The number of each part that the frame carries. The frame keeps it alive, so no other gets its address.
+    /// The number of each part that the frame carries. The frame keeps these parts alive, so their addresses cannot be
+    /// reused.
     carried: FxHashMap<Identity, u32>,
     parts: u32,
 }
 
 impl Builder {
-    /// The bytes by which `message` would lengthen the frame, about.
+    /// Roughly how many bytes `message` would add to the frame.
     fn cost(&self, message: &mut peer::BrokerMessage) -> usize {
         let is_carried = |part: &Identity| self.carried.contains_key(part);
         let saved: usize =

@@ -2,9 +2,9 @@
 
 use super::protocol::{Body, QueueEvent, QueueItem, QueueReply, QueueRequest, QueuedMessage, ToQueue, ToSession};
 
-/// The most messages or commands.
+/// The most messages and commands in a small request.
 pub(crate) const SMALL_ITEMS: usize = 32;
-/// The most bytes.
+/// The most message bytes in a small request or event.
 pub(crate) const SMALL_BYTES: usize = 32 << 10;
 
 impl ToQueue {

@@ -24,17 +24,18 @@ pub struct QueueStats {
     pub publisher_sessions: Vec<SessionRef>,
     /// When the oldest ready or unacknowledged message arrived. Not sent to other nodes.
     pub oldest: Option<warren_queues::Arrival>,
-    /// In its place, the messages of a replicated queue that may have waited longest. Not sent to other nodes.
+    /// The candidates for the oldest message, which a replicated queue reports instead of `oldest`. Not sent to other
+    /// nodes.
     pub longest_waiting: Vec<Reference>,
     /// Consumers.
     pub consumers: Vec<ConsumerStats>,
     /// Further consumers, which are only counted.
     pub unlisted_consumers: u64,
-    /// Dead messages that are kept until they have arrived elsewhere.
+    /// Dead letters that the queue keeps until their targets have them.
     pub dead: u64,
     /// Bytes of their bodies.
     pub dead_bytes: u64,
-    /// Messages that are not ready before their time.
+    /// Messages that wait for their delivery time.
     pub delayed: u64,
     /// Bytes of their bodies.
     pub delayed_bytes: u64,
@@ -46,7 +47,7 @@ pub struct QueueStats {
     pub delayed_until: Option<(u64, u64)>,
     /// Failed deliveries after which a message leaves the queue; `None` = none.
     pub delivery_limit: Option<u32>,
-    /// How returned messages wait. Not sent to other nodes.
+    /// The settings that delay the retry of requeued messages. Not sent to other nodes.
     pub delayed_retry: Option<warren_queues::quorum::DelayedRetry>,
     /// The counts of delays, deduplication and groups.
     pub gates: warren_queues::quorum::GateCounts,
@@ -56,7 +57,7 @@ pub struct QueueStats {
     pub transient_bytes: u64,
     /// Messages whose content is in memory (classic queues).
     pub in_memory: u64,
-    /// Bytes that they take there; for a quorum queue, those of its references to messages.
+    /// The memory of the messages counted in `in_memory`. For a quorum queue, the memory of its references to messages.
     pub memory_bytes: u64,
     /// Shows whether the queue may have lost messages. `None` for streams and mailboxes, and from nodes before 0.4.0.
     pub continuity: Option<Continuity>,
@@ -90,11 +91,12 @@ fn read_boot_id() -> Option<u64> {
 }
 
 impl QueueStats {
-    /// Publishers that are named. A queue may have a million.
+    /// The most publishers that the stats list individually. A queue may have a million.
     pub const LISTED_PUBLISHERS: usize = 100;
 
-    /// All that a declare needs. Each of a queue's consumers may declare it, so listing them would take quadratic work.
-    /// A node of 0.2 counts only the consumers that are listed, and must not get this.
+    /// Stats with only the two counts that a declare needs. Consumers are not listed, because each may declare the
+    /// queue, which would make the work quadratic. Do not send these stats to a node of 0.2, which counts only listed
+    /// consumers.
     pub fn of_declare(ready: u64, consumers: u64) -> Self {
         QueueStats { ready, unlisted_consumers: consumers, ..QueueStats::default() }
     }
@@ -131,8 +133,8 @@ pub struct ConsumerStats {
     pub arguments: Bytes,
     /// Whether it is the queue's exclusive consumer.
     pub exclusive: bool,
-    /// The messages that it holds. Known only on the queue's node, and not of streams.
+    /// The number of the consumer's unsettled deliveries. Known only on the queue's node, and never for a stream.
     pub unacknowledged: Option<u64>,
-    /// The oldest of them.
+    /// The consumer's oldest unsettled delivery.
     pub oldest_delivery: Option<warren_queues::OldestDelivery>,
 }

@@ -45,7 +45,7 @@ impl QueueRouter {
             return Ok(reply?.extent.unwrap_or_default());
         }
 
-        // Without a leader, the replica that has most is the best estimate.
+        // Without a leader, the replica with the highest offset gives the best estimate.
         let mut extents = Vec::new();
         for member in &target.record().members {
             extents.extend(self.streams.status(member.node, target.group).await.and_then(|status| status.extent));

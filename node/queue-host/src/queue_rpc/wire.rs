@@ -350,7 +350,7 @@ fn encode_status(status: ConsumerStatus) -> peer::ConsumerStatus {
 
 fn decode_status(c: &peer::ConsumerInfo) -> ConsumerStatus {
     match c.status() {
-        // A node that only knows whether it is active says so in the older field.
+        // An older node sends only `active`, so its `status` has the default value `Up`.
         peer::ConsumerStatus::Up if !c.active => ConsumerStatus::Waiting,
         peer::ConsumerStatus::Up => ConsumerStatus::Up,
         peer::ConsumerStatus::SingleActive => ConsumerStatus::SingleActive,

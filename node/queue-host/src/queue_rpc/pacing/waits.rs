@@ -1,5 +1,5 @@
 //! The two places where a consumer that has credit waits for the broker: for its messages to be read from disk, and for
-//! its acknowledgements to pass the log behind publishes.
+//! its acknowledgements to be committed behind publishes in the Raft log.
 //!
 //! A queue is reported to [`Pacing`], which slows its publishers, if either wait takes a quarter of the time. A slow
 //! consumer waits there too, but only briefly between its own long pauses.
@@ -72,7 +72,8 @@ struct Read {
     leader: NodeId,
     group: GroupId,
     waited: Duration,
-    /// Its consumer's credit was ahead of the reads. A slow consumer frees its credit for one event at a time.
+    /// Whether more deliveries to the same consumer were already waiting to be read. That is not so for a slow
+    /// consumer, which frees credit for only one event at a time.
     is_behind: bool,
 }
 
@@ -106,8 +107,8 @@ impl ReadWaits {
         }
 
         let Some(closed) = self.window.add(waited, now) else { return };
-        // Other queues' reads count only for a consumer that is behind, or a slow one would be reported beside a fast
-        // one.
+        // Count the time spent reading other queues only if this queue's reads lag behind its consumer. Otherwise a
+        // slow consumer's queue would be reported just for sharing a connection with a fast one.
         for read in self.queues.drain(..) {
             if closed.is_significant(if read.is_behind { closed.waited } else { read.waited }) {
                 self.pacing.report(read.leader, read.group);
@@ -116,7 +117,7 @@ impl ReadWaits {
     }
 }
 
-/// The time that the credit of a replicated queue's consumers spends behind publishes in its leader's log.
+/// Measures how long the acknowledgements of a replicated queue's consumers wait behind publishes in the leader's log.
 #[derive(Debug, Default)]
 pub(crate) struct AckWaits {
     /// The work of all publishes that were applied, in small messages.
@@ -124,7 +125,7 @@ pub(crate) struct AckWaits {
     window: Option<Window>,
 }
 
-/// The acknowledgements of one entry, from when it was proposed.
+/// The number of acknowledgements in one log entry, with the time and the value of `load` when it was proposed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Acks {
     count: u64,
@@ -138,7 +139,8 @@ impl AckWaits {
         (count > 0).then(|| Acks { count, since: Instant::now(), load: self.load })
     }
 
-    /// An entry was applied. `depth` is the queue's before it. Returns whether to report the queue.
+    /// Records an applied entry. `depth` is the queue's depth before the entry. Returns whether to report the queue for
+    /// pacing.
     pub fn applied(&mut self, publishes: u64, bytes: usize, acks: Option<Acks>, depth: Depth) -> bool {
         self.load += publishes + (bytes / BYTES_PER_MESSAGE) as u64;
         let Some(acks) = acks.filter(|acks| self.load - acks.load >= MIN_LOAD && has_backlog(depth)) else {
