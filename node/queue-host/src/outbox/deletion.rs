@@ -1,9 +1,9 @@
 //! Keeps the members of a deleted queue until its outbox has drained.
 //!
-//! The queue's record goes at once, which frees its name. Its leader then *closes* it through the log: that drops all
-//! its messages, so no more can die. A follower cannot tell an empty outbox from its own lag before it has applied
-//! that, and the leader needs it for a majority. Each node therefore waits until its own member is closed and owes
-//! nothing.
+//! The queue's metadata record is deleted at once, which frees its name. The leader then *closes* the queue with a log
+//! command that drops all its messages, so no new dead letters can arise. Until a follower has applied that command,
+//! its outbox may look empty merely because it lags, and the leader still needs the follower for a majority. Each node
+//! therefore keeps its member until that member is closed and its outbox is empty.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::queue::group::{OutboxRequest, QuorumMachine};
 use crate::queue::hosts::QueueHosts;
 use crate::queue::machine::{GroupMachine, MemberRequest};
 
-/// A deleted queue's worker gives up once no target has taken anything for this long. Pauses of nodes count for none of
-/// these timeouts, since a pause must lose nothing.
+/// A deleted queue's worker gives up once no target has taken anything for this long. The timeouts in this file exclude
+/// time in which a node was paused, since a pause must not lose messages.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// How much longer its member stays, so that the worker has counted what is lost.
+/// How long the member is kept beyond [`DRAIN_TIMEOUT`], so that the worker can count the letters that it gives up.
 const DRAIN_MARGIN: Duration = Duration::from_secs(5);
-/// How long a member that owes nothing waits for a leader to close the queue.
+/// How long a member with an empty outbox waits for a leader to close the queue.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a member stays when all is done, so that the others learn of the last commit.
 const LINGER: Duration = Duration::from_secs(1);
@@ -33,11 +33,12 @@ const POLL: Duration = Duration::from_millis(250);
 /// The state of a deleted queue's member. Any change counts as progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DrainProgress {
-    /// The letters that it still owes.
+    /// The number of letters that are still in the outbox.
     pub messages: u64,
     /// No more letters can come.
     pub is_closed: bool,
-    /// Moves with each envelope, also while every letter waits for one more target.
+    /// The member's last applied command. It advances as envelopes are settled, so it shows progress even while every
+    /// letter still waits for another target.
     pub applied: Reference,
 }
 
@@ -61,7 +62,8 @@ pub(crate) struct Deletions {
 }
 
 impl QueueHosts {
-    /// Removes this node's member of a deleted queue: at once, or in the background if the queue may owe messages.
+    /// Removes this node's member of a deleted queue: at once, or in the background if its outbox may still have
+    /// messages to pass on.
     #[warren_env::boxed]
     pub async fn retire_member(self: &Arc<Self>, queue: &Queue) {
         self.save_placements();
@@ -73,7 +75,8 @@ impl QueueHosts {
         }
     }
 
-    /// Whether a member without a queue is draining its outbox. One that a restart has interrupted goes on from here.
+    /// Resumes draining the outbox of a deleted queue's member, if a restart interrupted that. Returns whether the
+    /// member is draining.
     #[warren_env::boxed]
     pub async fn resume_drain(self: &Arc<Self>, group: GroupId) -> bool {
         if let Some(name) = self.inspect_member(group, |member| member.state().closed().cloned()).await {
@@ -101,7 +104,7 @@ impl QueueHosts {
         tokio::spawn(async move {
             hosts.await_drain(group, &name).await;
 
-            // A node that stops leaves the member to its next start.
+            // If the node is stopping, keep the member. The next start resumes the drain.
             let _turn = hosts.deletions().removing.lock().await;
             if !hosts.groups.dead_letters.is_stopping() {
                 hosts.record_outflow(group).await;
@@ -116,11 +119,13 @@ impl QueueHosts {
         let mut progress = DrainProgress { messages: 0, is_closed: false, applied: Reference::default() };
         let mut changed_at = Instant::now();
 
-        // The targets go with their virtual host, and a new one of that name must get nothing.
+        // Stop if the virtual host is deleted. Its target queues are deleted with it, and a new virtual host of the
+        // same name must not get these messages.
         while !self.queue_transport.has_timed_out(changed_at.elapsed(), progress.timeout())
             && self.metadata.vhost(&name.vhost).is_some()
         {
-            // Repeated, because a mailbox can be full and this member may be the next leader.
+            // Send the request on every poll, because the Raft host's mailbox may have been full, or this member may
+            // have become the leader since.
             let _ = self.quorum.send(group, MemberRequest::Outbox(Box::new(OutboxRequest::Delete(name.clone()))));
             tokio::time::sleep(POLL).await;
 

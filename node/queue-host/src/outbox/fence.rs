@@ -20,14 +20,14 @@ pub(super) enum Fence {
 }
 
 impl Fence {
-    /// The worker has fetched something that may be newer than the last fence.
+    /// Requires a new wait, because the worker has fetched letters or targets that may depend on newer metadata.
     pub fn invalidate(&mut self) {
         if *self == Fence::Passed {
             *self = Fence::Needed;
         }
     }
 
-    /// Whether it failed a moment ago.
+    /// Whether the last wait failed and it is too early to try again.
     pub fn is_backing_off(&self) -> bool {
         matches!(self, Fence::Failed { retry_at } if Instant::now() < *retry_at)
     }

@@ -12,10 +12,10 @@ use warren_queues::outbox::Letter;
 use super::link::BATCH;
 use super::source::Span;
 
-/// One batch is routed while the call that fetches the next is under way.
+/// The most letters that are held: one batch is routed while the next is fetched.
 const CAPACITY: usize = 2 * BATCH;
-/// Pause after a sweep, for each letter that stays parked: a sweep reads every body, and the topology may change all
-/// the time.
+/// The pause after a sweep grows by this much for each letter that stays parked. A sweep reads every body, so constant
+/// changes of topology must not cause constant sweeps.
 const PAUSE_PER_LETTER: Duration = Duration::from_micros(200);
 
 #[derive(Default)]
@@ -37,9 +37,10 @@ struct Parked {
     since: Instant,
     /// Letters that were parked since the last sweep began.
     count: u32,
-    /// The metadata generation in which the first of them had no route. `None` if that metadata may have been outdated.
+    /// The metadata generation in which the first letter in `count` had no route. `None` if that metadata may have been
+    /// outdated.
     generation: Option<u64>,
-    /// The id at which that sweep ends.
+    /// The id at which the latest sweep ends.
     sweep_end: u64,
     /// No sweep begins before this.
     paused_until: Instant,
@@ -64,7 +65,7 @@ impl Intake {
         self.letters.front().map_or(self.cursor, |(id, _)| *id)
     }
 
-    /// Whether a call is worth making for more letters alone.
+    /// Whether to call the source just to fetch more letters.
     pub fn wants_more(&self) -> bool {
         self.has_more && self.letters.len() <= CAPACITY / 2
     }
@@ -75,7 +76,7 @@ impl Intake {
         Span { from: self.cursor, limit: self.asked }
     }
 
-    /// Takes the answer. `next_id` is above the ids of all letters in the outbox.
+    /// Adds the letters of a fetched page. `next_id` is above the ids of all letters in the outbox.
     pub fn receive(&mut self, letters: Vec<(u64, Letter)>, next_id: u64) {
         debug_assert!(letters.len() <= self.asked);
         self.has_more = letters.len() == self.asked;
@@ -83,8 +84,8 @@ impl Intake {
         self.letters.extend(letters);
     }
 
-    /// Leaves the letter that was just popped in the outbox until the metadata is past `generation`. Without one, the
-    /// next sweep comes as soon as it may.
+    /// Leaves the letter that was just popped in the outbox until the metadata is past `generation`. With `None`, the
+    /// next sweep does not wait for a metadata change.
     pub fn park(&mut self, id: u64, generation: Option<u64>, now: Instant) {
         let parked =
             self.parked.get_or_insert(Parked { since: now, count: 0, generation, sweep_end: 0, paused_until: now });

@@ -1,8 +1,8 @@
 //! Lets a backup see the messages that move between queues while it runs.
 //!
-//! A backup opens one queue after another, and would miss a message that passes from a later one to an earlier one.
-//! Under a lease an outbox retains what it has passed on, and a [scan](crate::queue::scan) lists that with the queue's
-//! messages.
+//! A backup reads queues one after another, and would miss a message that moves from an unread queue to one that it has
+//! already read. While the backup holds a lease, an outbox retains the messages that it has passed on, and a
+//! [scan](crate::queue::scan) lists them with the queue's own messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,8 @@ impl QueueHosts {
         let until_ms = (!ttl.is_zero()).then(|| now_ms().saturating_add(ttl.as_millis() as u64));
         call(&source, vec![Step::Lease { id, until_ms }]).await?;
 
-        // The worker may have ended it between the two calls, but only after its time.
+        // Compare with the current time, because the worker may have removed the lease between the two calls if it had
+        // expired.
         Ok(held_until_ms.is_some_and(|until_ms| now_ms() < until_ms))
     }
 

@@ -1,4 +1,5 @@
-//! A worker's calls to its source: one at a time, while the steps for the next one gather.
+//! A worker's calls to its source queue. One call is in flight at a time, and new steps are collected for the next call
+//! meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,8 @@ pub(super) type Contents = FxHashMap<u64, Arc<Outgoing>>;
 #[derive(Default)]
 struct Batch {
     steps: Vec<Step>,
-    /// Kept until the answer brings their envelopes, so that they are read only once.
+    /// The messages of the routed letters. They are kept until the reply brings their envelopes, so that each is read
+    /// only once.
     contents: Contents,
     /// How many envelopes its steps create. A letter that they drop counts as one.
     envelopes: usize,
@@ -79,7 +81,8 @@ impl Link {
         self.next.steps.push(step);
     }
 
-    /// Gives a letter its targets; none drops it. Neighbours with the same targets share a step.
+    /// Adds a step that gives a letter its targets, or drops the letter if `targets` is empty. Consecutive letters with
+    /// the same targets share a step.
     pub fn route(&mut self, id: u64, targets: &[GroupId]) {
         self.next.envelopes += targets.len().max(1);
         match self.next.steps.last_mut() {
@@ -106,7 +109,8 @@ impl Link {
         self.state = State::Calling { batch, page };
     }
 
-    /// Waits until the link is ready again, or for ever if it is. `None` if the call has to be repeated. Cancel safe.
+    /// Waits for the reply to the current call. Returns `None` if the call has to be repeated. Never completes if no
+    /// call is under way. Cancel safe.
     pub async fn answer(&mut self) -> Option<(Page, Contents)> {
         loop {
             match &mut self.state {
@@ -123,7 +127,7 @@ impl Link {
                 State::Backoff { batch, until } => {
                     tokio::time::sleep_until(*until).await;
 
-                    // Its steps are safe to repeat, and stay ahead of the newer ones.
+                    // Put the failed call's steps ahead of the newer ones. They are safe to repeat.
                     let newer = std::mem::replace(&mut self.next, std::mem::take(batch));
                     self.next.steps.extend(newer.steps);
                     self.next.contents.extend(newer.contents);

@@ -1,8 +1,9 @@
-//! The worker that drains a queue's [outbox](warren_queues::outbox): dead letters, and what an exchange's queue
-//! releases.
+//! The worker that drains a queue's [outbox](warren_queues::outbox): dead letters, and the messages that a delayed or
+//! deduplicating exchange releases. The queue is the *source*, a message in its outbox is a *letter*, and a letter has
+//! one *envelope* for each *target* queue that it is routed to.
 //!
-//! A queue that owes something has one worker, on the node that leads it. The worker is a task of its own, so no target
-//! holds up the queue. It keeps nothing that the outbox lacks, and can be replaced at any time.
+//! A queue with letters in its outbox has one worker, on the node that leads it. The worker is a task of its own, so no
+//! target holds up the queue. All lasting state is in the outbox, so the worker can be replaced at any time.
 //!
 //! ```text
 //!          page                   steps: route           page                      steps: settle

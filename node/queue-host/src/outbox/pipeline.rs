@@ -1,7 +1,8 @@
-//! A worker's window on the envelopes for one target.
+//! The envelopes for one target that a worker has fetched and not yet settled.
 //!
-//! While the target keeps up, its envelopes come with their content, and routing waits when too many do. Once it falls
-//! behind, the pipeline drops that content and reads it again later, so the other targets go on at their own speed.
+//! While the target keeps up, its envelopes keep the content that was read for routing, and routing waits when too many
+//! are unsent. Once the target falls behind, the pipeline drops that content and reads it again later, so the other
+//! targets go on at their own speed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use warren_queues::outbox::{Envelope, Letter, Stamp};
 use super::link::BATCH;
 use super::source::Span;
 
-/// Envelopes that wait to be sent. Routing stops at one batch of them, with two more on their way here.
+/// The most envelopes that wait to be sent. Routing stops when one batch is waiting, but two more batches may already
+/// have been routed by then.
 pub(super) const CAPACITY: usize = 3 * BATCH;
 /// A target that has not replied for this long has fallen behind.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -43,7 +45,7 @@ pub(super) struct Pipeline<C> {
     pub name: Option<Arc<str>>,
     /// The number from which the next page begins.
     cursor: u64,
-    /// By number. Those with content come first.
+    /// The envelopes that wait to be sent, by number. Those whose content is in memory have the lowest numbers.
     unsent: BTreeMap<u64, Item<C>>,
     /// Sent and without a reply, by number.
     unconfirmed: BTreeMap<u64, Item<C>>,
@@ -79,7 +81,7 @@ impl<C: Clone> Pipeline<C> {
         !self.has_unsent() && !self.has_unconfirmed()
     }
 
-    /// Whether it has envelopes, and its target takes them.
+    /// Whether the pipeline has envelopes, and its target takes them.
     pub fn is_flowing(&self) -> bool {
         self.state == TargetState::Flowing && !self.is_empty()
     }
@@ -95,7 +97,8 @@ impl<C: Clone> Pipeline<C> {
             && self.unsent.last_key_value().is_none_or(|(_, last)| last.content.is_some())
     }
 
-    /// The envelopes for which routing should wait.
+    /// The number of unsent envelopes that count towards pausing the routing. It is 0 for a target that has fallen
+    /// behind.
     pub fn back_pressure(&self) -> usize {
         if self.keeps_up() { self.unsent.len() } else { 0 }
     }
@@ -105,7 +108,7 @@ impl<C: Clone> Pipeline<C> {
         Span { from: self.cursor, limit: CAPACITY.saturating_sub(self.unsent.len()) }
     }
 
-    /// Takes an envelope of the answer, with its content if that is still in memory.
+    /// Adds an envelope from a fetched page, with its content if that is still in memory.
     pub fn receive(&mut self, envelope: Envelope, content: Option<&C>) {
         debug_assert!(envelope.seq >= self.cursor);
         self.cursor = envelope.seq + 1;
@@ -131,7 +134,8 @@ impl<C: Clone> Pipeline<C> {
         self.unsent.values().take_while(|item| item.content.is_none()).map(|item| &item.envelope.letter)
     }
 
-    /// Takes the contents of the first [unread](Self::unread) letters. One that is lost settles its envelope.
+    /// Takes the contents of the first [unread](Self::unread) letters. `None` stands for a lost message, whose envelope
+    /// is settled without being sent.
     pub fn fill(&mut self, contents: Vec<Option<C>>) {
         let mut lost = Vec::new();
         for ((seq, item), content) in self.unsent.iter_mut().zip(contents) {
@@ -150,7 +154,7 @@ impl<C: Clone> Pipeline<C> {
         let content = first.get().content.clone()?;
         let (seq, item) = first.remove_entry();
 
-        // Pages come in order, so whatever is lower than all that the pipeline has is settled.
+        // The floor is the lowest number in the pipeline. Pages arrive in order, so all lower numbers are settled.
         let floor = self.unconfirmed.first_key_value().map_or(seq, |(lowest, _)| seq.min(*lowest));
         let stamp = Stamp { epoch: item.envelope.epoch, seq, floor };
         self.unconfirmed.insert(seq, item);
@@ -166,7 +170,7 @@ impl<C: Clone> Pipeline<C> {
         }
     }
 
-    /// The target has refused an envelope that it is to get later.
+    /// Puts a refused envelope back to be sent again after a pause.
     pub fn retry(&mut self, seq: u64, max_backoff: Duration, now: Instant) {
         let Some(Item { envelope, .. }) = self.unconfirmed.remove(&seq) else { return };
         self.drop_unsent_contents();
@@ -174,7 +178,7 @@ impl<C: Clone> Pipeline<C> {
 
         // The pause doubles with each refused probe.
         let backoff = match self.state {
-            // This one was sent before the pause began.
+            // Keep the current pause: this envelope was sent before it began.
             TargetState::Refusing { since, backoff } if now.duration_since(since) < backoff => return,
             TargetState::Refusing { backoff, .. } => backoff.saturating_mul(2),
             TargetState::Flowing | TargetState::Silent => MIN_BACKOFF,
@@ -182,14 +186,15 @@ impl<C: Clone> Pipeline<C> {
         self.state = TargetState::Refusing { since: now, backoff: backoff.min(max_backoff) };
     }
 
-    /// Cuts a long pause short, since the target may have another limit now.
+    /// Shortens the pause to the minimum, because a policy may have changed the target's length limit.
     pub fn reset_backoff(&mut self) {
         if let TargetState::Refusing { backoff, .. } = &mut self.state {
             *backoff = MIN_BACKOFF.min(*backoff);
         }
     }
 
-    /// Notices that the target has fallen behind, and returns whether it just did.
+    /// Marks the target as silent if it has taken no envelope for [`SILENCE_TIMEOUT`]. Returns whether this call marked
+    /// it.
     pub fn detect_silence(&mut self, now: Instant) -> bool {
         let fell_silent = self.is_flowing() && now.duration_since(self.progress_at) >= SILENCE_TIMEOUT;
         if fell_silent {

@@ -1,7 +1,8 @@
 //! Bounds the memory of all outboxes' messages, from before they are read until their targets have replied.
 //!
-//! A target that does not reply keeps what was sent to it. So that it holds up few others, large messages have a pool
-//! of their own, and the second half of a pool is only for queues that have nothing unconfirmed.
+//! Messages sent to a target that does not reply keep occupying memory. Two rules limit the effect on other outboxes:
+//! large messages have a pool of their own, and the second half of each pool is only for queues that have nothing
+//! unconfirmed.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,20 +18,20 @@ use crate::queue_rpc::protocol::Room;
 const RESERVE: usize = 8 << 10;
 /// Bytes that a message costs beside its size: its death record and bookkeeping.
 const OVERHEAD: u32 = 512;
-/// How long a queue keeps its place in a pool's line.
+/// How long a queue waits for a pool's memory before it moves behind the other waiters.
 const POOL_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Memory for a queue's next messages, until it is dropped.
 pub(super) struct Grant {
     /// How many messages it covers.
     pub count: usize,
-    /// `None` for the queue's reserve.
+    /// The memory taken from a pool. `None` if the grant uses the queue's [`RESERVE`] instead.
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Grant {
-    /// Follows the sizes of the messages as they were read: an outbox knows only those of their bodies. If the pool
-    /// lacks the difference, it covers fewer messages, but at least one.
+    /// Adjusts the grant to the messages' full sizes once they are read; an outbox knows only the sizes of their
+    /// bodies. If the pool lacks the difference, the grant covers fewer messages, but at least one.
     pub fn resize(&mut self, sizes: impl Iterator<Item = u32> + Clone) {
         let costs = sizes.map(|size| size.saturating_add(OVERHEAD));
         if let Some(permit) = &mut self.permit {
@@ -50,8 +51,8 @@ impl Grant {
 
 type Acquire = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
 
-/// A semaphore sets all free permits aside for its first waiter. Going to the back now and then lets smaller messages
-/// pass.
+/// Waits for `bytes` of a pool, and starts over after each [`POOL_WAIT_TIMEOUT`]. A semaphore sets all free permits
+/// aside for its first waiter, so starting over lets smaller messages pass.
 async fn acquire(pool: Arc<Semaphore>, bytes: u32) -> Result<OwnedSemaphorePermit, AcquireError> {
     loop {
         if let Ok(acquired) = tokio::time::timeout(POOL_WAIT_TIMEOUT, Arc::clone(&pool).acquire_many_owned(bytes)).await
@@ -64,9 +65,9 @@ async fn acquire(pool: Arc<Semaphore>, bytes: u32) -> Result<OwnedSemaphorePermi
 /// One queue's use of the [`Pools`].
 pub(super) struct Quota {
     pools: Pools,
-    /// Its place in a pool's line, for one message.
+    /// The pending wait for enough memory for one message.
     waiting: Option<Acquire>,
-    /// The memory that it has got by waiting in line, until the next grant uses it.
+    /// The memory that a finished wait has acquired, until the next grant uses it.
     granted: Option<OwnedSemaphorePermit>,
     /// Whether the previous grant came from a scarce pool. If the queue asks again with nothing unconfirmed, its target
     /// has replied, so it may take more.
@@ -78,8 +79,9 @@ impl Quota {
         Quota { pools, waiting: None, granted: None, probed: false }
     }
 
-    /// Takes memory for the first of the messages of these sizes. `is_busy`: the caller has a grant that a reply will
-    /// end. After `None`, ask again following such a reply or a [`turn`](Self::turn).
+    /// Takes memory for as many of the messages with these sizes as fit, in order. `is_busy` says that the caller holds
+    /// an earlier grant, which a reply will release. After `None`, ask again following such a reply or a
+    /// [`turn`](Self::turn).
     pub fn grant(&mut self, sizes: impl Iterator<Item = u32>, is_busy: bool) -> Option<Grant> {
         let mut costs = sizes.map(|size| size.saturating_add(OVERHEAD)).peekable();
         let first = *costs.peek()? as usize;
@@ -107,7 +109,8 @@ impl Quota {
         let fitting = costs.take_while(|cost| room.take(*cost));
         let (count, bytes) = fitting.fold((0, 0), |(count, bytes), cost| (count + 1, bytes + cost as usize));
 
-        // Only a queue that no reply will wake takes its reserve, or joins the line.
+        // If the pool lacks the memory, a busy queue tries again after its next reply. Any other queue uses its
+        // reserve, or waits for the pool.
         match Arc::clone(pool).try_acquire_many_owned(bytes.min(each) as u32) {
             Ok(permit) => Some(Grant { count, permit: Some(permit) }),
             Err(_) if is_busy => None,
@@ -119,7 +122,8 @@ impl Quota {
         }
     }
 
-    /// Completes when a queue that waits in line has got its memory, and never for another. Cancel safe.
+    /// Completes when the queue has got the memory that it waits for. Never completes if it is not waiting. Cancel
+    /// safe.
     pub async fn turn(&mut self) {
         let Some(waiting) = &mut self.waiting else { return std::future::pending().await };
         self.granted = waiting.await.ok();

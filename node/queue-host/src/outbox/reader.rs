@@ -34,8 +34,8 @@ impl Reader {
         Reader { quota, paused_until: Instant::now() }
     }
 
-    /// Reads the first of `letters`: none while memory is short or storage fails. A message that is lost for good is
-    /// `None`, and counted. See [`Quota::grant`] for `is_busy`.
+    /// Reads a prefix of `letters`, which is empty while memory is short or storage fails. A permanently lost message
+    /// is returned as `None` and counted as dropped. See [`Quota::grant`] for `is_busy`.
     pub async fn read(
         &mut self,
         cx: &Context,
@@ -95,7 +95,8 @@ fn from_cache(cx: &Context, letters: &[Letter]) -> Vec<Body> {
         if reference.map(Reference::index) != index {
             index = reference.map(Reference::index);
             entry = index.and_then(|index| cx.router.entries.cached(cx.group, index));
-            // The size of headers on disk is not known before they are read; that of an entry bounds it.
+            // Count half a chunk for each entry that is not cached. The size of its messages' headers is unknown until
+            // they are read, and is bounded only by the size of an entry.
             bytes += if entry.is_none() { CHUNK_BYTES / 2 } else { 0 };
         }
         if let Some((entry, reference)) = entry.as_ref().zip(reference) {

@@ -13,11 +13,11 @@ use warren_proto::ids::GroupId;
 pub struct Stalled {
     /// Its queue, which may be deleted.
     pub group: GroupId,
-    /// All messages that it owes.
+    /// The number of messages in the outbox.
     pub messages: u64,
     /// For how long some of them have not moved.
     pub duration: Duration,
-    /// The queue that has taken nothing for that long; `None` if they have no route.
+    /// The queue that has taken nothing for that long; `None` if the messages have no route.
     pub target: Option<GroupId>,
 }
 
@@ -25,7 +25,7 @@ pub struct Stalled {
 pub(super) struct Status {
     pub group: GroupId,
     pub messages: u64,
-    /// Since when, and at which target.
+    /// Since when the outbox has been stalled, and at which target. There is no target if its letters lack a route.
     pub stalled: Option<(Instant, Option<GroupId>)>,
     /// Stopping the node now could lose or repeat a message.
     pub is_busy: bool,
@@ -35,7 +35,7 @@ pub(super) struct Status {
 struct Workers {
     next_key: u64,
     all: BTreeMap<u64, Status>,
-    /// The sum over all.
+    /// The number of messages in the outboxes of all workers.
     messages: u64,
 }
 

@@ -10,15 +10,15 @@ use crate::dead_letter::deaths::{died_in, public_keys};
 use crate::queue_rpc::router::QueueRouter;
 use crate::recent_history::Passed;
 
-/// Holding queues that a message passes in a row, at most. Exchanges that are bound in a circle would pass it round for
-/// ever if they forgot its key in between.
+/// The most holding queues that a message passes in a row. Deduplicating exchanges that are bound in a circle would
+/// otherwise pass it round forever, if each forgot its key before it came back.
 const MAX_HOLDS: i64 = 8;
 
 /// A message that a delayed or deduplicating exchange has kept in its *holding queue*, and now routes.
 pub(super) struct Released {
     pub message: Message,
     hold: Hold,
-    /// Holding queues that it has passed, with this one.
+    /// The number of holding queues that the message has passed, including this one.
     holds: i64,
 }
 
@@ -46,7 +46,7 @@ impl Released {
         Some(Released { message, hold, holds })
     }
 
-    /// Where the bindings of `exchange` lead it now.
+    /// Routes the message by the current bindings of `exchange`.
     pub fn route(&self, router: &QueueRouter, vhost: &str, exchange: &str) -> (Routed, Passed) {
         let converted = self.message.clone().into_amqp091();
         let hidden_keys = converted.keys_in(KeysHeader::Bcc).into_iter().flatten();
@@ -57,8 +57,8 @@ impl Released {
             view.vhost(vhost).map(|vhost| vhost.route_released(router.me(), exchange, self.hold, &keys, &self.message));
         let (mut queues, exchanges) = route.unwrap_or_default();
 
-        // The queue that dead-lettered it could not see past this exchange. A delay is served once, and needs no such
-        // check.
+        // Check for dead-letter cycles here, because the queue that dead-lettered the message saw only the holding
+        // queue as its target. A delayed exchange holds a message only once, and needs no such check.
         let died_in = if self.hold == Hold::Deduplication { died_in(&self.message) } else { Vec::new() };
         queues.retain(|queue| {
             !died_in.iter().any(|name| name == queue.name.as_bytes()) && (self.holds < MAX_HOLDS || !is_holding(queue))
@@ -66,7 +66,8 @@ impl Released {
         (queues, Passed { exchanges, routed_at: view.applied() })
     }
 
-    /// The head that `queue` gets. Only another holding queue learns how many the message has passed.
+    /// The head that `queue` gets. The count of holding queues passed is added only if `queue` is another holding
+    /// queue.
     pub fn head_for(&self, queue: &QueueTarget) -> Bytes {
         if is_holding(queue) {
             self.message.with_annotation(annotations::HOLDS, FieldValue::I64(self.holds)).head().clone()

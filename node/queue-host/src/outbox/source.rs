@@ -25,7 +25,7 @@ pub(crate) trait Source: Send + Sync {
     fn sent_below(&self, _id: u64) {}
 }
 
-/// What a refusal or a missing route means.
+/// What the worker does with a letter that a target refuses or that has no route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Strategy {
     /// A dead letter is dropped if its target refuses it or it has no route.
@@ -45,7 +45,7 @@ pub(crate) struct SourceConfig {
     pub is_deleted: bool,
 }
 
-/// A part of a list that ascends by id or number.
+/// A range to fetch: at most `limit` items, starting at the id or number `from`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Span {
     pub from: u64,

@@ -1,4 +1,4 @@
-//! A queue's end of its worker.
+//! The handle through which a queue starts, wakes and stops its outbox worker.
 
 use std::sync::Arc;
 
@@ -28,9 +28,10 @@ pub(crate) struct WorkerSpec {
 #[derive(Default)]
 pub(crate) struct WorkerHandle {
     wakes: Option<watch::Sender<()>>,
-    /// Shared by the workers that it starts one after another, since each epoch costs every target a receipt.
+    /// The epoch in the stamps of envelopes. Successive workers of this handle reuse it, because every target has to
+    /// store a receipt for each epoch.
     epoch: Option<Epoch>,
-    /// How many letters there had ever been at the last wake.
+    /// The total number of letters ever added to the outbox, as of the last wake.
     posted: u64,
 }
 
@@ -84,7 +85,8 @@ impl WorkerHandle {
     }
 }
 
-/// Retained letters need a worker too, which ends a lease that its holder has abandoned.
+/// Whether the outbox needs no worker. It needs one while it retains letters for a lease, because the worker ends the
+/// lease if its holder abandons it.
 fn is_idle(outbox: &Outbox, waiting: u64) -> bool {
     waiting == 0 && outbox.is_empty() && outbox.retained().is_empty()
 }
@@ -95,7 +97,7 @@ async fn run(spec: WorkerSpec, epoch: Epoch, wakes: watch::Receiver<()>) {
 
     let record = router.metadata().queue_of_group(group);
     let recorded = record.map(|record| SourceName { vhost: record.vhost.to_string(), queue: record.name.to_string() });
-    // A queue that was just deleted is about to learn its name, and then starts another worker.
+    // Without a name, the queue was just deleted. It starts another worker once the deletion has told it its name.
     let Some(name) = name.or(recorded) else { return };
 
     let (sender, events) = Sessions::channel(router.entry_reader());

@@ -67,7 +67,7 @@ struct Worker {
     link: Link,
     /// The state of the outbox as of the last page.
     outbox: Summary,
-    /// The outbox may have changed since then.
+    /// The outbox may have changed since the last page.
     is_outdated: bool,
     /// When the worker last had steps for the source, or saw its configuration change.
     progress_at: Instant,
@@ -75,7 +75,7 @@ struct Worker {
     intake: Intake,
     reader: Reader,
     fence: Fence,
-    /// When it last logged that letters have no route.
+    /// When the worker last logged that letters have no route.
     warned_at: Option<Instant>,
 
     pipelines: BTreeMap<GroupId, Pipeline<Arc<Outgoing>>>,
@@ -97,7 +97,8 @@ impl Worker {
         Worker {
             registration: cx.node.workers.register(cx.group),
             link: Link::new(Arc::clone(&cx.source), epoch),
-            // The maximum makes the first page count nothing: earlier workers have counted its total.
+            // Start `passed_on` at the maximum, so that the first page adds nothing to the metrics. Earlier workers
+            // have already counted its total.
             outbox: Summary { passed_on: u64::MAX, ..Summary::default() },
             is_outdated: true,
             progress_at: Instant::now(),
@@ -120,7 +121,8 @@ impl Worker {
 
         loop {
             let has_advanced = self.advance().await;
-            // A worker that was replaced while it read must not speak for its successor.
+            // Exit if the queue stopped this worker during `advance`. A new worker may be running, and this one must
+            // make no more calls or reports.
             if wakes.has_changed().is_err() {
                 break;
             }
@@ -147,19 +149,21 @@ impl Worker {
                 () = tokio::task::yield_now(), if has_advanced => {}
             }
 
-            // Each round looks at all pipelines, so it takes all the replies that have come.
+            // Handle all replies that have arrived before looping, because each iteration scans all pipelines.
             while let Some(event) = events.try_recv() {
                 self.handle(event);
             }
         }
 
-        // A closed session would go on resending beside the next worker, so one with unconfirmed envelopes is dropped.
+        // Close the session only if nothing is unconfirmed, and otherwise just drop it. A closed session would keep
+        // resending its envelopes alongside the next worker.
         if self.tokens.is_empty() {
             drop(self.session.close());
         }
     }
 
-    /// Does a bounded amount of work, that which frees memory first. Returns whether there may be more.
+    /// Does a bounded amount of work: confirms, then sending, then routing, so that memory is freed before more is
+    /// needed. Returns whether there may be more work.
     async fn advance(&mut self) -> bool {
         self.take_confirms();
         let has_sent = self.may_send() && self.send_envelopes().await;
@@ -169,8 +173,8 @@ impl Worker {
         has_sent || has_routed
     }
 
-    /// False once the node stops, since what is unconfirmed then may arrive twice. An outbox that no successor will
-    /// take over gets a grace period.
+    /// Whether the worker may send envelopes. It may not once the node is stopping, because an envelope that stays
+    /// unconfirmed may arrive twice. An outbox that no other node will take over keeps sending for [`SHUTDOWN_GRACE`].
     fn may_send(&self) -> bool {
         let can_wait = self.cx.is_replicated && !self.outbox.config.is_deleted;
         self.cx.node.stopping_for().is_none_or(|elapsed| !can_wait && elapsed < SHUTDOWN_GRACE)
@@ -189,7 +193,7 @@ impl Worker {
         self.session.tick(&mut Vec::new());
         self.review_pipelines();
 
-        // A lease may have been renewed since the last page, so only the next one decides.
+        // Fetch a new page before ending an overdue lease, because the lease may have been renewed since the last page.
         let has_overdue_lease = self.outbox.leases.values().any(|until_ms| *until_ms <= now_ms());
         self.is_outdated |= has_overdue_lease || self.is_idle();
     }
@@ -203,14 +207,15 @@ impl Worker {
         self.outbox.len == 0 && self.outbox.leases.is_empty() && self.progress_at.elapsed() >= IDLE_TIMEOUT
     }
 
-    /// Begins the next call, if there is anything to say or to fetch.
+    /// Begins the next call, if there is a step to send or something to fetch.
     fn call_source(&mut self) {
         if !self.link.is_ready() {
             return;
         }
         let now = Instant::now();
 
-        // An empty pipeline can forget its cursor only now: the source applies these steps before it reads the query.
+        // Report the settled envelopes and drop the empty pipelines. Losing a pipeline's cursor is safe only here: the
+        // source applies the steps before the query, so it does not return those envelopes again.
         self.pipelines.retain(|target, pipeline| {
             if let Some(seqs) = pipeline.take_settled() {
                 self.link.push(Step::Settle { target: *target, seqs });
@@ -254,13 +259,14 @@ impl Worker {
             }
         }
 
-        // At once, so that the parked letters take a corrected route before any later one does.
+        // Sweep at once when the configuration has changed, so that parked letters take the new route before later
+        // letters do.
         if summary.config != self.outbox.config || summary.address != self.outbox.address {
             self.intake.sweep();
             self.progress_at = now;
         }
 
-        // The holder of an overdue lease has crashed or given up.
+        // End the overdue leases, whose holders have crashed or given up.
         for (id, _) in summary.leases.iter().filter(|(_, until_ms)| **until_ms <= now_ms()) {
             self.link.push(Step::Lease { id: *id, until_ms: None });
         }
@@ -289,7 +295,8 @@ impl Worker {
         let unrouted = self.intake.parked_since().or((!self.intake.is_empty()).then_some(self.progress_at));
         let stalled = at_targets.chain(unrouted.map(|since| (since, None))).min();
 
-        // A replicated outbox loses nothing by leaving a silent target to the next leader.
+        // A stopping node waits for unconfirmed envelopes, except those from a replicated outbox to a stalled target,
+        // which the next leader resends.
         let is_awaited = |pipeline: &Pipeline<Arc<Outgoing>>| {
             pipeline.has_unconfirmed() && (pipeline.is_flowing() || !self.cx.is_replicated)
         };

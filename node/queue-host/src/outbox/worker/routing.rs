@@ -39,7 +39,8 @@ impl Worker {
             return false;
         }
 
-        // No letter is added while this waits, so each follows the bindings that were answered before it died.
+        // Wait until this node has all binding changes that were acknowledged to clients. The intake gets no new
+        // letters meanwhile, so each letter is routed by bindings at least as new as its death.
         self.cx.router.metadata().route_barrier(&self.cx.name.vhost).pass().await;
 
         let letters: Vec<Letter> = self.intake.letters().take(CHUNK).cloned().collect();
@@ -56,7 +57,7 @@ impl Worker {
                     self.link.route(id, &[]);
                 }
             }
-            // One letter can have thousands of targets.
+            // Check after every letter, because one letter can have thousands of targets.
             if self.link.is_full() {
                 break;
             }
@@ -66,7 +67,7 @@ impl Worker {
 
     /// Gives a letter its targets, or else parks or drops it.
     async fn route_letter(&mut self, id: u64, letter: &Letter, content: Arc<Outgoing>) {
-        // Read before the route, so that a change in between leads to a sweep.
+        // Read the generation before routing, so that a metadata change in between causes a sweep.
         let generation = self.cx.router.metadata().projections().generation();
         let mut route = self.route_of(&content);
 
@@ -78,7 +79,8 @@ impl Worker {
                 return self.intake.park(id, Some(generation), Instant::now());
             }
 
-            // Its binding may have been declared through another node a moment ago.
+            // Let the metadata catch up and route again before dropping the letter. Its binding may just have been
+            // declared through another node.
             if self.fence != Fence::Passed {
                 if !self.fence.pass(self.cx.router.metadata()).await {
                     return self.intake.park(id, None, Instant::now());
@@ -97,7 +99,7 @@ impl Worker {
                 self.link.keep(letter.position, content);
             }
             Err(cause) => {
-                // A message that an exchange remembers has not gone astray.
+                // Do not report the message as unroutable if a recent-history exchange has stored it.
                 if route.history.exchanges.is_empty() {
                     self.report_unroutable_release(message);
                 }
@@ -110,7 +112,7 @@ impl Worker {
         content.route(&self.cx.router, &self.cx.name, &self.outbox.address.exchange)
     }
 
-    /// Reports a held message as it would have been without its hold.
+    /// Records a released message without a route as an unroutable publish to its exchange.
     fn report_unroutable_release(&self, message: &Message) {
         if !matches!(self.outbox.config.strategy, Strategy::Release(_)) {
             return;
@@ -118,7 +120,8 @@ impl Worker {
 
         let vhost: Arc<str> = Arc::from(self.cx.name.vhost.as_str());
         let exchange: Arc<str> = Arc::from(&*self.outbox.address.exchange);
-        // An exchange of another type holds only MQTT's delayed publishes, and a topic without subscribers is the rule.
+        // Report only for delayed and deduplicating exchanges. Other exchanges hold only MQTT's delayed publishes, and
+        // an MQTT topic without subscribers is normal.
         if self.cx.router.metadata().exchange(&vhost, &exchange).is_none_or(|record| record.hold().is_none()) {
             return;
         }
@@ -138,7 +141,8 @@ impl Worker {
         self.cx.dropped(cause, 1);
     }
 
-    /// Only the route tells how an at-most-once dead letter counts. Its queue has counted any other when it died.
+    /// Counts an at-most-once dead letter, whose treatment is known only after routing. The queue counts all other dead
+    /// letters when they die.
     fn count_death(&self, letter: &Letter, treatment: Treatment) {
         if self.outbox.config.strategy == Strategy::AtMostOnce {
             self.cx.node.count(self.outbox.config.kind, letter.reason, treatment, 1);

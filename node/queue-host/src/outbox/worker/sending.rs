@@ -99,15 +99,17 @@ impl Worker {
         sent > 0
     }
 
-    /// A node of 0.3 would store a stamp as a part of the message.
+    /// Whether envelopes carry stamps, by which targets recognise repeats. Stamps need `warren_0.4.0`, because a node
+    /// of 0.3 would store one as part of the message.
     fn uses_stamps(&self) -> bool {
         self.cx.is_replicated && self.cx.router.flags.has_warren_0_4() && !Defect::UnstampedCopies.is_injected()
     }
 
-    /// Gives up a target that the metadata lacks. Returns whether it did.
+    /// Redirects the envelopes of a deleted target to the queue that now has its name, or drops them if there is none.
+    /// Returns whether it did either.
     async fn redirect_if_deleted(&mut self, target: GroupId) -> bool {
-        // The target may yet confirm the envelopes in flight. And an earlier leader may have known of a queue that this
-        // node has not heard of.
+        // First wait for the replies to the envelopes in flight, which the target may yet confirm. Then let the
+        // metadata catch up, because an earlier leader may have routed to a new queue that this node does not know yet.
         let is_answered = self.pipelines.get(&target).is_some_and(|pipeline| !pipeline.has_unconfirmed());
         let metadata = self.cx.router.metadata();
         if !is_answered || !self.fence.pass(metadata).await || metadata.has_queue(target) {
@@ -157,7 +159,8 @@ impl Worker {
         match (self.outbox.config.strategy, cause) {
             (Strategy::AtMostOnce, Cause::Full) => None,
             (Strategy::AtMostOnce, Cause::Unavailable) if is_lost() => None,
-            // A deleted queue would give up during a long pause, although its target has room by then.
+            // Keep the pause short if the source queue is deleted. Its drain could time out during a long pause, even
+            // though the target has room by then.
             _ if self.outbox.config.is_deleted => Some(MIN_BACKOFF),
             (Strategy::AtLeastOnce, Cause::Full) => Some(self.cx.router.settings.dead_letter_retry),
             _ => Some(MIN_BACKOFF),
