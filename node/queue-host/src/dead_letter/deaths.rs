@@ -11,8 +11,8 @@ const DEATHS: &str = "x-death";
 const FIRST: [&str; 3] = ["x-first-death-queue", "x-first-death-reason", "x-first-death-exchange"];
 const LAST: [&str; 3] = ["x-last-death-queue", "x-last-death-reason", "x-last-death-exchange"];
 
-/// The annotation with the dead-letter routing key that replaced a message's route. Its `CC` header stays, but leads
-/// nowhere while it has that key.
+/// The annotation with the dead-letter routing key that replaced a message's route. The message keeps its `CC` header,
+/// which routing ignores as long as the routing key equals this annotation.
 const CC_REPLACED_BY: &str = "cc-replaced-by";
 
 /// Deaths in one queue for one reason.
@@ -21,12 +21,12 @@ struct Death {
     count: i64,
     reason: Bytes,
     queue: Bytes,
-    /// The time of the first, in seconds since 1970.
+    /// The time of the first death, in seconds since 1970.
     time: FieldValue,
     exchange: FieldValue,
     routing_keys: FieldValue,
     original_expiration: Option<FieldValue>,
-    /// The times of the first and the last, in ms since 1970. The legacy formats do not keep them.
+    /// The times of the first and the last death, in ms since 1970. The legacy formats do not keep them.
     times_ms: [i64; 2],
 }
 
@@ -69,19 +69,20 @@ pub(crate) struct Rewritten {
     pub message: Message,
     /// The keys to route it by.
     pub keys: Vec<Bytes>,
-    /// The queues that it died in since it was last rejected: back there it would only go round.
+    /// The queues that the message has died in since it was last rejected. Routing it to one of them would form a
+    /// cycle.
     died_in: Vec<Bytes>,
 }
 
 impl Rewritten {
-    /// Whether the message has come back to where it died without anybody having handled it.
+    /// Whether routing to `queue` would form a cycle: the message has died there, and no client has rejected it since.
     pub fn is_cycle(&self, queue: &str) -> bool {
         self.died_in.iter().any(|died| *died == queue.as_bytes())
     }
 }
 
-/// What becomes of a message that died in `queue`. `None` if its properties cannot be read, which were checked when it
-/// was published.
+/// Rewrites a message that died in `queue` for its dead-letter exchange, and records the death. `None` if its
+/// properties cannot be parsed, although they were checked when it was published.
 pub(crate) fn rewrite(
     original: &Message,
     queue: &str,
@@ -99,14 +100,15 @@ pub(crate) fn rewrite(
         [DEATHS].iter().chain(&FIRST).chain(&LAST).for_each(|name| drop(headers.remove(name)));
     }
 
-    // Its time to live must not follow it into the next queue.
+    // Remove the message's time to live, so that it does not apply in the next queue.
     let expiration = properties.expiration.take();
     annotations.remove(annotations::TTL);
 
     let own_keys: Vec<Bytes> = public_keys(message).map(Bytes::copy_from_slice).collect();
     let hidden_keys = hide_bcc(message, &mut headers, &mut annotations);
 
-    // A record that this death renews moves to the front, and counts for cycles again.
+    // If the message died here for the same reason before, that record moves to the front. It then counts for cycle
+    // detection again, even if it predates a redrive.
     let records = if annotated { &mut annotations } else { &mut headers };
     let mut deaths = if message.is_dead_lettered() { known_deaths(records) } else { Vec::new() };
     let is_renewed = |death: &Death| *death.queue == *queue.as_bytes() && *death.reason == *reason.name().as_bytes();
@@ -135,7 +137,8 @@ pub(crate) fn rewrite(
         if annotated {
             annotations.set(CC_REPLACED_BY, FieldValue::LongStr(keys[0].clone()));
         } else {
-            // The legacy format cannot note that, and the header would route the message again at its next death.
+            // Remove the header, because the legacy format has no annotation to disable it. It would otherwise route
+            // the message again at its next death.
             headers.remove(KeysHeader::Cc.name());
         }
     }
@@ -156,7 +159,8 @@ pub(crate) fn public_keys(message: &Message) -> impl Iterator<Item = &[u8]> {
     std::iter::once(key).chain(copies.into_iter().flatten())
 }
 
-/// Takes the keys out of `BCC`. They route this death and no later one, and only a redrive gets them back.
+/// Moves the keys of the `BCC` header into an annotation, and returns them. They are used for routing after this death
+/// but not after later ones. Only a redrive restores them.
 fn hide_bcc(message: &Message, headers: &mut FieldTable, annotations: &mut FieldTable) -> Vec<Bytes> {
     let keys: Vec<Bytes> = message.keys_in(KeysHeader::Bcc).into_iter().flatten().map(Bytes::copy_from_slice).collect();
     headers.remove(KeysHeader::Bcc.name());

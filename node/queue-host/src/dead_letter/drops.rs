@@ -16,15 +16,16 @@ pub enum DropCause {
     NoExchange,
     /// No binding matches.
     Unroutable,
-    /// It would only return to queues that it was dead-lettered from.
+    /// The message would only return to queues that it was dead-lettered from.
     Cycle,
-    /// A target refused it or is gone, or its queue was deleted and could wait no longer.
+    /// A target refused the message or is gone, or the source queue was deleted and its drain timed out.
     Refused,
     /// Its stored form is corrupt.
     Unreadable,
-    /// Too many wait to be published.
+    /// Too many dead letters wait to be published.
     Overload,
-    /// Its queue lost its dead-letter exchange just then, at a machine version without an outbox.
+    /// The queue's dead-letter exchange was removed just as the message died. This happens only at machine versions
+    /// without an outbox.
     StrategyChanged,
 }
 

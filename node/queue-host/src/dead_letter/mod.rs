@@ -1,7 +1,7 @@
-//! Dead letters: what left its queue unconsumed is published where the queue's configuration says.
+//! Dead letters: messages that leave their queue unconsumed, and are published to its dead-letter exchange.
 //!
-//! Here are the record of a message's deaths, the counters, and what else all queues of a node share. The way from one
-//! queue to another is the [`outbox`](crate::outbox).
+//! This module has the record of a message's deaths, the counters, and the state that all queues of a node share. The
+//! [`outbox`](crate::outbox) moves the messages to their target queues.
 
 pub(crate) mod deaths;
 mod drops;
@@ -29,8 +29,8 @@ pub use queue_drops::{DropCount, QueueDrops};
 /// How long shutdown waits for the targets of outboxes to reply.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_POLL: Duration = Duration::from_millis(50);
-/// Queues that read dead letters at a time. A read takes a thread, and whole log entries however small the messages
-/// are.
+/// The most queues that read dead letters from disk at once. Each read occupies a thread, and loads whole log entries
+/// even for small messages.
 const READERS: usize = 4;
 /// An outbox with this many letters is crowded: expiry, and other work that can wait, is postponed.
 const CROWDED: u64 = 64 * 1024;
@@ -93,7 +93,7 @@ pub struct DeadLetters {
 }
 
 impl DeadLetters {
-    /// For a node whose router is [named](Self::connect) later. Tasks run on `runtime`.
+    /// Creates the shared state. Call [`connect`](Self::connect) once the router exists. Tasks run on `runtime`.
     pub fn new(runtime: tokio::runtime::Handle) -> Self {
         DeadLetters {
             runtime,
@@ -111,7 +111,7 @@ impl DeadLetters {
         }
     }
 
-    /// Names the router and the hosts. The first call counts.
+    /// Sets the router and the queue hosts. Later calls have no effect.
     pub fn connect(&self, router: Weak<QueueRouter>, hosts: Weak<QueueHosts>) {
         let _ = self.hosts.set(hosts);
         let _ = self.router.set(router);
@@ -169,7 +169,8 @@ impl DeadLetters {
         self.workers.stalled(min)
     }
 
-    /// Whether an outbox of this length should get no letter that can wait.
+    /// Whether an outbox with this many letters is so full that its queue should postpone expiry and other work that
+    /// adds letters.
     pub(crate) fn is_crowded(&self, letters: u64) -> bool {
         let node_is_full = || {
             let bytes = self.workers.messages() * Outbox::LETTER_BYTES;
@@ -221,7 +222,7 @@ impl DeadLetters {
         self.hosts.get()?.upgrade()
     }
 
-    /// How many workers of the group's queue run here: one on its leader's node while it owes messages, and none
+    /// How many workers of the group's queue run here: one on its leader's node while its outbox has messages, and none
     /// elsewhere.
     pub fn workers_of(&self, group: GroupId) -> u32 {
         self.workers.workers_of(group) as u32
@@ -248,7 +249,7 @@ impl DeadLetters {
         })
     }
 
-    /// Messages that are kept until their targets confirm them, and were confirmed.
+    /// The number of at-least-once dead letters that their targets have confirmed.
     pub fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::Relaxed)
     }

@@ -12,7 +12,7 @@ use warren_proto::ids::GroupId;
 pub struct DropCount {
     /// How many messages.
     pub messages: u64,
-    /// The cluster time of the last, ms.
+    /// The cluster time of the last drop, in ms.
     pub last_at_ms: u64,
 }
 
