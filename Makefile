@@ -30,7 +30,7 @@ export ROCKSDB_STATIC ?= 1
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full test-hosts semver lint fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full test-hosts semver lint advisories rustdoc fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -163,6 +163,12 @@ lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences 
 	$(CARGO) clippy --locked --workspace --exclude warren-broker-sim --bin warren --test command_line -- -D warnings
 	$(CARGO) clippy --locked --workspace --all-targets --features warren/tested,libfuzzer -- -D warnings
 	$(CARGO) deny --log-level error check licenses bans sources
+
+advisories: setup-lint ## check the dependencies for security advisories (needs the network)
+	$(CARGO) deny --locked check advisories
+
+rustdoc: setup-build ## build the crates' API documentation, with warnings denied
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --lib --no-deps --features warren/tested
 
 fuzz: setup-build ## fuzz each parser for ten minutes (SECONDS, JOBS, TARGETS)
 	@cluster-tests/fuzz/run.sh $(or $(SECONDS),600) $(or $(JOBS),$$(nproc)) '$(TARGETS)'

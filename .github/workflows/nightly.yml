@@ -36,3 +36,26 @@ jobs:
         uses: ./.github/actions/keep-reports
         with:
           name: reports-${{ strategy.job-index }}
+
+  # Advisories appear without any change to the code, so they are checked every night.
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/as-root
+        with:
+          command: make advisories
+
+  rustdoc:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/as-root
+        with:
+          command: make rustdoc
