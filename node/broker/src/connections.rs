@@ -337,7 +337,8 @@ impl Connections {
     pub fn remove(&self, id: u64) {
         let Some(connection) = self.open.lock().remove(&id) else { return };
         let channels = connection.change_channels(|channels| {
-            // Nothing would take a channel off the counts that is opened after this.
+            // Stop counting this connection's channels. A channel that is opened from now on would never be subtracted
+            // again.
             *connection.counts.lock() = None;
             std::mem::take(channels)
         });

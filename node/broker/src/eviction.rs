@@ -40,7 +40,8 @@ pub(crate) async fn run(broker: Weak<Broker>) {
 
     while let Some(broker) = broker.upgrade() {
         let (all_told, ()) = tokio::join!(broker.tell_returned_nodes(), broker.evict_gone_nodes());
-        // Saving comes first, so that a crash cannot leave an owner without its queue and without word of that.
+        // Save the losses before deleting the queues. Otherwise a crash could leave a client whose exclusive queue is
+        // gone, with no record from which to tell its node.
         broker.save_losses(&mut saved).await;
         let all_deleted = broker.delete_evicted_queues().await;
         let queue_transport = Arc::clone(&broker.queue_transport);
@@ -88,7 +89,8 @@ impl Broker {
         let evictions = self.queue_transport.evictions();
         let asked_at = Instant::now();
 
-        // The fence proves that this node is with the majority, and is not itself the one that was cut off.
+        // Evict only after a consistent read of the metadata. That proves that this node is with the majority, and is
+        // not itself the one that was cut off.
         if !evictions.has_candidates() || self.metadata.fence(TIMEOUT).await.is_err() {
             return;
         }
@@ -141,7 +143,8 @@ impl Broker {
             return None;
         }
 
-        // Owners are closed even if their queues still exist, since a deletion that timed out may yet commit.
+        // Have the owning connections closed even if their exclusive queues still exist, since a deletion that timed
+        // out may yet commit.
         let notice = Notice {
             sessions: losses.sessions.iter().map(|session| (session.incarnation, session.id)).collect(),
             connections: losses.exclusive.values().map(|owner| (owner.incarnation, owner.connection)).collect(),

@@ -66,8 +66,8 @@ impl Publisher {
             }
         } else {
             let found = vhost.exchange(exchange).ok_or_else(missing)?;
-            // A holding queue is deleted with the node of its last replica. Until a declare brings it back, messages
-            // must not be confirmed.
+            // Refuse the publish if the exchange has lost its holding queue, which is deleted when the node of its last
+            // replica is removed. Messages must not be confirmed until a declare has recreated the queue.
             if let Some(lost) = found.holding_queue().filter(|name| vhost.queue(name).is_none()) {
                 return Err(no_queue(&self.vhost, lost));
             }
@@ -86,7 +86,7 @@ impl Publisher {
         if vhost.record().is_some_and(|vhost| vhost.tracing) {
             route.traced = Some(Arc::new(Traced { vhost: Arc::clone(&self.vhost), user: Arc::clone(&self.user.name) }));
         }
-        // Stamps are annotations, which the legacy format lacks.
+        // Skip the interceptors' stamps in the legacy message format, which has no annotations to hold them.
         route.stamps = self.stamps.clone().filter(|_| self.format() != Format::Legacy);
         let stamped =
             route.stamps.as_deref().map(|stamps| StampedHeaders { stamps, now_ms: wall_ms(), published: headers });
@@ -96,7 +96,8 @@ impl Publisher {
         let passed = &mut route.history.exchanges;
         route.repeatable = vhost.route_with_history(self.broker.me(), exchange, keys, headers, queues, passed);
 
-        // The default exchange skips holding queues. Say so, rather than confirm a message that goes nowhere.
+        // The default exchange skips holding queues. Return an error for a key that names one, rather than confirm a
+        // message that goes nowhere.
         if exchange.is_empty() && route.queues.len() + route.replies.len() < keys.len() {
             let mut named = keys.iter().filter_map(|key| vhost.queue(std::str::from_utf8(key).ok()?));
             named.try_for_each(|queue| check_not_holding(&queue.record()))?;

@@ -1,8 +1,8 @@
 //! Changing the cluster secret node by node.
 //!
-//! A node that accepts the previous secret may have peers that know no other. So it goes on encrypting URIs with the
-//! previous one, and asks its peers which they have. Once they have the new one, it switches for good, and the stored
-//! URIs are encrypted again.
+//! While a node accepts the previous secret, some peers may know only that one. So the node keeps encrypting URIs with
+//! the previous secret, and asks its peers which secrets they have. Once they have the new secret, the node switches to
+//! it for good, and the stored URIs are encrypted again.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -54,7 +54,8 @@ impl Fingerprints {
     /// Whether to encrypt with the current secret. A peer that did not reply is `None`.
     fn is_adopted_by(self, peers: &[Option<Fingerprints>]) -> bool {
         let has_current = |peer: &Fingerprints| peer.current == self.current;
-        // Such a peer could not read what the previous secret encrypts, so an absent one is no reason to wait.
+        // If a peer has already dropped the previous secret, switch without waiting for absent peers. That peer cannot
+        // read URIs that are encrypted with the previous secret.
         let has_only_current = |peer: &Fingerprints| has_current(peer) && peer.previous != self.previous;
         peers.iter().flatten().all(has_current)
             && (peers.iter().all(Option::is_some) || peers.iter().flatten().any(has_only_current))
@@ -105,7 +106,8 @@ pub(crate) fn register_calls(broker: &Arc<Broker>, calls: &PeerCalls) {
 pub(crate) async fn run(broker: Weak<Broker>) {
     while let Some(broker) = broker.upgrade() {
         let mut peers: Vec<NodeId> = broker.metadata().nodes().iter().map(|node| node.id).collect();
-        // A node that joins has no list of nodes at first.
+        // Wait until the metadata lists this node. A joining node's list is empty at first, which would look as if all
+        // peers agreed.
         let is_member = peers.contains(&broker.me());
         peers.retain(|peer| *peer != broker.me());
 
@@ -115,7 +117,8 @@ pub(crate) async fn run(broker: Weak<Broker>) {
             broker.transport().prefer_current_secret();
             tracing::info!("switched to the new cluster secret");
 
-            // A script may remove the previous secret before the periodic search, which makes up for a failure here.
+            // Re-encrypt the stored URIs at once, since a script may remove the previous secret before the next
+            // periodic pass. That pass retries if this attempt fails.
             let view = broker.metadata().projections().load();
             if broker.feature_flags().has_warren_0_2()
                 && let Ok(parameters @ 1..) = broker.parameters().encrypt_outdated(&view).await

@@ -1,4 +1,4 @@
-//! Tells work that outlasts its request when its user is deleted or demoted.
+//! Lets long-running work, such as an import, notice that its user has been deleted or demoted.
 
 use serde::{Deserialize, Serialize};
 use warren_auth::Authority;

@@ -86,7 +86,7 @@ impl Access {
         client: Client,
     ) -> Result<Arc<Principal>, BrokerError> {
         let users = |name: &str, password: Option<&[u8]>| self.internal_tags(name, password);
-        // Boxed, so that a connection's task does not carry its size for life.
+        // Box the login future, so that it does not enlarge the connection's task for the connection's whole life.
         let login = Box::pin(chain.login(name, password, &client, &users)).await;
         let login = login.map_err(|reasons| {
             let user = name.to_owned();

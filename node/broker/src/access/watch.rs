@@ -46,7 +46,8 @@ impl Watch {
             return Ok(refreshed);
         }
         let view = projections.load();
-        // The deleting node asks for these closes too, but cannot reach a node that is cut off.
+        // Close the connection if its user or virtual host is gone. The node that deleted them also requests this, but
+        // cannot reach a node that is cut off.
         if user.has_record && view.user(&user.name).is_none() {
             return Err(Revoked::Closed(CloseReason::Operator(format!("user '{}' is deleted", user.name))));
         }

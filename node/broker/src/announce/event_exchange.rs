@@ -1,4 +1,4 @@
-//! The event exchange: its existence, and the form of its messages.
+//! Creates the event exchange, and converts events to its messages.
 
 use std::sync::Weak;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The form of traced messages.
+//! Converts traced publishes and deliveries to the messages of `amq.rabbitmq.trace`.
 
 use std::sync::Arc;
 

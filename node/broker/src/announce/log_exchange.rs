@@ -1,4 +1,4 @@
-//! The log exchange: its existence, and the form of its messages.
+//! Creates the log exchange, and converts log lines to its messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,8 @@ pub struct LogLine {
 #[warren_env::boxed]
 pub async fn start(broker: &Broker) -> Arc<BoundedQueue<LogLine>> {
     let vhost = Arc::<str>::from(broker.config.defaults.vhost.as_str());
-    // A node that imports definitions at its first boot has no virtual host yet, and they may bind to the exchange.
+    // Create the virtual host if it is missing. A node that imports definitions at its first boot has none yet, and
+    // those definitions may bind queues to the log exchange.
     if broker.metadata.vhost(&vhost).is_none()
         && let Err(error) = broker.accounts.add_vhost(&Actor::Operator, &vhost, &VhostChange::default()).await
     {

@@ -24,7 +24,7 @@ pub async fn run<T>(
     backlog: &BoundedQueue<T>,
     convert: impl Fn(T) -> Option<(Arc<str>, Message)>,
 ) {
-    // Most nodes never announce anything, and so never open the session.
+    // Open the session only when the first item arrives, since most nodes never have one to publish.
     backlog.ready().await;
     let (sender, mut replies) = Sessions::channel(router.entry_reader());
     let mut session = Session::open(router, sender);
@@ -62,7 +62,7 @@ pub async fn run<T>(
 
 /// Returns whether all of the message's queues had room.
 fn publish(router: &QueueRouter, session: &mut Session, vhost: &str, message: &Message) -> bool {
-    // A standby's queues hold what the primary announced.
+    // Publish nothing on a standby, whose queues hold only copies of the primary's messages.
     if router.metadata().is_standby_vhost(vhost) {
         return true;
     }

@@ -1,7 +1,7 @@
 //! The broker's settings. Boot hands each component the part that it needs.
 //!
-//! The binary's keys write into these structs. Their `Default`s serve the simulation, and a test of the binary holds
-//! them to the defaults of the keys.
+//! The `warren` binary fills these structs from its configuration keys. The simulation uses their `Default` values,
+//! which a test of the binary compares with the defaults of the keys.
 
 mod defaults;
 mod metadata;

@@ -477,7 +477,7 @@ impl<S: FnMut(String) -> bool> List<'_, S> {
         self.out.text.push_str(if self.is_empty { "\n    " } else { ",\n    " });
         self.is_empty = false;
 
-        // A record of texts, numbers and JSON values has no way to fail.
+        // Serialising a record of strings, numbers and JSON values cannot fail.
         let text = match self.out.format {
             Format::Cluster => serde_json::to_string(item),
             Format::SingleVirtualHost => serde_json::to_value(item).map(|mut item| {

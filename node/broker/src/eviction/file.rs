@@ -1,5 +1,5 @@
-//! Keeps in `$DATA/evictions.json` what absent nodes have yet to be told, since this node may restart before they
-//! return.
+//! Saves the sessions and exclusive queues that evicted nodes have lost in `$DATA/evictions.json`. This node may
+//! restart before those nodes return and can be told.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -158,7 +158,8 @@ impl<'a> Copier<'a> {
             let head_size = message.meta_size();
             let position = self.next_position;
             let (head, body) = message.container().split_at(head_size as usize);
-            // A message with a key stands in for its duplicates, which may have been persistent.
+            // Store a message with a deduplication key durably even if it is transient, because a duplicate that was
+            // dropped in its favour may have been persistent.
             let has_key = self.has_keys && Directives::of(head).unwrap_or_default().key().is_some();
             let durable = self.queue.durable && (has_key || head_is_durable(head));
             self.copies.push(old.position, position, head_size, durable);

@@ -1,12 +1,13 @@
 //! Moves a running queue between this node's classic store and a Raft group whose only member is here.
 //!
-//! 1. The record says that a handover is under way. From now on a node that starts asks the group who has the queue.
+//! 1. The queue's record is marked with the handover. From now on, a restarted node asks the Raft group whether the
+//!    group or the classic store has the queue.
 //! 2. The backlog is copied while the queue serves, in rounds, until little is left.
 //! 3. The queue is frozen, the rest is copied, and its successor is built with all its sessions.
 //! 4. **The commit point** is one entry in the group's log: an import, or a release.
 //! 5. The side that has the queue serves, the other is deleted, and the record says so.
 //!
-//! Its [memory](super::memory) is reserved before step 1, and the reservation follows the queue's growth.
+//! The handover's [memory](super::memory) is reserved before step 1, and the reservation follows the queue's growth.
 //!
 //! A failure or a crash anywhere leads to step 5. Steps 2 to 4 need no other node, so no partition prolongs the freeze.
 
@@ -134,7 +135,8 @@ impl Replicas {
                 return Ok((copier.prepare().await?, frozen_at));
             }
 
-            // The dead letters may be waiting for this very queue, so it serves again before the next attempt.
+            // Resume the queue before the next attempt, since its pending dead letters may be routed to this very
+            // queue.
             copier.resume().await?;
             sleep(DEAD_LETTER_RETRY_DELAY).await;
         }
@@ -194,7 +196,8 @@ impl Replicas {
             queue.leader = None;
         }
         match self.metadata.write(queue.update(stored.mod_revision)).await {
-            // A report of progress came in between. The next step concludes again.
+            // A refusal means that another write, such as a progress report, has changed the record. The next step then
+            // concludes the handover again.
             Ok(_) | Err(warren_cluster::metadata::WriteError::Refused(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }

@@ -1,8 +1,9 @@
 //! Mirrored classic queues: gives each classic queue the members that its `ha-mode` policy asks for, or none.
 //!
 //! The node that serves a queue takes one [step](plan) at a time, and derives the next from the queue's record, so a
-//! restart or another leader goes on where it stopped. Messages [change sides](handover) only while the queue has one
-//! member; the others are added afterwards, or removed before, like those of a quorum queue.
+//! restart or another leader goes on where it stopped. Messages [move between the classic store and the Raft
+//! log](handover) only while the queue has one member; the others are added afterwards, or removed before, like those
+//! of a quorum queue.
 
 mod copy;
 mod differences;
@@ -58,7 +59,8 @@ pub enum Disabled {
 
 fn check_convertible(flags: &FeatureFlags, metadata: &Metadata) -> Result<(), Disabled> {
     use warren_cluster::feature_flags::catalogue::{KHEPRI_DB, WARREN_0_3};
-    // Legacy tables can diverge, and an outdated record would be wrong about whether the store or the log has a queue.
+    // Conversions need the Raft metadata store. The legacy store's copies can diverge, and an outdated record would be
+    // wrong about whether the classic store or the log has a queue.
     let missing = [(WARREN_0_3, !flags.has_warren_0_3()), (KHEPRI_DB, metadata.is_legacy())];
     missing.into_iter().find(|(_, is_missing)| *is_missing).map_or(Ok(()), |(flag, _)| Err(Disabled::Flag(flag)))
 }
@@ -195,13 +197,13 @@ impl Replicas {
     }
 
     async fn take_step(&self, group: GroupId, step: Step, lost: &[NodeId]) -> Result<(), StepError> {
-        // This can take long, so it comes before the check that the step is still due.
+        // Reserving memory can take long, so do it before checking that the step is still due.
         let memory = match (&step, self.metadata.queue_of_group(group)) {
             (Step::HandOver(direction), Some(queue)) => Some(self.reserve_memory(&queue, *direction).await?),
             _ => None,
         };
 
-        // A node that has missed a policy must not take a queue's replicas away.
+        // Catch up with the metadata first, so that a node that has missed a policy change does not remove replicas.
         if !matches!(step, Step::Wait | Step::Recover) {
             self.metadata.fence(FENCE_TIMEOUT).await?;
         }

@@ -43,12 +43,12 @@ impl Replicas {
         self.lasting_mirrors(queue).or_else(|| is_moving(queue).then_some(Mirrors::Exactly(1)))
     }
 
-    /// The same, without the group that a queue needs only to move to another node.
+    /// Like `wanted_mirrors`, but ignores the temporary group that a queue needs to move to another node.
     pub(crate) fn lasting_mirrors(&self, queue: &Queue) -> Option<Mirrors> {
         if queue.conversion().to_quorum {
             return Some(Mirrors::Exactly(queue.members.len().max(self.config.queues.initial_cluster_size)));
         }
-        // Denying the feature mirrors no further queue, and takes no replicas from those that have some.
+        // While mirroring is disabled, no further queue is mirrored, but queues that have replicas keep them.
         let is_allowed = || !queue.members.is_empty() || check_enabled(&self.router.flags, &self.metadata).is_ok();
         self.mirrors_by_policy(&queue.vhost, &queue.name).filter(|_| queue.exclusive_owner.is_none() && is_allowed())
     }
@@ -71,7 +71,8 @@ impl Replicas {
             return Some(Step::Recover);
         }
         self.wanted_mirrors(queue).filter(|_| self.config.queues.machine_version >= MV4)?;
-        // The supervisor deletes the member of an earlier conversion, and must not get the new one instead.
+        // Wait until the supervisor has deleted the member that an earlier conversion left, or it could delete the new
+        // member instead.
         Some(if self.queues.has_group(queue.group) { Step::Wait } else { Step::HandOver(Handover::ToLog) })
     }
 
@@ -88,7 +89,8 @@ impl Replicas {
         let allowed = members.iter().filter(|member| mirrors.allows(member.node)).count();
         let (kept, surplus) = members.split_at(allowed.min(mirrors.size()));
 
-        // New members catch up together, since a queue with two voters needs both.
+        // Add all missing members without waiting for each to catch up. That shortens the time with two voters, in
+        // which the queue survives no failure.
         let lost = if queue.conversion().to_quorum { &[] } else { lost };
         if kept.iter().filter(|member| !lost.contains(&member.node)).count() < mirrors.size()
             && let Some(node) = self.node_to_mirror_on(queue)
@@ -105,7 +107,8 @@ impl Replicas {
             return None;
         }
 
-        // Members that are down go first, and then drained ones, since each removal needs a majority of those that stay.
+        // Members that are down are removed first, and then drained ones, since each removal needs a majority of those
+        // that stay.
         let is_drained = |member: &Member| self.maintenance.nodes_in_maintenance().contains(&member.node);
         let urgency = |member: &&Member| (role(member).is_none(), is_drained(member), member.node != self.me);
         if let Some(member) = surplus.iter().max_by_key(urgency) {
@@ -113,8 +116,8 @@ impl Replicas {
         }
 
         if queue.conversion().to_quorum {
-            // A member that the group has not accepted is dropped from the record later, and a quorum queue would not
-            // replace it.
+            // Count only the members that the Raft group has accepted. Any other is dropped from the record later, and
+            // a quorum queue would not replace it.
             let joined = kept.iter().filter(|member| group.member(member.uid).is_some()).count();
             let needed = self.metadata.nodes().len().min(self.config.queues.initial_cluster_size);
             return (joined >= needed).then_some(Step::BecomeQuorum);
@@ -124,11 +127,11 @@ impl Replicas {
     }
 
     fn node_to_mirror_on(&self, queue: &Queue) -> Option<Arc<str>> {
-        // Each scan asks this of every queue that is mirrored to all nodes.
+        // Return early if every node has a member. Each scan gets here for every queue that is mirrored to all nodes.
         if self.metadata.nodes().iter().all(|node| queue.members.iter().any(|member| member.node == node.id)) {
             return None;
         }
-        // Without loads, the answer is the same each time.
+        // Ignore the nodes' loads, so that repeated calls choose the same node.
         let node = self.model_group(queue).next_member(&self.model_nodes(&Default::default()))?;
         self.name_of(node).ok().map(Arc::from)
     }

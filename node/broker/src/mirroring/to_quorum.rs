@@ -78,7 +78,7 @@ impl Replicas {
             // The request goes into the queue's record, where the node that serves the queue finds it.
             if !stored.conversion().to_quorum {
                 check_convertible(&self.router.flags, &self.metadata)?;
-                // A queue that does not reply now is asked again before the last step.
+                // Assume no exclusive consumer if the queue does not reply. It is asked again before the last step.
                 self.check_obstacles(&stored, self.has_exclusive_consumer(&stored).await.unwrap_or(false))?;
                 let queue = stored.with_conversion(Conversion { to_quorum: true, ..stored.conversion() });
                 match self.metadata.write(queue.update(stored.mod_revision)).await {
@@ -160,7 +160,8 @@ impl Replicas {
     /// the queue stays classic.
     pub(super) async fn become_quorum(&self, stored: &Stored<Queue>) -> Result<(), StepError> {
         let mut queue = stored.with_conversion(Conversion::default());
-        // `mqtt.durable_queue_type` decides the type of a shared subscription's queue, whatever policies then apply.
+        // Skip the checks for the queue of an MQTT shared subscription: `mqtt.durable_queue_type` decides its type,
+        // whatever policies then apply.
         let is_shared = queue.name.starts_with(MqttShare::QUEUE_PREFIX);
         let checked = if is_shared {
             Ok(())

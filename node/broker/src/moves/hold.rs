@@ -101,7 +101,7 @@ impl Mover {
 
     /// The destination has confirmed `count` messages that were in transit.
     pub fn arrived(&mut self, count: usize) {
-        // A remote source that repeats a delivery tag makes its mover count too many.
+        // Cap the count, which can be too high if a remote source has repeated a delivery tag.
         let count = count.min(self.in_transit);
         if count > 0 {
             self.in_transit -= count;
@@ -120,7 +120,8 @@ impl Mover {
 
 impl Drop for Mover {
     fn drop(&mut self) {
-        // Its messages may yet arrive, so a backup that waits for them must see a move.
+        // Count the unconfirmed messages as a move. They may still reach their destination, which a backup that waits
+        // for them must know.
         if self.in_transit > 0 {
             let mut state = self.hold.0.lock();
             state.count_move(&self.name);

@@ -1,4 +1,5 @@
-//! Puts before `warren_0.4.0` is enabled. An older node would store a mark that it does not know.
+//! Encodes puts until `warren_0.4.0` is enabled. An older node would not recognise the newer mark on a put, and would
+//! store it with the message.
 
 use bytes::Bytes;
 use warren_cluster::feature_flags::FeatureFlags;

@@ -19,7 +19,7 @@ pub async fn queue_mark(broker: &Broker, queue: &QueueTarget) -> Result<Option<Q
         has_consumers: stats.consumer_count() > 0,
         ..QueueMark::default()
     };
-    // It cannot be purged.
+    // A stream cannot be purged, so its mark needs none of the fields below.
     if queue.kind == QueueKind::Stream {
         return Ok(Some(mark));
     }

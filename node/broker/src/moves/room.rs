@@ -1,7 +1,7 @@
 //! How much a target can take before it reaches a length limit.
 //!
-//! The queue decides on each put. This estimate lets a tool stop or wait beforehand, and is all that there is until
-//! `warren_0.4.0` is enabled.
+//! The queue itself accepts or refuses each put. This estimate lets a tool stop or wait beforehand. Until
+//! `warren_0.4.0` is enabled, it is the only check.
 
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;

@@ -1,4 +1,4 @@
-//! Whether a queue has a way out for its dead letters, before a tool gives it messages that rely on one.
+//! Checks that a queue's dead letters have a route, before a tool gives the queue messages that rely on it.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,8 @@ pub fn check_dead_letter_route(
         return Err(MissingRoute::Exchange(to.exchange));
     };
 
-    // Thousands of queues can share an exchange, each with a key of its own. The router need not read all bindings.
+    // Try routing the dead-letter key first, which is cheaper than reading all bindings. Thousands of queues can share
+    // an exchange, each with a key of its own.
     let has_wanted_keys = !binding_keys.is_empty() || !required_keys.is_empty();
     if let Some(key) = to.routing_key.as_ref().filter(|_| !has_wanted_keys)
         && matches!(exchange.record().kind.name(), "direct" | "topic")

@@ -159,7 +159,8 @@ pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -
         match support(kind, name) {
             None => {}
             Some(Support::No) if UNCOMPARED.contains(&name) => {}
-            // Programs for the deduplication plugin declare classic queues with values of any type.
+            // Do not validate these arguments on a classic queue: programs written for RabbitMQ's deduplication plugin
+            // pass values of any type.
             Some(Support::Yes) if kind == QueueKind::Classic && UNCOMPARED.contains(&name) => {}
             Some(Support::Yes | Support::Flagged) if UNVALIDATED.contains(&name) => {}
             Some(Support::Yes | Support::Flagged | Support::Ignored) => check_value(name, value, arguments, queue)?,

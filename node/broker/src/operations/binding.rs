@@ -38,8 +38,8 @@ impl Topology {
     #[warren_env::boxed]
     pub async fn bind(&self, cx: &Context, spec: BindingSpec) -> Result<(), BrokerError> {
         let spec = cleaned(spec);
-        // The lookups come first, since they wait for objects that this node has not seen yet, and the checks need
-        // those.
+        // Look up the exchange and the queue before the checks that need them. The lookups wait for objects that this
+        // node has not seen yet.
         let source = self.metadata.find(|| self.metadata.exchange(&cx.vhost, &spec.source)).await;
         if spec.kind == DestinationKind::Queue {
             self.metadata.find(|| self.metadata.queue(&cx.vhost, &spec.destination)).await;

@@ -60,7 +60,8 @@ impl Topology {
     /// Declares an exchange, or checks that it exists.
     #[warren_env::boxed]
     pub async fn exchange_declare(&self, cx: &Context, spec: ExchangeSpec) -> Result<(), BrokerError> {
-        // A node that is behind could find an exchange whose deletion has been answered.
+        // Catch up first. A node that is behind could still find an exchange whose deletion was already confirmed to a
+        // client.
         self.metadata.await_routes(&cx.vhost).await;
         self.find_or_create_exchange(cx, spec).await?;
         self.metadata.announce_routes(&cx.vhost).await;
@@ -126,7 +127,7 @@ impl Topology {
             Some(limit) => wanted.require_room(limit).and(wanted.create_or_get()),
             None => wanted.create_or_get(),
         };
-        // In one command, so that no node ever sees the exchange without its queue.
+        // Create the holding queue in the same command, so that no node ever sees the exchange without it.
         let holding = wanted.hold().map(|hold| self.plan_holding_queue(&wanted, hold)).transpose()?;
         let create = holding.iter().fold(create, |create, queue| create.and(queue.create_for_exchange(&name)));
         let reply = match self.metadata.write(create).by(&cx.user.name).await {

@@ -281,7 +281,7 @@ impl NodeRemoval {
         }
         tracing::info!(node = name, queues = deleted, "node removed from the cluster");
 
-        // Queues may have been placed on it during its removal.
+        // Delete any queues that were placed on the node during its removal.
         Ok(deleted + self.delete_queues_alone_on(node).await?)
     }
 
@@ -296,7 +296,7 @@ impl NodeRemoval {
             return Err(ForgetError::Unfinished("the node has just restarted".to_owned()));
         }
 
-        // Only now, or the node would open its listeners again.
+        // End the node's maintenance mode only after its removal, or it would open its listeners again.
         self.metadata.write(NodeMaintenance::delete(name)).await.map_err(unfinished)?;
         tracing::info!(node = name, queues = remaining.len(), "node removed from the cluster");
         Ok(())
@@ -307,7 +307,8 @@ impl NodeRemoval {
     }
 
     async fn delete_with_node(&self, queues: &[Arc<Stored<Queue>>]) -> Result<usize, ForgetError> {
-        // Somebody asked for this, perhaps through another node, so it must not pass for an expiry.
+        // Attribute the deletions to an unknown user, so that they are not logged as expiries. An operator asked for
+        // them, perhaps through another node.
         let deleted = self.topology.delete_queues(queues).by(UNKNOWN_USER).await;
         deleted.map_err(|error| ForgetError::Unfinished(error.to_string()))?;
         queues.iter().filter(|queue| queue.durable).for_each(|queue| Self::log_lost_queue(queue));

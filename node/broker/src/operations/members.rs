@@ -4,8 +4,9 @@
 //! group as a non-voter, and promotes it once it has caught up. Removal takes the opposite order: a member's data is
 //! deleted when its node sees a record without it, which is after the group has removed it.
 //!
-//! The group must not take a member in between those two steps, or it would count on a voter whose data is deleted. So a
-//! leader changes the record before each addition, and a removal writes only the record that it read before it began.
+//! The group must not add a member between the two steps of its removal, or it would count on a voter whose data is
+//! deleted. So the leader rewrites the record before each addition, and a removal's write fails if the record has
+//! changed since the removal began.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -143,7 +144,7 @@ impl InitialRole {
 
     pub(super) fn role(self) -> MemberRole {
         match self {
-            // The leader sets the target.
+            // The leader replaces the 0 by the log index that the member must reach to be promoted.
             InitialRole::Promotable => MemberRole::Promotable { target: 0 },
             InitialRole::Voter => MemberRole::Voter,
             InitialRole::NonVoter => MemberRole::NonVoter,

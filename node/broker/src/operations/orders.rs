@@ -203,9 +203,11 @@ impl Replicas {
         match order {
             Order::Add { uid, node, part } => self.execute_addition(&status, MemberUid(uid), NodeId(node), part).await,
             Order::Remove { uid, .. } if status.membership.member(MemberUid(uid)).is_none() => {
-                // A leader that has been deposed does not know whom its successor has added.
+                // Confirm the leadership before trusting that the member is absent: a deposed leader does not know
+                // which members its successor has added.
                 self.confirm_leadership(&status).await?;
-                // The driver also knows of an addition that is in the log, and not applied yet.
+                // Request the removal all the same. The Raft driver also knows of an addition that is in the log but
+                // not applied yet.
                 self.execute_removal(&status, MemberUid(uid), Safety::KeepMajority).await
             }
             Order::Remove { uid, of_mirror: true, .. }
@@ -253,12 +255,14 @@ impl Replicas {
         }
 
         self.record_admission(status.group, uid).await?;
-        // The lock has kept removals off only if no other member has led meanwhile.
+        // Start over if the term has changed. The change lock is local, so another leader may have removed the member
+        // meanwhile.
         if self.status_as_leader(status.group)?.term != status.term {
             return Err(Refused::Again);
         }
 
-        // The node's old member has lost its data, so its removal takes no working voter away.
+        // Remove the node's old member in the same change. That member has lost its data, so the group loses no working
+        // voter.
         let old = status.membership.on_node(node);
         // A non-voter is replaced by a non-voter.
         let role = match (part, old.map(|old| old.role)) {
@@ -291,8 +295,8 @@ impl Replicas {
             Ok(()) | Err(ChangeError::NoSuchMember) => Ok(()),
             Err(ChangeError::NoMajority(shortfall)) => Err(Refused::NoMajority(self.describe(shortfall))),
             Err(ChangeError::RemovesLeader) => {
-                // The order is repeated at the next leader, which is then sure to have the change. The transfer fails
-                // while no member is ready to lead.
+                // A leader cannot remove itself, so transfer the leadership, and let the caller repeat the order at the
+                // new leader. The transfer fails while no member is ready to lead.
                 let moved = self.queues.transfer_leadership(group, None, TRANSFER_TIME).await;
                 Err(moved.map_or(Refused::Again, |()| Refused::Moved))
             }
@@ -315,7 +319,7 @@ impl Replicas {
     async fn record_admission(&self, group: GroupId, uid: MemberUid) -> Result<(), Refused> {
         let listing = || self.metadata.queue_of_group(group).filter(|queue| queue.members.iter().any(|m| m.uid == uid));
 
-        // It may be this node that is behind.
+        // Catch up before refusing the member, since this node's copy of the record may be out of date.
         if listing().is_none() {
             self.metadata.fence(PAUSE * 10).await.map_err(|_| Refused::Again)?;
         }
@@ -369,7 +373,8 @@ impl Replicas {
                 Err(Refused::Again | Refused::Moved) if Instant::now() >= deadline => return Err(MemberError::Timeout),
                 Err(Refused::Moved) => known = self.queue_leader(target).await,
                 Err(Refused::Again) => {
-                    // With jitter, so that two removals do not keep handing the leadership to each other's member.
+                    // Pause with jitter, so that two removals do not keep handing the leadership to each other's
+                    // member.
                     let pause = PAUSE.as_millis() as u64;
                     tokio::time::sleep(Duration::from_millis(pause / 2 + warren_env::random::id() % pause)).await;
                     known = self.queue_leader(target).await;

@@ -143,7 +143,8 @@ impl Topology {
         }
         self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&spec.name))?;
 
-        // A node that is behind could find a queue whose deletion has been answered.
+        // Catch up first. A node that is behind could still find a queue whose deletion was already confirmed to a
+        // client.
         self.metadata.await_routes(&cx.vhost).await;
 
         // An attempt starts over when a concurrent declare or delete has changed whether the queue exists.
@@ -153,7 +154,7 @@ impl Topology {
                 None => self.create_queue(cx, kind, &spec, home).await?,
             };
             if let Some(declared) = declared {
-                // This tells a cutover which of the queues that it has imported a client relies on.
+                // Count the declare, so that a cutover can tell which of its imported queues clients rely on.
                 if let Some(target) = self.metadata.queue_target(&cx.vhost, &spec.name) {
                     self.stats.meter(Subject::Queue(target.group)).add(Metric::Declarations, 1);
                 }
@@ -371,7 +372,8 @@ impl Topology {
         let name = clean_name(name);
         self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&name))?;
 
-        // The queue may have been declared through another node. A node that cannot catch up must not report it gone.
+        // Catch up before treating the queue as absent, since it may have been declared through another node. If this
+        // node cannot catch up, fail instead of reporting the queue as deleted.
         if self.metadata.queue(&cx.vhost, &name).is_none() {
             let caught_up = self.metadata.fence(CATCH_UP_TIMEOUT).await;
             caught_up.map_err(|error| write_failed(error, "deleting queue", &name))?;
@@ -465,7 +467,8 @@ impl Topology {
         }
         let outcome = match self.metadata.has_majority() {
             true => self.delete_queues(&owned.iter().map(|target| target.record()).collect::<Vec<_>>()).await,
-            // The client does not wait for a majority to hear that its connection is closed.
+            // Fail at once without a majority, so that the client's close is not delayed. The scan for orphaned queues
+            // deletes them later.
             false => Err(Unavailable::NoMajority.into()),
         };
         if let Err(error) = outcome {

@@ -102,7 +102,7 @@ impl Replicas {
             }
         }
 
-        // Members are removed only on the strength of current metadata.
+        // Catch up with the metadata before removing members, so that no removal rests on an outdated record.
         let removes_members = work.iter().any(|(_, unlisted, ghosts)| !unlisted.is_empty() || !ghosts.is_empty());
         if removes_members && self.metadata.fence(REMOVE_TIME).await.is_err() {
             return now;
@@ -135,7 +135,8 @@ impl Replicas {
             self.order(&target, Order::remove(&target, *uid, Safety::KeepMajority), REMOVE_TIME).await?;
         }
 
-        // An addition that is under way has changed the record, and not yet the group.
+        // Take the change lock before dropping members from the record. During an addition, the new member is also in
+        // the record and not yet in the group.
         let _lock = match ghosts {
             [] => None,
             _ => Some(self.change_locks.try_lock(queue.group).ok_or(MemberError::Timeout)?),

@@ -50,16 +50,17 @@ impl Topology {
         timeout: Duration,
         check: &(dyn Fn(&QueueStats) -> Result<(), E> + Sync),
     ) -> Result<(), E> {
-        // Older nodes ignore a seal, and a QoS 0 queue promises nothing.
+        // Delete without a seal while older nodes would ignore it. An MQTT QoS 0 queue needs no seal, since it may lose
+        // messages anyway.
         if !self.flags.has_warren_0_4() || target.kind == QueueKind::MqttQos0 {
             return self.delete_queue(&target.record()).await.map_err(E::from);
         }
 
         let result = self.seal_and_delete(target, deletion, timeout, check).await;
-        // Somebody else may have deleted it meanwhile.
+        // Succeed if the queue is gone, even after an error: another request may have deleted it.
         let Some(record) = self.metadata.queue_of_group(target.group) else { return Ok(()) };
         if result.is_err() && record.is_sealed() {
-            // If this fails, `lift_stale_seals` does it.
+            // If unsealing fails, `lift_stale_seals` unseals the queue later.
             let _ = self.set_seal(&record, false).await;
         }
         result

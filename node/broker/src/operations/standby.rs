@@ -36,7 +36,7 @@ impl Broker {
         let drained = self.maintenance.nodes_in_maintenance();
         let mut nodes = self.metadata.nodes();
         nodes.retain(|node| self.queue_transport.is_up(node.id) && !drained.contains(&node.id));
-        // Group ids are random, so this spreads even queues that one command creates.
+        // Choose the home by the group id, which is random. That also spreads queues that are created in one command.
         let turn = original.group.0.checked_rem(nodes.len() as u64);
         let home = turn.map_or(self.me, |turn| nodes[turn as usize].id);
 
@@ -56,7 +56,8 @@ impl Broker {
         if original.is_replicated() {
             Queue { group: original.group, ..placed }
         } else {
-            // It keeps the new id, so that it never adopts what a store here has left of the original.
+            // An unreplicated copy gets a new group id, so that it never picks up old messages of the original from a
+            // classic store in this cluster.
             Queue { group: placed.group, home: placed.home, ..Queue::default() }
         }
     }

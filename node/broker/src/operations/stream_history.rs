@@ -29,7 +29,7 @@ impl Replicas {
     ) -> Result<(), MemberError> {
         let streams = self.router.streams();
         let deadline = Instant::now() + REMOVE_TIME;
-        // Read anew for each check: a replica that is removed meanwhile would never catch up.
+        // Read the members anew for each check: a replica that is removed meanwhile would never catch up.
         let others = || -> Vec<NodeId> {
             target.members().iter().map(|member| member.node).filter(|node| *node != leaving).collect()
         };
@@ -45,7 +45,8 @@ impl Replicas {
 
         while self.complete_replicas(target.group, &others(), own.next_offset).await < needed() {
             if Instant::now() >= deadline {
-                // The advice on missing segments would mislead where a node only has to be started.
+                // If a replica's node is down, report that instead of an incomplete history, since the operator only
+                // has to start the node.
                 let down = others().into_iter().find(|node| !self.queue_transport.is_up(*node));
                 let nearest = down.map(|node| (node, Fitness::Unreachable));
                 return Err(match nearest {
@@ -68,7 +69,7 @@ impl Replicas {
             return Ok(true);
         }
 
-        // The follower of a busy stream always trails a little.
+        // Check once more after a pause, since the follower of a busy stream always trails a little.
         tokio::time::sleep(CATCH_UP_POLL).await;
         Ok(self.complete_replicas(target.group, &[node], end).await > 0)
     }

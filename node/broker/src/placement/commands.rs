@@ -103,12 +103,13 @@ impl Replicas {
         self.checked_proposal(wish).await
     }
 
-    /// Stores an operator's wish, and returns it as stored. A repetition joins the relocation that is running, and adds
-    /// its consents.
+    /// Stores the relocation that an operator requests, and returns it as stored. Repeating a request joins the running
+    /// relocation, and can turn on its `allows_fewer` and `accepts_loss`.
     #[warren_env::boxed]
     pub async fn start_relocation(&self, wish: &Relocation) -> Result<(Relocation, Proposal), RelocationError> {
         let mut wish = wish.clone();
-        // Consent to lose a dead node's queues must not cover a restart of a live one.
+        // Honour `accepts_loss` only if the leaving node is down now. Otherwise a mere restart of that node during the
+        // decommission could cost it its queues.
         wish.accepts_loss &= wish.leaving().is_some_and(|node| !self.queue_transport.is_up(node));
 
         let started = Instant::now();
@@ -127,7 +128,8 @@ impl Replicas {
                 return Ok((relocation, Proposal::default()));
             }
 
-            // The new id undoes moves that a dead node has left stuck.
+            // Draw a new id, so that the unfinished moves of the old id are undone. A dead node may have left them
+            // stuck.
             relocation.id = warren_env::random::id();
             relocation.participants.clear();
             let proposal = self.checked_proposal(&relocation).await?;
@@ -155,7 +157,8 @@ impl Replicas {
             let Some(mut latest) = self.current_relocation().await?.filter(|latest| latest.is_active()) else {
                 return Ok(false);
             };
-            // A node that leads is not being removed. It may be all that a forced recovery has left.
+            // It is too late to cancel once the node is being removed, unless that node leads the metadata. Then no
+            // removal is under way, and it may be the only node that a forced recovery has left.
             if latest.state() == RelocationState::Removing && latest.leaving() != self.metadata.leader() {
                 return Err(RelocationError::TooLate);
             }
@@ -186,7 +189,8 @@ impl Replicas {
             else {
                 return Ok(latest);
             };
-            // A removed node reports the end a moment before the record has it.
+            // Wait briefly for a relocation in its last step. The removed node reports the end of its decommission a
+            // moment before the record shows it.
             if other.state() != RelocationState::Removing || started.elapsed() >= TIMEOUT {
                 return Err(RelocationError::Busy);
             }

@@ -1,6 +1,6 @@
 //! Carries out the cluster's relocation while this node leads the metadata.
 //!
-//! All that it keeps can be made again from the metadata and a survey.
+//! The coordinator's state is only in memory. A new leader rebuilds it from the metadata and a survey of the nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -87,7 +87,8 @@ impl Moves {
                     self.failed.remove(&group);
                     self.failed.extend(outcome.err().map(|error| (group, error)));
                 }
-                // It is not known which one has panicked. The next scan finds them all again.
+                // A move's task has panicked, and the error does not name its queue. Forget all running moves; the next
+                // scan finds them again.
                 Err(_) => self.running.clear(),
             },
             () = sleep(TICK) => {}
@@ -192,7 +193,8 @@ impl Coordinator {
     ) -> Result<RelocationState, RelocationError> {
         let replicas = &broker.replicas;
         let survey = replicas.survey().await;
-        // A node is removed only if current metadata shows it empty.
+        // Catch up with the metadata before planning, so that a node is removed only if current records show it empty.
+        // Skip this round if the relocation has changed.
         if replicas.current_relocation().await?.is_none_or(|current| current.mod_revision != relocation.mod_revision) {
             return Ok(relocation.state());
         }
@@ -323,7 +325,7 @@ fn hindrance(replicas: &Replicas, moves: &Moves) -> Option<String> {
         let alarm = alarm.map(|(node, resource)| {
             format!("node {} has a {} alarm", replicas.queue_transport.name_of(*node), resource.name())
         });
-        // A dead node's replica is rebuilt from the others, if there are any.
+        // A source node that is down blocks the move only if the queue has too few other replicas to copy from.
         let source = Some(change.from).filter(|_| queue.members.len() < REDUNDANT);
         let down = change.to.into_iter().chain(source).map(NodeId).find(|node| !replicas.queue_transport.is_up(*node));
         let down = down.map(|node| format!("node {} is down", replicas.queue_transport.name_of(node)));
@@ -354,7 +356,8 @@ async fn balance_leaders(replicas: &Replicas, relocation: &Relocation, absent: &
     let planned = groups.into_iter().zip(spread_leaders(&leaderships, &serving));
     let transfers = stream::iter(planned).map(|((group, leader), to)| async move {
         let Some(target) = replicas.metadata.projections().peek().queue_of_group(group).cloned() else { return Ok(()) };
-        // Recorded first, so that the leader does not return to where it was. An absent or slow node keeps its claim.
+        // Record the preferred leader before the transfer, so that the leadership does not move back. A preferred node
+        // that is absent or has a slow disk stays preferred.
         if target
             .record()
             .preferred_leader()

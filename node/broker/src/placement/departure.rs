@@ -28,7 +28,7 @@ impl Departure {
             return;
         }
 
-        // The metadata no longer reaches a removed node, so only its peers can tell it.
+        // Ask the peers whether this node has been removed, since a removed node gets no more metadata updates.
         if broker.member.was_removed().await {
             broker.replicas.is_decommissioned.store(true, Ordering::Relaxed);
             tracing::info!("this node was decommissioned");

@@ -91,7 +91,7 @@ impl Replicas {
                 let is_copied = self.copy_replica(target, queue, to).await?;
                 return Ok(Some(if is_copied { MoveStage::Retiring } else { MoveStage::Copying }));
             }
-            // The old replica stands in while the new one's node restarts.
+            // Keep the old replica while the new replica's node is down.
             (MoveStage::Retiring, Some(to)) if is_wanted && !self.queue_transport.is_up(to) => {
                 return Ok(Some(MoveStage::Retiring));
             }
@@ -192,7 +192,7 @@ impl Replicas {
         let group = self.model_group(&queue);
         let is_claimed = queue.replica_move().is_some() || self.relocation().is_some_and(|latest| latest.is_active());
         let moves = |loads| planner::plan(self.model_nodes(&loads), vec![group.clone()], Goal::Zones, &[]).moves;
-        // Counting the loads reads all queues, and most need no move.
+        // First plan without the nodes' loads. Counting those reads all queues, and most queues need no move.
         if is_claimed || moves(Default::default()).is_empty() {
             return Ok(());
         }

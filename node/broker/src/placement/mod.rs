@@ -1,7 +1,7 @@
 //! Where replicas live, and how they get elsewhere.
 //!
-//! The [`planner`] makes every choice of a node, from the `model` of the cluster. Nothing moves unless a command or a key
-//! asks for it, and a node that is merely absent keeps its replicas.
+//! The [`planner`] makes every choice of a node, from the `model` of the cluster. Nothing moves unless a command or a
+//! configuration key asks for it, and a node that is merely absent keeps its replicas.
 //!
 //! The `commands` only write a [`Relocation`](warren_metastore::records::Relocation) into the metadata. The
 //! `coordinator`, on the metadata's leader, takes a `survey`, turns it into a `proposal`, and notes a few moves at a

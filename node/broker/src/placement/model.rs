@@ -99,7 +99,7 @@ impl Replicas {
         let (arguments, policies) = self.settings_of(queue);
         let members = hosts(queue);
 
-        // A standby's policies name the nodes of its primary.
+        // Ignore mirroring policies on a standby, where they name the nodes of the primary.
         let follows_policy = queue.kind == QueueKind::Classic && !self.metadata.is_standby_vhost(&queue.vhost);
         let mirrors = follows_policy.then(|| self.wanted_mirrors(queue)).flatten();
         let version = self.queues.status(queue.group).map_or(MachineVersion(queue.machine_version), |own| own.version);
@@ -125,7 +125,8 @@ impl Replicas {
             node.state = State::Serving;
             node.load = usize::MAX;
         }
-        // A node that is too old is not passed over, so that the operator gets its refusal.
+        // Do not skip a node whose version is too old, so that adding the member fails with an error that tells the
+        // operator why.
         Group { barred: Vec::new(), ..self.model_group(queue) }.next_member(&nodes)
     }
 }

@@ -132,7 +132,8 @@ impl Replicas {
         let awaited = absent.iter().copied().find(|node| relocation.participants.contains(&node.0));
         let mut proposal = Proposal { absent, awaited, ..Proposal::default() };
 
-        // A node that is only restarting must not lose its share, nor cost a queue a replica.
+        // While a participating node is absent, plan no rebalance and let no queue shrink. That node may only be
+        // restarting.
         let goal = match leaving {
             Some(_) => Goal::Evacuate { allows_fewer: relocation.allows_fewer && awaited.is_none() },
             None if awaited.is_some() => return proposal,
@@ -153,7 +154,8 @@ impl Replicas {
                         continue;
                     }
 
-                    // A classic queue is in a log and in a store at once.
+                    // An unreplicated classic queue needs its size twice during a move, when it is in both a Raft log
+                    // and a classic store.
                     let bytes = survey.bytes(queue.group);
                     let scratch = if queue.is_replicated() { 0 } else { bytes };
                     let group = self.model_group(queue);

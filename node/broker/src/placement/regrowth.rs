@@ -35,7 +35,7 @@ pub(crate) async fn run(replicas: Weak<Replicas>) {
     let mut nodes_changed = strong.metadata.nodes_changed();
     drop(strong);
 
-    // An interval that is too long for the clock never ends.
+    // An interval that overflows `Instant` gives `None`, which means never.
     let after = |pause| Instant::now().checked_add(pause).filter(|_| settings.enabled);
     let mut round_at = Instant::now() + DELAY;
     let mut reconcile_at = after(settings.trigger_interval);
@@ -142,7 +142,8 @@ impl Replicas {
             return Ok(false);
         }
 
-        // One more member adds no fault tolerance to an odd number, so it waits until there are nodes for two.
+        // Grow an odd-sized group only if there are nodes for two more members, since one more adds no fault tolerance.
+        // The exception is a queue that lacks exactly one member of its declared size.
         let group = self.model_group(queue);
         if size % 2 == 1 && group.candidates(nodes).count() < 2 && queue.owed_size() != Some(size + 1) {
             return Ok(false);
@@ -163,7 +164,8 @@ impl Replicas {
             let (arguments, policies) = self.settings_of(queue);
             match (queue.kind, self.asked_size(queue.kind, &arguments, &policies)) {
                 (QueueKind::Quorum, _) => settings.target_size.max(policy::target_group_size(&arguments, &policies)),
-                // It gets back what a lost node has taken, but is not copied to every node that joins.
+                // A stream without a declared size grows back to the target size or the next odd size after losing a
+                // member, but is not copied to every node that joins.
                 (QueueKind::Stream, ALL_NODES) => {
                     Some(settings.target_size.unwrap_or(usual).max(queue.members.len() | 1))
                 }

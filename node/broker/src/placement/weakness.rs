@@ -31,7 +31,7 @@ impl Replicas {
         let (arguments, policies) = self.settings_of(queue);
 
         if members.len() < REDUNDANT {
-            // Mirrors grow by themselves.
+            // Do not report a mirrored classic queue, which gets its missing replicas automatically.
             let asked = self.asked_size(queue.kind, &arguments, &policies).min(nodes.len());
             let is_short = members.len() == 1 && asked >= REDUNDANT && queue.kind != QueueKind::Classic;
             return is_short.then_some(Weakness::SingleReplica);

@@ -46,7 +46,8 @@ impl Publisher {
     pub fn put(&self, route: &Route, mut moved: Moved, put: Put) -> QueuedMessage {
         let target = &route.queues[0];
         let now_ms = warren_env::time::wall_ms();
-        // Only a holding queue applies the delay in the headers. A message of any other queue has served it already.
+        // Only a holding queue applies the delay in the headers. A message of any other queue has already waited out
+        // its delay.
         if Hold::of_queue(&target.name, target.kind).is_some() {
             moved = moved.with_asked_delay(target, now_ms);
         }

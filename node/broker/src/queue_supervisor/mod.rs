@@ -133,13 +133,15 @@ impl Replicas {
     /// Makes the local member match the queue's record. If the record has another member on this node, the old one was
     /// replaced while the node was away, and its data is quarantined first.
     async fn follow_members(&self, group: GroupId) {
-        // Read before the record, so that a member that is started meanwhile is sure to be in the record.
+        // Read the local member before the record. In the other order, a member that starts in between would seem to be
+        // missing from the record.
         let local = self.queues.status(group).map(|s| s.me);
         let Some(queue) = self.metadata.queue_of_group(group) else { return };
         let own = queue.members.iter().find(|m| m.node == self.me).map(|m| m.uid);
 
         if local.is_some() && local != own {
-            // Legacy tables may have diverged, so their word is not enough to delete data.
+            // Quarantine the data instead of deleting it if the member was replaced, or if the record comes from the
+            // legacy store, whose copies may have diverged.
             if own.is_some() || self.metadata.is_legacy() {
                 tracing::warn!(queue = %queue.name, vhost = %queue.vhost, "local replica was replaced");
                 if let Err(error) = self.queues.close_group(queue.group) {

@@ -42,7 +42,8 @@ impl Replicas {
             let replicas = record.members.len();
             tracing::error!(queue, vhost, replicas, "replica lacks messages: a file is missing or too short");
 
-            // The only replica goes on, so that its consumers get what comes before the gap.
+            // Report the replica as incomplete only if there are others. A sole replica keeps running, so that
+            // consumers get the messages before the gap.
             if replicas > 1 {
                 store.report_incomplete(record.group);
             }
@@ -67,7 +68,7 @@ impl Replicas {
         let mut local = self.queues.groups();
         let corrupted = self.quarantine.corrupted();
         for group in corrupted.iter().filter(|group| self.queues.has_group(**group)) {
-            // The first attempt to close it found its shard too busy.
+            // Try again to close a corrupt replica that still runs because its shard was too busy at the first attempt.
             let _ = self.queues.close_group(*group);
         }
 
@@ -157,7 +158,7 @@ impl Replicas {
         };
 
         if set.rows == 0 && set.unreadable == 0 {
-            // Deleted meanwhile.
+            // The replica's data was deleted meanwhile, so remove the empty quarantine file.
             let _ = warren_files::remove_file(&set.file);
         } else {
             let file = set.file.display();

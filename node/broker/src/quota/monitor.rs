@@ -60,7 +60,7 @@ async fn run(broker: Weak<Broker>) {
         drop(view);
         let report = Report { node: broker.me.0, shares: measure(&broker, &groups).await };
 
-        // Nobody waits for the calls, so that a silent node delays no report to the others.
+        // Reap finished calls without waiting for the rest, so that a silent node delays no report to the others.
         while calls.try_join_next().is_some() {}
         send(&broker, &report, &mut calls);
         quotas.ledger.lock().expire(Instant::now(), |node| node == broker.me || broker.transport.is_up(node));
@@ -75,7 +75,7 @@ async fn run(broker: Weak<Broker>) {
 /// Reads the limits that have changed, and unblocks the virtual hosts that no longer have a quota.
 fn read_limits(broker: &Broker) {
     let quotas = &broker.quotas;
-    // Taken before the tree is read, so that a later change is noted again.
+    // Take the set of changes before reading the tree, so that a change after the read is kept for the next round.
     let changed = std::mem::take(&mut *quotas.changed.lock());
     let view = broker.metadata.projections().load();
 
@@ -90,7 +90,8 @@ fn read_limits(broker: &Broker) {
         let mut flags = quotas.flags.lock();
         let Some(flag) = flags.get(&vhost) else { continue };
         flag.set(false);
-        // Asked anew under the lock, or a connection to a successor of that name could be left with this flag.
+        // Look the virtual host up again under the lock. If it has been recreated meanwhile, its connections may
+        // already use this flag, which must then stay in the map.
         if broker.metadata.vhost(&vhost).is_none() {
             flags.remove(&vhost);
         }

@@ -30,13 +30,13 @@ enum Obstacle {
 /// Verifies a replica's suspects, and replaces those that are damaged.
 pub(super) async fn replica(repairs: &Repairs, replicas: &Replicas, group: GroupId) {
     let Some(status) = replicas.queues.status(group) else {
-        // It was deleted, or is being replaced.
+        // The replica was deleted, or is being replaced.
         repairs.suspects.remove(group);
         return;
     };
 
     let mut peers: Vec<Member> = status.membership.members.iter().filter(|m| m.uid != status.me).copied().collect();
-    // The leader is the last to be burdened.
+    // Ask the leader last, to spare it the extra reads.
     peers.sort_by_key(|peer| Some(peer.node) == status.leader);
     if peers.is_empty() || !replicas.router.flags.has_warren_0_5() {
         let cause = repairs.suspects.remove(group).map(|case| case.cause);
@@ -150,7 +150,8 @@ impl Attempt<'_> {
             return;
         }
 
-        // A leader brings the log up to a snapshot that lies beyond its end.
+        // Adopt only a snapshot that covers the damaged entry and lies within this replica's log. If the snapshot is
+        // beyond the log's end, the leader brings the log up to it first.
         let usable = snapshots.into_iter().filter(|(at, _)| (index..=status.last_written).contains(at));
         let Some((_, peer)) = usable.max_by_key(|(at, _)| *at) else { return };
         let Some(reply) = peers::ask(&self.replicas.transport, peer.node, Request::snapshot(group, peer.uid)).await
@@ -162,7 +163,8 @@ impl Attempt<'_> {
         };
 
         if let Err(error @ AdoptError::MembersChanged) = queues.adopt_snapshot(group, snapshot).await {
-            // A replica that is rebuilt does not vote meanwhile.
+            // Rebuild the replica only if the other running voters are a majority, since it cannot vote during the
+            // rebuild.
             let voters = || status.membership.voters();
             let others_up = voters().filter(|m| m.uid != me && self.replicas.transport.is_up(m.node)).count();
             if others_up > voters().count() / 2 {

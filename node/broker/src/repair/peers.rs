@@ -36,7 +36,7 @@ impl Repairs {
                 while !reply.is_empty() {
                     let piece = replies.send(reply.split_to(reply.len().min(PIECE_BYTES)));
                     if tokio::time::timeout(PIECE_TIMEOUT, piece).await != Ok(true) {
-                        // The error may have to wait for the caller too.
+                        // Release the permit and the reply first, since sending the error may also block on the caller.
                         drop((turn, reply));
                         return replies.fail("timeout", "the caller does not read").await;
                     }

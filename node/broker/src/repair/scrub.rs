@@ -59,14 +59,16 @@ impl Repairs {
     #[warren_env::boxed]
     pub(crate) async fn keep_scrubbing(self: Arc<Self>, replicas: Arc<Replicas>, rate: NonZeroU64) {
         tokio::time::sleep(FIRST_DELAY).await;
-        // Until then damage would stop its replica, which may be worse than leaving it unread.
+        // Do not scrub before `warren_0.5.0` is enabled. Without that flag, finding damage stops the replica, which may
+        // be worse than leaving the damage unread.
         while !replicas.router.flags.has_warren_0_5() {
             tokio::time::sleep(FIRST_DELAY).await;
         }
 
         loop {
             let began = Instant::now();
-            // A node that restarts before its passes end must not read the same replicas each time.
+            // Start at a random replica, so that a node that keeps restarting before a pass ends does not scrub the
+            // same replicas each time.
             let mut groups = replicas.queues.groups();
             let first = random::id() as usize % groups.len().max(1);
             groups.rotate_left(first);

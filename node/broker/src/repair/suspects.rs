@@ -63,7 +63,8 @@ impl Suspects {
             indexes.retain(|index| !covered.contains(index));
             indexes.extend(damaged());
         }
-        // Damage tends to go on, as when a file is gone.
+        // After finding new damage, also suspect the next entry. Damage often spans many entries, as when a file is
+        // missing.
         case.open.extend(verified.next.filter(|_| new > 0));
 
         let earlier = case.found;

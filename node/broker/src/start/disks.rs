@@ -50,7 +50,8 @@ impl Disk {
     /// Returns the encoded report. Those of the peers begin at bit `shift` of their gauges.
     fn sample(&self, peers: &[(NodeId, u32)], shift: u32) -> u32 {
         let now_ms = clock::local_ms();
-        // The file is in the kernel's memory, so a stalled disk does not hold up the heartbeat.
+        // Reading the disk counters cannot hold up the heartbeat on a stalled disk, because the kernel serves that file
+        // from memory.
         self.health.note_load(now_ms, || moved_bytes(&warren_files::read_to_string(self.counters.as_ref()?).ok()?));
 
         let reports = peers.iter().map(|(node, gauge)| (*node, DiskReport::from_bits(gauge >> shift)));

@@ -38,7 +38,8 @@ impl GroupMetadata for NodeMetadata {
     }
 
     fn has_disconnected_timeout(&self, group: GroupId) -> bool {
-        // A node of 0.3 could not be told that its consumer is removed.
+        // Until `warren_0.4.0` is enabled, every queue counts as having the timeout: a node of Warren 0.3 could not be
+        // told that its consumer was removed.
         self.has_timeout_key
             || !self.flags.has_warren_0_4()
             || self.metadata.has_own_disconnected_timeout(group).unwrap_or(true)
@@ -46,7 +47,7 @@ impl GroupMetadata for NodeMetadata {
 
     fn settings(&self, group: GroupId) -> Option<QuorumSettings> {
         let mut settings = self.metadata.quorum_settings(group)?;
-        // A mirrored queue begins to deduplicate when other classic queues do.
+        // Like other classic queues, a mirrored queue deduplicates only once `warren_0.4.0` is enabled.
         if settings.classic_rules.is_some() && !self.flags.has_warren_0_4() {
             settings.features.deduplication = None;
         }

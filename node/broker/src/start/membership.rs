@@ -56,7 +56,8 @@ pub(super) async fn join(boot: &mut Boot, host: &Host<MetaMachine>) -> Result<Ar
         identity.store(&config.data)?;
     }
 
-    // The addresses from cluster formation are the fallback.
+    // Dial initial members that the configuration does not list at the addresses that they had when the cluster was
+    // formed.
     let is_known = |name: &str| name == own.name || config.peers.iter().any(|peer| peer.name == name);
     for initial_member in cluster.initial_members.iter().filter(|f| !is_known(&f.name)) {
         transport.set_peer(NodeId::of_name(&initial_member.name), &initial_member.name, &initial_member.address);
@@ -86,7 +87,7 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
             let initial_member = cluster.initial_members.iter_mut().find(|f| f.uid == uid);
             let joined = initial_member.is_none();
             if let Some(initial_member) = initial_member {
-                // Where it is reached may have changed since.
+                // This node's address may have changed since the cluster was formed.
                 initial_member.address = own.address.clone();
             }
             (cluster, joined)
@@ -107,7 +108,8 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
         },
     };
 
-    // Written before the member exists: a node that stops here starts the same member again.
+    // Store the identity before creating the metadata member, so that a node that crashes here restarts with the same
+    // member id.
     identity.cluster = Some(cluster.clone());
     identity.store(&config.data)?;
 

@@ -89,7 +89,7 @@ impl Broker {
         }
 
         broker.seed_metadata().await?;
-        // A node that starts is in service.
+        // A restart ends maintenance mode.
         if broker.maintenance.is_in_maintenance() {
             broker.maintenance.end_maintenance().await?;
         }
@@ -121,7 +121,8 @@ impl Broker {
     /// Opens the databases and joins the cluster. The Raft members vote from then on.
     async fn recover(mut boot: Boot, progress: &Progress) -> Result<Recovered, StartError> {
         progress("recovering");
-        // Before any member of this node can lead a group, and stamp its entries.
+        // Get the cluster time from the peers now, before any member on this node can lead a group and timestamp its
+        // entries.
         let (stores, ()) = tokio::join!(stores::open(&boot.config, boot.sessions.budget()), boot.ask_for_the_time());
         let (meta_store, queue_store) = stores?;
         let lost_writes = queue_store.has_lost_writes();
@@ -140,7 +141,8 @@ impl Broker {
         let quarantine =
             Arc::new(Quarantine::new(Arc::clone(&queue_store), boot.config.queues_data.join("quarantine")));
         let (supervisor, changes) = mpsc::unbounded_channel();
-        // Before the metadata log is replayed, so that the supervisor sees every deletion in it.
+        // Register the observer before the metadata log is replayed, so that the supervisor sees every deletion in that
+        // log.
         boot.metadata.observe(Arc::new(crate::queue_supervisor::Changes(supervisor.clone())));
         let repairs = Arc::new(Repairs::new(Arc::clone(&quarantine), supervisor));
         repairs.register_calls(&boot.calls);

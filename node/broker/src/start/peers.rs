@@ -26,7 +26,8 @@ pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receive
     let Some(mut changes) = broker.upgrade().map(|b| b.metadata.nodes_changed()) else { return };
     // The first pass handles the nodes that exist already.
     changes.mark_changed();
-    // The boot dials nodes that may have been removed since. The empty address makes that pass look each one up.
+    // Start with the peers that the boot has dialled, which may have been removed from the cluster since. Their empty
+    // addresses make the first pass look each one up in the metadata.
     let remembered = broker.upgrade().map(|b| b.remembered_peers()).unwrap_or_default();
     let mut addresses: HashMap<NodeId, String> = remembered.into_iter().map(|node| (node, String::new())).collect();
     // Yields the nodes whose removal a consistent read has confirmed.

@@ -131,8 +131,8 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
     let entries = hosts.entry_reader();
     hosts.queue_transport.connect(hosts.clone(), Arc::clone(&entries), Arc::clone(&boot.flags));
 
-    // The history gets a 32nd of the memory watermark. Consuming frees none of it, so it must stay far from raising the
-    // alarm.
+    // The messages of recent-history exchanges get a 32nd of the memory watermark. Consuming frees none of that memory,
+    // so it must stay far from raising the alarm.
     let history_bytes = boot.sessions.budget().intake.limit() / 4;
     let router = Arc::new(QueueRouter {
         history: Arc::new(RecentHistory::new(hosts.me, boot.metadata.clone(), boot.transport.clone(), history_bytes)),

@@ -33,7 +33,8 @@ pub(super) fn start_metadata_host(boot: &Boot, store: Arc<dyn LogStore>) -> Resu
     let mut settings = HostConfig { shards: 1, name: "meta".into(), cache_bytes: METADATA_CACHE, ..host_config(boot) };
     settings.driver.snapshot_max_entries = config.metadata.snapshot_interval;
     if !config.queues_data.starts_with(&config.data) {
-        // These may be two disks, and quick writes to one say nothing of the other.
+        // Track the metadata's disk separately. The queues may be on another disk, whose speed says nothing about this
+        // one.
         settings.disk = Arc::default();
     }
 
@@ -70,13 +71,17 @@ fn fit(settings: &mut HostConfig, budget: &Budget) {
     settings.cache_bytes = budget.share(Part::EntryCache);
     settings.driver.max_entry_bytes = ENTRY_BYTES;
     settings.backlog_bytes = budget.share(Part::LogWrites);
-    // Half, so that leaders are slowed down before the node stops taking appends.
+    // Let leaders use only half of the write backlog, so that they are slowed down before the node stops taking
+    // appends.
     settings.driver.max_unsynced_bytes = settings.backlog_bytes / 2 / settings.shards;
-    // A follower lags by as many bytes whether they belong to one queue or to many.
+    // Keep no more for all log tails of a shard than for one queue's tail. A follower lags by the same number of bytes
+    // whether they belong to one queue or to many.
     settings.driver.tails_bytes = (budget.share(Part::LogTails) / settings.shards).min(settings.driver.tail_bytes);
-    // A busy queue has to release its entries before their segment is flushed.
+    // Take snapshots as early as allowed, so that a busy queue releases its log entries before their segment is
+    // flushed.
     settings.driver.snapshot_eager_bytes = settings.driver.snapshot_min_bytes;
-    // A third each for appends, the entries of snapshots and their states.
+    // Split the transfer budget into thirds: for appends, for the log entries of snapshots, and for the snapshots'
+    // machine states.
     let third = budget.share(Part::Transfers) / settings.shards / 3;
     settings.driver.max_read_bytes = third;
     settings.driver.max_transfer_bytes = third as u64;

@@ -23,7 +23,8 @@ impl Broker {
         self.metadata.write(record.put()).await?;
 
         let tree = self.metadata.tree();
-        // The tags of the node that started last win, even if it has none.
+        // Replace the cluster's tags by those in this node's configuration, even if it has none. The node that started
+        // last thus decides.
         if records::Cluster::tags(&tree).ok().as_ref() != Some(&self.config.cluster_tags) {
             self.metadata.write(records::Cluster::set_tags(&self.config.cluster_tags)).await?;
         }
@@ -61,7 +62,8 @@ impl Broker {
         };
         let vhost = self.accounts.new_vhost(Vhost::named(&self.config.defaults.vhost));
 
-        // All or nothing, and only once: several nodes of a new cluster come here at the same time.
+        // Create the defaults in one command, which succeeds only once: several nodes of a new cluster get here at the
+        // same time.
         let defaults = founded.and(user.create()).and(vhost).and(permission.set());
         match self.metadata.write(defaults).await {
             Ok(_) => {

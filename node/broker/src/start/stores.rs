@@ -36,7 +36,8 @@ pub(super) fn check_databases(identity: &mut NodeIdentity, config: &NodeConfig) 
     }
 
     if identity.check_databases(std::slice::from_ref(&metadata)).is_err() {
-        // Written before the new database exists: a crash in between leaves no member that votes as its old self.
+        // Store a new member id before the new database is created. Otherwise a crash in between would let the old
+        // member vote with an empty log.
         identity.renew_member();
         identity.store(&config.data)?;
         tracing::warn!(
@@ -58,7 +59,8 @@ pub(super) async fn open(
     let queues_data = config.queues_data.clone();
     let opened = warren_env::blocking::spawn(move || {
         let metadata = storage::open(&metadata, StoreConfig { sync, ..metadata_sizes })?;
-        // The lock of that database shows that no other process uses these files. The next one may need their space.
+        // Delete leftover transaction spools between opening the two databases. The metadata database's lock proves
+        // that no other process uses those files, and the queues' database may need their disk space.
         SpoolDirectory::clear(&queues_data);
         let queues = storage::open(&queues, StoreConfig { sync, ..queue_sizes })?;
         Ok::<_, StoreError>((metadata, queues))

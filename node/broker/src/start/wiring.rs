@@ -183,7 +183,7 @@ impl Shared {
         let parent = self.config.queues_data.clone();
         let alarms = Arc::downgrade(&self.alarms);
         Arc::new(SpoolDirectory::new(&self.config.queues_data, move || {
-            // The alarm's own measurement of the free space can be seconds old.
+            // Measure the free space anew, since the disk alarm's last measurement can be seconds old.
             let Some(stats) = alarms.upgrade().map(|alarms| alarms.stats()) else { return Ok(0) };
             Ok(warren_files::free_space(&parent)?.saturating_sub(stats.disk_limit).saturating_sub(stats.disk_reserved))
         }))

@@ -25,7 +25,7 @@ async fn add<M: StateMachine>(groups: &mut Vec<Group>, host: &Host<M>, names: &N
     ids.sort_unstable();
     for group in ids {
         let digest = if digest { host.digest(group).await } else { None };
-        // It may have gone away meanwhile.
+        // The group may have been removed meanwhile.
         if let Some(status) = host.status(group) {
             groups.push(shown(&status, names, digest));
         }
@@ -44,7 +44,7 @@ fn shown(status: &GroupStatus, names: &Names<'_>, digest: Option<(u64, u64)>) ->
         role: role(status).to_owned(),
         term: status.term,
         last_index: status.last_index,
-        // The digest may be of a later moment than the rest.
+        // The applied index can come from the digest, which is read separately. Never report a commit index below it.
         commit_index: status.commit.max(applied_index),
         applied_index,
         snapshot_index: status.snapshot_index,
@@ -60,7 +60,7 @@ fn role(status: &GroupStatus) -> &'static str {
     let votes = status.membership.member(status.me).is_some_and(|member| member.role == MemberRole::Voter);
     match status.role {
         Role::Leader => "leader",
-        // It was elected and does not lead yet.
+        // The member has won the election, but does not lead yet.
         Role::Elected => "candidate",
         Role::Follower if votes => "follower",
         Role::Follower => "learner",
@@ -77,7 +77,7 @@ impl<'a> Names<'a> {
     fn of(broker: &'a Broker) -> Self {
         let known = broker.metadata().nodes();
         let mut nodes: Vec<_> = known.iter().map(|node| (node.id, node.name.to_string())).collect();
-        // Before the metadata can be read.
+        // Add the initial members, whose names are known even before the metadata can be read.
         nodes.extend(broker.cluster().initial_members.iter().map(|f| (NodeId::of_name(&f.name), f.name.clone())));
         Names { broker, nodes }
     }

@@ -1,7 +1,8 @@
 //! Registers, lists and counters in the metadata tree, below a node of their own that no projection looks at.
 //!
-//! A register is a node. A list is a node whose children are its values, so that adding one needs no look at the
-//! others: their order is that of the commands that made them, and within a command that of its operations.
+//! A register is one node of the tree. A list is a node with one child for each value, so that an append need not read
+//! the other values. Values are ordered by the command that added them, and then by their operation's position in that
+//! command.
 
 use std::sync::Arc;
 
@@ -141,7 +142,7 @@ impl Txn {
         });
         let lists: Option<Vec<proto::List>> = lists.collect();
         lists.filter(|lists| lists.len() == self.ops.len()).ok_or_else(|| {
-            // It was done; what it read is not known.
+            // The transaction was applied, but its results do not match its operations.
             Status::internal("a transaction answered something else than it was asked")
         })
     }

@@ -1,4 +1,4 @@
-//! Users and what they may do.
+//! Imports users and their permissions.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,8 @@ impl Run<'_> {
             (None, _) => {}
         }
 
-        // A protected user may be restated, so that the cluster's own export can be imported.
+        // Accept a protected user if the document leaves it unchanged, so that the cluster's own export can be
+        // imported.
         if let Some(known) = self.broker.metadata.user(&of.name)
             && self.actor.is_barred_from(&known)
             && !restates(of, &user, &known)

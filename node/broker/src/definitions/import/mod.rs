@@ -1,7 +1,7 @@
 //! Imports a document, one kind of object after the other, with many objects in each metadata command.
 //!
-//! What exists and can be changed is overwritten; queues, exchanges and bindings that exist stay as they are; nothing
-//! is deleted. So an import that stopped half way is repeated as a whole.
+//! Existing queues, exchanges and bindings stay as they are, other existing objects are overwritten, and nothing is
+//! deleted. So an import that stopped halfway can simply be repeated.
 
 mod identities;
 mod rejection;
@@ -286,7 +286,8 @@ impl<'a> Run<'a> {
     }
 
     async fn users(&self, users: &[document::User]) -> Result<(), ImportError> {
-        // A document may change the tags of the user who imports it, which must not stop it half way.
+        // Suspend the checks of the importing user while users are imported. The document may change that user's own
+        // tags, which must not stop the import halfway.
         let redefines_actor = users.iter().any(|user| user.name == self.actor.name());
         if redefines_actor {
             self.check_actor().map_err(|why| why.of("users".to_owned()))?;
@@ -317,7 +318,8 @@ impl<'a> Run<'a> {
         what: impl Fn(&T) -> String + Sync,
         make: impl Fn(&T) -> Prepared + Sync,
     ) -> Result<(), ImportError> {
-        // Writes are made only as the commands before them finish, so a revocation stops all that are not under way.
+        // Check the importing user before each write. Writes are built only as earlier commands finish, so revoking the
+        // user's rights stops every write that is not yet in flight.
         let make = |object: &T| self.check_actor().and_then(|()| make(object).map_err(Failure::from));
         let items = objects.iter().enumerate().map_while(|(index, object)| match make(object) {
             Ok(Some((write, bytes))) => Some(Some(Item { index, write, bytes })),

@@ -65,8 +65,8 @@ impl Run<'_> {
                     self.broker.accounts.check_vhost_limit(&of.name).map_err(Rejection::from)?;
                     let create = self.broker.accounts.new_vhost(vhost);
                     match self.actor {
-                        // As in RabbitMQ, the creator may use it at once. The document's permissions come later and
-                        // win.
+                        // As in RabbitMQ, give the creator full permissions on the new virtual host. Permissions in the
+                        // document are imported later and override these.
                         Actor::User(user) if user.is_internal() => {
                             create.and(records::Permission::full(&user.name, &of.name).set())
                         }
@@ -97,7 +97,7 @@ impl Run<'_> {
         let what = |of: &document::GlobalParameter| format!("global parameter '{}'", of.name);
         let outcome = self.each(all, what, |parameter| self.global_parameter(parameter)).await;
 
-        // An import that fails may have set some of them.
+        // Record the changed parameters in the history even after a failure, since some may have been set.
         let after = metadata.tree();
         let user = acting_user().unwrap_or_else(|| self.actor.name().into());
         for of in all {

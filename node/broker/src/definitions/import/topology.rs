@@ -183,7 +183,8 @@ impl Run<'_> {
         }
 
         let metadata = &self.broker.metadata;
-        // RabbitMQ exports the bindings of exclusive queues and internal exchanges, but not those objects.
+        // Leave out a binding whose source or destination is missing. RabbitMQ exports the bindings of exclusive queues
+        // and internal exchanges, but not those objects.
         let Some(source) = metadata.exchange(vhost, &of.source) else {
             return left_out("its exchange does not exist");
         };

@@ -38,7 +38,7 @@ impl Topology {
         let vhost = &*queue.vhost;
         let name = &*queue.name;
         for _ in 0..ATTEMPTS {
-            // A successor of the same name is another queue, with epochs of its own.
+            // Look the queue up by its group: a new queue of the same name has pause epochs of its own.
             let missing = || AdminError::NoSuchQueue { vhost: vhost.to_owned(), name: name.to_owned() };
             let stored = self.metadata.queue_of_group(queue.group).ok_or_else(missing)?;
             let mut pause = stored.pause();
@@ -48,7 +48,7 @@ impl Topology {
             }
             let epoch = PauseEpoch(pause.epoch);
 
-            // Written even if nothing changes, since this node's copy may be out of date.
+            // Write the record even if nothing seems to change, since this node's copy may be out of date.
             match self.metadata.write(stored.with_pause(pause).update(stored.mod_revision)).by(actor.name()).await {
                 Ok(_) => {
                     tracing::info!(%actor, queue = name, vhost, "queue {}", if paused { "paused" } else { "resumed" });

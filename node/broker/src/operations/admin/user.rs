@@ -102,7 +102,7 @@ impl Accounts {
             }
         }
 
-        // The user exists, perhaps only since a moment ago.
+        // The user exists, or another request has just created it, so update it.
         self.update_user(actor, name, change).by(actor.name()).await?;
         tracing::info!(%actor, user = name, ?tags, "user updated");
         Ok(true)

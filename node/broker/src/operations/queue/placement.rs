@@ -50,7 +50,8 @@ impl Topology {
         spec: &QueueSpec,
         owner: Option<SessionOwner>,
     ) -> Queue {
-        // Only an exclusive queue has to be on a node that is leaving.
+        // Choose another home if this one is being decommissioned. Exclusive and MQTT QoS 0 queues have to stay on
+        // their connection's node.
         let is_leaving = !spec.exclusive && kind != QueueKind::MqttQos0 && self.replicas.leaving_node() == Some(home);
         let home = if is_leaving { self.node_to_lead(kind) } else { home };
 
@@ -145,12 +146,13 @@ impl Topology {
     /// fewest members.
     fn place(&self, home: NodeId, size: usize, zones: &Zones, fits: impl Fn(NodeId) -> bool) -> Vec<Member> {
         let size = size.max(1);
-        // A leaving node is the home only if no other is in service.
+        // Exclude a node that is being decommissioned, unless it is the home, which happens only if no other node is in
+        // service.
         let leaving = self.replicas.leaving_node().filter(|node| *node != home);
         let mut nodes = self.metadata.nodes();
         nodes.retain(|node| fits(node.id) && Some(node.id) != leaving);
 
-        // The sort is stable, so this breaks its ties at random.
+        // Rotate the nodes by a random amount, so that the stable sort below breaks ties at random.
         let turn = (warren_env::random::id() % nodes.len().max(1) as u64) as usize;
         nodes.rotate_left(turn);
 

@@ -24,7 +24,8 @@ pub fn spread_leaders(groups: &[Leadership], nodes: &[NodeId]) -> Vec<NodeId> {
         *counts.entry(group.leader).or_default() += 1;
     }
 
-    // One pass does nearly all of it, and leaves little to the search, which reads all groups for each chain.
+    // A greedy pass does most of the balancing. That leaves little to the search below, which reads all groups for each
+    // chain of transfers.
     let share = groups.len().div_ceil(nodes.len().max(1));
     for group in &mut groups {
         let emptiest = group.members.iter().copied().min_by_key(|node| (counts[node], *node));

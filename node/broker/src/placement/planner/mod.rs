@@ -106,7 +106,8 @@ impl Group {
     }
 
     fn best_beside(&self, staying: &[NodeId], nodes: &[Node]) -> Option<NodeId> {
-        // Group ids are random, so ties fall evenly, and the same way each time.
+        // Break ties by a hash of the group and node ids. That spreads groups evenly, and gives the same choice each
+        // time.
         let lot = |node: &Node| (self.id.0 ^ node.id.0).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let rank = |node: &&Node| (self.zones.occupancy(node.id, staying), node.load, lot(node));
         self.candidates(nodes).filter(|node| self.fits(node)).min_by_key(rank).map(|node| node.id)
@@ -129,7 +130,8 @@ impl Group {
         after.extend(to);
         let is_weaker = self.zones.survives_loss(&self.members) && !self.zones.survives_loss(&after);
 
-        // Room can be made, so the lack of it is never a reason to weaken a group.
+        // If a suitable node only lacks disk space, report that instead of leaving the group with fewer members or
+        // zones. The operator can free space.
         let would_help = |node: &Node| to.is_none() || (is_weaker && self.crowding(from, node.id).is_le());
         if self.candidates(nodes).any(would_help) {
             return Err(Shortage::Room);
@@ -138,7 +140,8 @@ impl Group {
             return Err(Shortage::Nodes);
         }
 
-        // A group on all nodes has to pass through four members on its way from five to three.
+        // Allow a group to shrink if it stays in as many zones. A group that is on all nodes has to pass through four
+        // members on its way from five to three, although four may not survive the loss of a zone.
         let is_passing = to.is_none() && self.zones.count(&after) == self.zones.count(&self.members);
         if is_weaker && !is_passing && !allows_fewer { Err(Shortage::Zones) } else { Ok(to) }
     }
@@ -154,7 +157,7 @@ pub(crate) fn plan(nodes: Vec<Node>, mut groups: Vec<Group>, goal: Goal, earlier
         return planner.plan;
     }
 
-    // A group with an absent member may be short of replicas already.
+    // Move no replica of a group that has a member out of service, since that group may be short of replicas already.
     let serves = |id: &NodeId| planner.nodes.iter().any(|node| node.id == *id && node.state == State::Serving);
     planner.groups.retain(|group| group.members.iter().all(serves));
     earlier.iter().for_each(|step| planner.keep(*step));
@@ -198,7 +201,7 @@ impl Planner {
     }
 
     fn evacuate(&mut self, allows_fewer: bool) {
-        // The largest choose first, while there is most room.
+        // Place the largest groups first, while the nodes have the most free space.
         self.groups.sort_by_key(|group| Reverse(group.bytes));
         for at in 0..self.groups.len() {
             let group = &self.groups[at];
@@ -241,7 +244,8 @@ impl Planner {
 
     /// Moves replicas from the fullest nodes to the emptiest. Each move lowers the sum of the squared loads, so it ends.
     fn balance(&mut self) {
-        // These two keep the work for a move from growing with the number of groups.
+        // Remember the node pairs that have no movable group, and where the last search stopped, so that the work for
+        // one move does not grow with the number of groups.
         let mut exhausted = BTreeSet::new();
         let mut cursor = 0;
 
