@@ -1,5 +1,5 @@
-//! AMQP field tables as JSON, as RabbitMQ's tools and definitions files have them. JSON has fewer types: what is read
-//! back is an `l` for any integer, a `d` for any other number, an `S` for a text.
+//! AMQP field tables as JSON, as RabbitMQ's tools and definitions files have them. JSON has fewer types: when it is
+//! read back, every integer gets the AMQP type `l`, every other number `d`, and every string `S`.
 
 use serde_json::{Map, Value};
 use warren_proto::table::{FieldTable, FieldValue};
@@ -7,10 +7,11 @@ use warren_proto::table::{FieldTable, FieldValue};
 /// The deepest level at which arguments, client properties and parameters may have a value. A table's own fields are at
 /// level 1.
 pub const MAX_DEPTH: usize = 32;
-/// Stands for deeper levels, which earlier versions stored: JSON parsers would refuse the whole document.
+/// The placeholder for values deeper than [`MAX_DEPTH`], which earlier versions could store. JSON parsers would refuse
+/// a whole document that is nested too deeply.
 const OMITTED: &str = "(nested too deeply)";
 
-/// A value lies below [`MAX_DEPTH`].
+/// A value is nested deeper than [`MAX_DEPTH`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("tables and arrays are nested deeper than {MAX_DEPTH}")]
 pub struct TooDeep;
@@ -66,7 +67,7 @@ pub fn clipped(mut value: Value) -> Value {
     value
 }
 
-/// A table without its length, as metadata holds it; what cannot be read is shown as null.
+/// Converts an encoded table without a length prefix, as the metadata stores it. An invalid table becomes null.
 pub fn encoded(bytes: &[u8]) -> Value {
     FieldTable::decode_bare(bytes).map_or(Value::Null, |table| object(&table))
 }
@@ -99,7 +100,8 @@ pub fn value(field: &FieldValue) -> Value {
     }
 }
 
-/// The table of a JSON object. An empty array is one as well: some tools write it for "no arguments".
+/// Converts a JSON object to a table. Null and an empty array give an empty table, since some tools write `[]` for "no
+/// arguments".
 pub fn table(from: &Value) -> Result<FieldTable, NotATable> {
     table_at(from, 0)
 }

@@ -12,7 +12,7 @@ use super::reserve::Reserve;
 pub(super) const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval just above the limit.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// The longest while there is a reserve, which has to keep up with a burst of publishes.
+/// The longest interval while the node keeps a disk reserve, whose size has to keep up with a burst of publishes.
 const RESERVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval during an alarm, which bounds how long publishers stay blocked after space was freed.
 const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,7 +55,8 @@ impl Disks {
 
     /// Adjusts the reserve, and measures what is left. Blocks.
     pub fn check(&mut self) -> io::Result<Reading> {
-        // The demand comes first, so that a flush in between counts twice rather than not at all.
+        // Read the pending writes before the free space, so that bytes flushed in between count twice rather than not
+        // at all.
         let demand = (self.demand)();
         let lacking = self.reserve.adjust(demand);
         let free = free(&self.directories)?;

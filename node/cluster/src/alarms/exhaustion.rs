@@ -1,5 +1,5 @@
-//! The last defence of a node's memory. An alarm only stops publishers; when memory goes on growing, the node stops
-//! creating queues, bindings and whatever else clients can add.
+//! Detects that a node's memory is nearly exhausted. An alarm only stops publishers; when memory goes on growing, the
+//! node stops creating queues, bindings and whatever else clients can add.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,9 +24,9 @@ impl Exhaustion {
 /// Resident sizes in bytes above which memory is nearly exhausted.
 #[derive(Clone, Copy)]
 pub(super) struct Thresholds {
-    /// Counts once it has been passed for [`MIN_DURATION`].
+    /// The threshold that applies once the resident size has been above it for [`MIN_DURATION`].
     pub lasting: u64,
-    /// Counts at once, since a client could use up the rest within [`MIN_DURATION`].
+    /// The threshold that applies at once, since a client could use up the remaining memory within [`MIN_DURATION`].
     immediate: u64,
 }
 

@@ -15,13 +15,14 @@ const MIN_PAUSE: Duration = Duration::from_millis(20);
 /// The interval during an alarm. It is also the shortest alarm, so that clients and the log do not see it flap.
 const ALARM_PAUSE: Duration = Duration::from_millis(500);
 
-/// Time until the next check: before the watermark can be passed.
+/// The time until the next check, short enough that publishers are unlikely to push memory past the watermark before
+/// it.
 pub(super) fn pause(used: u64, limit: u64) -> Duration {
     limit.checked_sub(used).map_or(ALARM_PAUSE, |room| Duration::from_millis(room / GROWTH_PER_MS).max(MIN_PAUSE))
 }
 
-/// The size above which freed memory is returned early, so that it neither sets the alarm nor, under a high watermark,
-/// fills the machine.
+/// The resident size above which freed memory is returned to the system early. Freed memory could otherwise raise the
+/// alarm or, under a high watermark, fill the machine.
 pub(super) fn trim_target(watermark: u64, available: u64) -> u64 {
     (watermark / 4 * 3).min(available / 2)
 }

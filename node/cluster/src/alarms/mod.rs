@@ -141,7 +141,7 @@ impl Alarms {
         tracing::info!(bytes = self.stats().disk_limit, "free disk space limit set");
     }
 
-    /// Returns the time until the next check.
+    /// Updates the memory alarm, and returns the time until the next check.
     fn check_memory(&self) -> Duration {
         let used = (self.settings.memory_used)();
 
@@ -160,7 +160,7 @@ impl Alarms {
         memory::pause(used.unwrap_or(0), self.stats().memory_limit).min(self.settings.memory_interval)
     }
 
-    /// Returns the time until the next check.
+    /// Updates the disk alarm, and returns the time until the next check.
     async fn check_disk(&self) -> Duration {
         let disks = Arc::clone(&self.disks);
         // A hung disk must not block a thread of the runtime.
@@ -188,7 +188,7 @@ impl Alarms {
 
     /// Combines this node's alarms with those in the peers' heartbeats, and publishes any change.
     fn refresh(&self) {
-        // Held to the end, so that concurrent calls cannot publish an older state after a newer one.
+        // Hold the lock to the end, so that concurrent calls cannot publish an older state after a newer one.
         let mut state = self.state.lock();
         let own = self.own();
         self.transport.set_notice(own.bits());

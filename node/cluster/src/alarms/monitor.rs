@@ -8,7 +8,7 @@ use crate::tasks::Tasks;
 
 /// How long a starting node waits for the alarms of reachable peers, which send them ten times a second.
 const PEER_ALARMS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it waits for its own disk, which may not respond.
+/// How long a starting node waits for the first check of its disk, which may hang.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Learns all alarms, its own included, and starts the tasks that keep them current. Clients may publish only after
@@ -32,7 +32,7 @@ pub async fn start(
     tasks.spawn("disk monitor", Arc::downgrade(alarms), watch_disk);
 }
 
-/// Waits until every node that can be reached has said what it is short of.
+/// Waits until every reachable node has reported its alarms.
 async fn wait_for_peer_alarms(alarms: &Alarms) {
     let mut changes = alarms.transport.notice_changes();
     while alarms.transport.notices().iter().any(|(_, notice)| notice.is_none()) {

@@ -1,8 +1,9 @@
 //! Disk space that a node keeps for its next start.
 //!
-//! A start flushes the write-ahead logs, and consumers free space only after their settlements and a snapshot have been
-//! written. So each data directory has a file that holds the space for both. A running node never gives it up for lack
-//! of space, since whatever fills the disk would take that too.
+//! A node needs free space to recover from a full disk: its start flushes the write-ahead logs, and consuming frees
+//! space only after settlements and a snapshot have been written. So each data directory has a file, the *reserve*,
+//! that occupies enough space for both. A running node never releases the reserve for lack of space, since whatever
+//! fills the disk would take that space too.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,25 +14,25 @@ use warren_files as fs;
 use warren_raft::log_store::DiskDemand;
 
 const FILE: &str = "disk.reserve";
-/// For the small files of a start, and one short segment.
+/// The smallest reserve: enough for the small files that a start writes, and one short segment.
 const MIN_BYTES: u64 = 4 << 20;
 /// The most that is kept for the settlements and snapshots of a backlog.
 const MAX_DRAIN_BYTES: u64 = 64 << 20;
-/// Left free by writes that can wait.
+/// The bytes that bulk writes, which can wait, must leave free. See [`has_room_for_bulk`].
 const BULK_MARGIN: u64 = 32 << 20;
 /// Sizes are multiples of this.
 const STEP: u64 = 1 << 20;
 /// The reserve shrinks only after its peak is this old, so that it does not follow the fall in demand at each flush.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Frees the reserve in `directory` if its disk has less free space than that, and returns whether it did. It must come
-/// before the first write of a start.
+/// Deletes the reserve in `directory` if the disk's free space is smaller than the reserve, and returns whether it did.
+/// Call it before a starting node's first write.
 pub fn release_if_needed(directory: &Path) -> bool {
     fs::free_space(directory).is_ok_and(|free| free < held(directory)) && fs::remove_file(directory.join(FILE)).is_ok()
 }
 
-/// Whether a data directory has room for writes that no alarm stops and that can wait. The size of its reserve stands
-/// for what the node has yet to write, and `limit` is that of the disk alarm. Blocks.
+/// Whether a data directory has room for bulk writes, which can wait but which no alarm stops. `limit` is the disk
+/// alarm's limit, and the reserve's size serves as an estimate of the node's pending writes. Blocks.
 pub fn has_room_for_bulk(directory: &Path, limit: u64) -> bool {
     !fs::free_space(directory).is_ok_and(|free| free.saturating_sub(limit) < held(directory) + BULK_MARGIN)
 }
@@ -40,8 +41,8 @@ fn held(directory: &Path) -> u64 {
     fs::metadata(directory.join(FILE)).map_or(0, |file| file.len)
 }
 
-/// The size that a file of `held` bytes is given. Growing leaves as much free as the whole reserve would, so a node
-/// that has just released it keeps that space to work in.
+/// The new size for a reserve file that now has `held` bytes. The file grows only as far as `wanted` bytes stay free,
+/// so a node that has just released its reserve keeps that space to work in.
 fn affordable(wanted: u64, held: u64, free: u64) -> u64 {
     let spare = held.saturating_add(free).saturating_sub(wanted) / STEP * STEP;
     wanted.min(held.max(spare))
@@ -63,7 +64,7 @@ impl Reserve {
         Reserve { directories, last_unwritten: u64::MAX, peak: 0, previous_peak: 0, interval_start: Instant::now() }
     }
 
-    /// Whether any directory can have one.
+    /// Whether any directory's file system supports a reserve.
     pub fn is_kept(&self) -> bool {
         !self.directories.is_empty()
     }
@@ -85,7 +86,7 @@ impl Reserve {
     }
 
     fn wanted(&mut self, demand: DiskDemand, now: Instant) -> u64 {
-        // The size has to last until the next check.
+        // Allow for the pending writes to grow as much until the next check as they have since the last one.
         let growth = demand.unwritten.saturating_sub(self.last_unwritten);
         self.last_unwritten = demand.unwritten;
         let needed = MIN_BYTES + demand.unwritten + growth + (demand.stored / 4).min(MAX_DRAIN_BYTES);

@@ -15,13 +15,13 @@ pub(super) struct State {
 /// An alarm that is new, or over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
-    /// The node is short of it.
+    /// The node has raised an alarm for the resource.
     Set(NodeId, Resource),
     /// The node has enough again.
     Cleared(NodeId, Resource),
     /// The node is down, so its alarm no longer counts.
     Gone(NodeId, Resource),
-    /// No node is short of it any more.
+    /// No node has an alarm for the resource any more.
     Over(Resource),
 }
 

@@ -66,7 +66,7 @@ impl Reading {
     /// The stored reading, if there is one.
     pub fn load(data: &Path) -> io::Result<Option<Self>> {
         match fs::read(data.join(FILE)) {
-            // A power loss came before its first write.
+            // The file is all zeroes if the power failed before its first write reached the disk.
             Ok(bytes) if bytes.iter().all(|byte| *byte == 0) => Ok(None),
             Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

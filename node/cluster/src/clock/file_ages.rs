@@ -1,4 +1,5 @@
-//! Quarantined files are deleted by their modification times, which are wall time.
+//! Keeps a step of the wall clock from expiring quarantined files early. Those files are deleted by their modification
+//! times, which are wall time.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

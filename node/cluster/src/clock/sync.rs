@@ -1,9 +1,9 @@
 //! Keeps cluster time the same on all nodes, and on disk.
 //!
 //! A node that starts cannot know whether its wall clock is right, so its time is *provisional*. It takes the time of
-//! any node that is in service. While all are starting, they take the earliest of their times, by which nothing expires
-//! early, but none before the latest that one of them has saved. Nodes in service follow the median, which takes care
-//! of drift and of a virtual machine that was paused.
+//! any node that is in service. If all nodes are starting, they take the earliest of their times, so that nothing
+//! expires early. They never go back before the latest time that any of them has saved. Nodes in service follow the
+//! median, which takes care of drift and of a virtual machine that was paused.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,7 +35,8 @@ const COARSE_TOLERANCE_MS: u64 = 1_000;
 /// Interval between looks at the wall clock, and between comparisons while the time is provisional.
 const TICK: Duration = Duration::from_secs(1);
 const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
-/// After a power loss and a boot with a slow wall clock, cluster time goes on from the last save.
+/// Interval between saves of the time. After a power loss and a boot with a wall clock that is behind, cluster time
+/// continues from the last save.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -44,7 +45,7 @@ struct Time {
     cluster: u64,
     ms: u64,
     provisional: bool,
-    /// The time that has certainly passed, if the sender is starting; otherwise 0.
+    /// If the sender is starting, a lower bound of cluster time that comes from saved readings; otherwise 0.
     floor_ms: u64,
     /// How far the sender's time may be behind.
     #[serde(default)]
@@ -84,7 +85,7 @@ impl Offsets {
     }
 }
 
-/// With an even count it takes the earlier of the two middle values, by which nothing expires early.
+/// The median offset. Of two middle values it takes the lower, so that nothing expires early.
 fn median(mut offsets: Vec<i64>) -> Option<i64> {
     offsets.sort_unstable();
     offsets.get(offsets.len().checked_sub(1)? / 2).copied()
@@ -95,11 +96,11 @@ pub struct ClusterClock {
     data: PathBuf,
     transport: Transport,
     cluster: AtomicU64,
-    /// The latest time that this node or another starting one had saved: that much has certainly passed.
+    /// A lower bound of cluster time: the latest time that this node or another starting node had saved.
     floor_ms: AtomicU64,
-    /// Locked while the time is set.
+    /// Whether this node's time is still provisional. The lock is held while the time is adjusted.
     provisional: Mutex<bool>,
-    /// The node is starting, and has its time from a reply that was too slow to show a small difference. It asks again.
+    /// Set if this starting node took its time from a reply that was too slow to be precise. The node then asks again.
     is_coarse: AtomicBool,
     /// The skew at the last save, and when that was. `None` until the node is in service.
     saved: Mutex<Option<(i64, Instant)>>,
@@ -170,8 +171,9 @@ impl ClusterClock {
         self.time()
     }
 
-    /// Goes back to a peer's offset, but not below any floor. A node that missed a long time and has a slow clock would
-    /// otherwise settle in the past, and either take the others there or jump forward later.
+    /// While the time is provisional, lowers this node's offset to a peer's, but keeps the time at or above every known
+    /// floor. Without the floor, a node that was down for long and whose clock is behind would settle in the past. It
+    /// would then either set the other nodes back or jump forward later.
     fn bound_if_provisional(&self, floor_ms: u64, offset_ms: i64) {
         let provisional = self.provisional.lock();
         if *provisional {
@@ -188,7 +190,8 @@ impl ClusterClock {
         let mut in_service = Vec::new();
 
         while let Some(reply) = calls.next().await {
-            // A node of an older version refuses the call.
+            // A refusal counts as a reply: a node of an older version does not know this call, so asking again is
+            // useless.
             replied |= matches!(reply, Ok(_) | Err(CallError::Failed { .. }));
             match reply {
                 Ok(Some((time, offsets))) if time.provisional => {
@@ -266,7 +269,8 @@ impl ClusterClock {
             return;
         };
 
-        // Without a step, any earlier reading gives the next process the same time.
+        // Sync the file only after a step of the wall clock. Otherwise an earlier reading gives the next process the
+        // same time.
         let stepped = skew_ms.abs_diff(before_ms) > COARSE_TOLERANCE_MS;
         if stepped {
             tracing::warn!(ahead_ms = skew_ms, "the wall clock differs from cluster time; expiry is not affected");

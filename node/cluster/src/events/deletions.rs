@@ -1,7 +1,8 @@
 //! Logs each queue that is deleted with messages, whatever deleted it.
 //!
-//! Only the queue's nodes know how many messages it had, and only the node that proposed the command knows for whom. So
-//! proposers remember their latest deletions, and a node that drops messages asks them. Empty queues cause no traffic.
+//! Only the queue's nodes know how many messages it had, and only the node that proposed the command knows which user
+//! deleted it. So proposers remember their latest deletions, and a node that drops messages asks them. Empty queues
+//! cause no traffic.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,13 +20,15 @@ use crate::metadata::Metadata;
 use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
 const DELETERS: &str = "queues/deleters";
-/// Deletions that a node remembers, and that wait for their user: enough for a large virtual host.
+/// The most deletions that a node remembers as their proposer, and the most that wait for their user to be identified.
+/// It is enough for a large virtual host.
 const MAX_DELETIONS: usize = 1 << 15;
 /// The proposer may apply the command later than this node, so it is asked after each of these delays.
 const DELAYS_MS: [u64; 3] = [0, 100, 1000];
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Messages that went with their queue. It is logged when it is dropped, so also if the node stops first.
+/// A queue that was deleted with messages. Dropping this value writes the log line, so the line appears even if the
+/// node stops before the user is identified.
 #[derive(Debug)]
 struct Deletion {
     group: GroupId,
@@ -65,7 +68,7 @@ impl Deletions {
         proposed.push_back((group, user));
     }
 
-    /// This node drops its copy of a deleted queue. Never waits.
+    /// Reports that this node has dropped its copy of a deleted queue, which held `messages`. Never waits.
     pub fn report(&self, queue: &Queue, messages: u64) {
         if messages == 0 {
             return;
@@ -134,7 +137,7 @@ impl Deletions {
     }
 }
 
-/// A node of 0.2 refuses the method, which is like knowing nothing.
+/// Asks `node` which users deleted the queues of `groups`. `None` if the call fails, as it does with Warren 0.2.
 async fn ask(transport: &Transport, node: NodeId, groups: Bytes) -> Option<Vec<(u64, String)>> {
     let reply = transport.call(CallTarget::Node(node), DELETERS, groups, REPLY_TIMEOUT).await.ok()?.one().await.ok()?;
     serde_json::from_slice(&reply).ok()

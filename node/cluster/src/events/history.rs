@@ -10,10 +10,11 @@ use crate::field_json;
 
 /// Bytes that may wait in each category: some 20,000 entries.
 const MAX_WAITING_BYTES: usize = 4 << 20;
-/// Bytes of an entry's fields as JSON. Clients choose names and arguments, and must not choose the size of an entry.
+/// The most bytes of an entry's fields as JSON. Names and arguments come from clients, and could otherwise make an
+/// entry very large.
 const MAX_FIELDS_BYTES: usize = 4 << 10;
-/// A clock that goes back by more than this was set, so entries take the new time. After a smaller step, their times
-/// keep increasing.
+/// If the wall clock goes back by more than this, it is assumed to have been set, and entries take the new time. After
+/// a smaller step, their times keep increasing.
 const CLOCK_STEP_US: u64 = 1_000_000;
 
 /// A part of the history with room of its own, so that frequent entries cannot displace rare ones.
@@ -71,7 +72,8 @@ pub enum Importance {
 }
 
 impl Importance {
-    /// That of a change which `user` makes to a queue. It is routine if the queue is temporary and the user's own.
+    /// The importance of a change that `user` makes to a queue. It is routine if the queue is temporary and the user's
+    /// own.
     pub fn of_queue_change(queue: &Queue, user: &str) -> Self {
         let is_generated = ["amq.gen-", "mqtt-subscription-"].iter().any(|prefix| queue.name.starts_with(prefix));
         let is_temporary = queue.exclusive_owner.is_some() || queue.auto_delete || is_generated;
@@ -82,7 +84,8 @@ impl Importance {
 /// An entry that is not stored yet.
 #[derive(Debug)]
 pub struct PendingEntry {
-    /// When it happened, in µs since the Unix epoch. Entries of one node differ in it, so readers can page by it.
+    /// When it happened, in µs since the Unix epoch. The time is unique among a node's entries, so readers can page by
+    /// it.
     pub at_us: u64,
     /// What happened, such as `queue.purged`.
     pub event: String,
@@ -123,7 +126,7 @@ impl History {
     }
 
     fn push(&self, category: Category, event: &str, user: Option<&str>, fields: String) {
-        // Held until the entry is queued, so that a category's entries are in the order of their times.
+        // Hold the lock until the entry is queued, so that a category's entries are in the order of their times.
         let mut latest_us = self.latest_us.lock();
         let now_us = warren_env::time::since_epoch().as_micros() as u64;
         let at_us = if (now_us..now_us + CLOCK_STEP_US).contains(&*latest_us) { *latest_us + 1 } else { now_us };

@@ -29,9 +29,9 @@ use watchers::Watchers;
 
 /// The field that names who caused an event.
 pub const ACTOR: &str = "user_who_performed_action";
-/// Its value for the node's own actions.
+/// The value of [`ACTOR`] for the node's own actions.
 pub const INTERNAL_USER: &str = "rmq-internal";
-/// Its value if this node cannot tell.
+/// The value of [`ACTOR`] if this node does not know the user.
 pub const UNKNOWN_USER: &str = "unknown";
 
 /// One change of state.
@@ -75,13 +75,13 @@ pub struct Events {
 }
 
 impl Events {
-    /// Whether anything takes all events. The history always takes its own kinds.
+    /// Whether the event exchange or a watcher wants all events. The history gets its kinds of events regardless.
     #[inline]
     pub fn is_enabled(&self) -> bool {
         self.enabled.load(Relaxed) || self.watchers.any()
     }
 
-    /// Starts or stops the events for the event exchange. Returns whether it took them before.
+    /// Starts or stops the events for the event exchange. Returns whether they were enabled before.
     pub fn set_enabled(&self, enabled: bool) -> bool {
         self.enabled.swap(enabled, Relaxed)
     }

@@ -25,12 +25,13 @@ impl Events {
         if self.is_enabled() {
             record_differences(changes).for_each(report);
         } else {
-            // The history alone has no use for the bindings, of which one command can delete millions.
+            // Skip the changes of bindings if only the history listens. It does not need them, and one command can
+            // delete millions.
             object_changes(changes).for_each(report);
         }
     }
 
-    /// Reports that other policies apply to a queue, if they do.
+    /// Emits an event if the policies that apply to a queue have changed.
     pub fn policies_changed(&self, queue: &QueueTarget, before: &Applied, now: &Applied) {
         if before == now {
             return;
@@ -48,7 +49,8 @@ impl Events {
     }
 }
 
-/// `None` if a temporary object comes or goes in its usual way, or a built-in exchange with its virtual host.
+/// The importance of a change for the history. `None` leaves out built-in exchanges, and the creation and automatic
+/// deletion of temporary objects.
 fn importance(change: &RecordChange, user: &str) -> Option<Importance> {
     fn latest<T>(delta: &Delta<T>) -> Option<&T> {
         delta.new.as_ref().or(delta.old.as_ref()).map(|stored| &stored.record)
@@ -62,7 +64,8 @@ fn importance(change: &RecordChange, user: &str) -> Option<Importance> {
                 return None;
             }
 
-            // The legacy store does not say who deleted a queue, so there any that can expire is taken to have.
+            // The legacy store does not say who deleted a queue, so with that store a deleted queue with `x-expires` is
+            // assumed to have expired.
             let may_have_expired = delta.new.is_none()
                 && (is_automatic || (user == UNKNOWN_USER && table(&queue.arguments).get("x-expires").is_some()));
             Some(if may_have_expired { Importance::Routine } else { Importance::of_queue_change(queue, user) })
@@ -138,7 +141,7 @@ impl Command<'_> {
         }
     }
 
-    /// Like an object, but a change counts as setting it anew.
+    /// Like [`object`](Self::object), but an update of the record emits the same event as its creation.
     fn setting<T>(&self, delta: &Delta<T>, kinds: [EventKind; 2], fields: fn(&T) -> FieldTable) {
         match delta.changed() {
             Some(new) => self.emit(kinds[0], || fields(&new.record)),
@@ -262,11 +265,11 @@ fn policy(policy: &Policy, component: &str) -> FieldTable {
         .with("definition", field_json::table(&policy.definition.clone().into()).unwrap_or_default())
 }
 
-/// Without the value: those of shovels and upstreams hold passwords.
+/// The fields of a parameter's event. They omit the value, which holds passwords for shovels and upstreams.
 fn parameter(parameter: &Parameter) -> FieldTable {
     let fields = named(&parameter.vhost, &parameter.name).with("component", &*parameter.component);
     match &*parameter.component {
-        // These are only numbers, and the virtual host's record does not have all of them.
+        // Include the value for limits. They hold no secrets, and the virtual host's record does not have all of them.
         "vhost-limits" => fields.with("value", field_json::table(&parameter.value).unwrap_or_default()),
         _ => fields,
     }

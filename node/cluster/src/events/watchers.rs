@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::{BoundedQueue, Event};
 
-/// Each has a backlog of its own, so their number bounds their memory.
+/// The most watchers at a time. Each has a backlog of its own, so this also bounds their memory.
 const MAX_WATCHERS: usize = 4;
 
 /// Gets the node's events until it is dropped.
@@ -35,7 +35,8 @@ impl Watcher {
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
     backlogs: Mutex<Vec<Weak<BoundedQueue<Event>>>>,
-    /// Spares the lock while there are none. It is cleared by the first event after the last one has left.
+    /// Whether there may be watchers, so that events need not take the lock while there are none. The first event after
+    /// the last watcher has left clears it.
     any: AtomicBool,
 }
 

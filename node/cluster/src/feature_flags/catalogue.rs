@@ -71,7 +71,8 @@ pub mod features {
     pub const GLOBAL_QOS: &str = "global_qos";
     /// The old name of `queue-leader-locator`.
     pub const QUEUE_MASTER_LOCATOR: &str = "queue_master_locator";
-    /// RabbitMQ's own mirroring, which `khepri_db` excludes. Its key also governs the mirroring by Raft.
+    /// RabbitMQ's own mirroring, which `khepri_db` excludes. Its `deprecated_features.permit` setting also governs
+    /// Warren's Raft-based mirroring.
     pub const CLASSIC_QUEUE_MIRRORING: &str = "classic_queue_mirroring";
     /// The first address format of AMQP 1.0.
     pub const AMQP_ADDRESS_V1: &str = "amqp_address_v1";
@@ -82,8 +83,8 @@ const DEPRECATED: &[(&str, Phase, &str)] = &[
     ("amqp_filter_set_bug", Phase::PermittedByDefault, "AMQP 1.0 filter sets of streams without descriptors"),
     (
         features::CLASSIC_QUEUE_MIRRORING,
-        // This keeps the flag enabled, as `khepri_db` and older nodes need it. Listings show what the configuration
-        // permits.
+        // The phase `Removed` keeps this flag enabled, which `khepri_db` and older nodes require. Listings show instead
+        // whether the configuration permits mirroring.
         Phase::Removed,
         "Policies with ha-mode, which replicate classic queues with Raft",
     ),

@@ -37,7 +37,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 const LEASE_LOST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause before a controller tries again for a lease that another one holds.
 const LEASE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long queues that nothing holds back may take to reach a machine version.
+/// How long to wait for queues to reach a machine version that all their members support.
 const VERSION_WAIT: Duration = Duration::from_secs(30);
 const VERSION_PAUSE: Duration = Duration::from_millis(500);
 
@@ -65,9 +65,9 @@ pub enum EnableError {
     /// Not all nodes run.
     #[error("missing_clustered_nodes: all nodes of the cluster must be running; these are not: {}{}", list(.nodes), describe_behind(.behind))]
     MissingNodes {
-        /// The nodes.
+        /// The nodes that are down.
         nodes: Vec<String>,
-        /// What else would keep the flag off.
+        /// The queues and nodes whose machine version would also block the flag.
         behind: Behind,
     },
     /// The flag is experimental, and the operator did not opt in.
@@ -76,24 +76,24 @@ pub enum EnableError {
     /// Deprecated features that are in use.
     #[error("failed_to_deny_deprecated_features: these are in use: {}", list(.0))]
     InUse(Vec<String>),
-    /// Quorum queues or nodes are below the machine version that it promises.
+    /// Quorum queues or nodes are below the machine version that the flag requires.
     #[error("feature flag '{name}' needs machine version {version} of quorum queues{}", describe_behind(.behind))]
     MachineVersion {
         /// The flag.
         name: String,
-        /// What it needs.
+        /// The machine version that the flag requires.
         version: u16,
-        /// What is below.
+        /// The queues and nodes below that version.
         behind: Behind,
     },
-    /// Something that it needs could not be enabled.
+    /// A dependency of the flag could not be enabled.
     #[error("feature flag '{name}' depends on '{dependency}': {why}")]
     Dependency {
         /// The flag.
         name: String,
-        /// What it needs.
+        /// The name of the dependency.
         dependency: String,
-        /// Why that is off.
+        /// Why the dependency could not be enabled.
         why: Box<EnableError>,
     },
     /// A step failed on a node.
@@ -101,7 +101,7 @@ pub enum EnableError {
     Node {
         /// The flag.
         name: String,
-        /// What it was asked.
+        /// The step that failed.
         step: &'static str,
         /// The node.
         node: String,
@@ -113,7 +113,7 @@ pub enum EnableError {
     NoReply {
         /// The node.
         node: String,
-        /// Why.
+        /// Why the call failed.
         why: AskError,
     },
     /// The controller lost its lease on this node.
@@ -194,7 +194,8 @@ struct LeaseGuard<'c> {
 }
 
 impl LeaseGuard<'_> {
-    /// Does not wait for the replies, since a node accepts a controller's next lease in place of its last.
+    /// Releases the lease without waiting for the replies. A node that has not seen the release yet still grants this
+    /// controller's next lease.
     fn release(&mut self) {
         let ask = |node: String| self.others.ask(&node, Ask::Release(self.lease.clone()), REPLY_TIMEOUT);
         let asked: Vec<_> = std::mem::take(&mut self.nodes).into_iter().map(ask).collect();
@@ -267,7 +268,7 @@ impl Controller {
         Ok(skipped)
     }
 
-    /// Enables on all running nodes what is required, or enabled on one of them.
+    /// Enables every flag that is required, or enabled on any running node, on all running nodes.
     #[warren_env::boxed]
     pub async fn sync(&self) -> Result<(), EnableError> {
         self.agree(false, &[]).await
@@ -582,7 +583,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Once the first node has it, the flag is enabled: the others follow, whatever happens to this controller.
+    /// Enables the flag on the nodes in `off`. The first node is the commit point: once it has the flag, the others
+    /// follow even if this controller dies.
     async fn commit(&self, guard: &LeaseGuard<'_>, name: &str, off: &[String]) -> Result<(), EnableError> {
         // Commits on this node if it can, since a local call cannot end with an unknown outcome.
         debug_assert!(!off.is_empty(), "a flag that is enabled everywhere needs no commit");
@@ -647,7 +649,7 @@ impl Controller {
         Ok(behind)
     }
 
-    /// A flag that promises behaviour of quorum queues is enabled once all of them have it.
+    /// Waits until all quorum queues have the machine version that a flag requires.
     async fn wait_for_machine_version(
         &self,
         guard: &LeaseGuard<'_>,
@@ -668,7 +670,8 @@ impl Controller {
         }
     }
 
-    /// Permits deprecated features again that no node's configuration denies and no enabled flag needs denied.
+    /// Permits a denied deprecated feature again if no node's configuration denies it and no enabled flag depends on
+    /// its denial.
     async fn permit_again(&self, guard: &LeaseGuard<'_>, inventories: &[Inventory]) -> Result<(), EnableError> {
         let needed = needed_by_enabled(inventories);
         for name in names(inventories) {

@@ -22,7 +22,7 @@ struct Definitions {
     providers: Vec<String>,
     #[serde(default)]
     flags: Vec<Flag>,
-    /// Deprecated features, or other phases for those that there are.
+    /// Phases by name. Each entry adds a deprecated feature, or overrides the phase of an existing one.
     #[serde(default)]
     phases: std::collections::BTreeMap<String, Phase>,
     /// Flags of the core that this node is not to know.
@@ -47,13 +47,13 @@ struct Script {
     /// How long the callback sleeps.
     #[serde(default)]
     sleep_ms: u64,
-    /// It lasts for as long as this file is there.
+    /// The callback keeps running for as long as this file exists.
     #[serde(default)]
     while_exists: Option<PathBuf>,
-    /// It fails on these nodes.
+    /// The callback fails on these nodes.
     #[serde(default)]
     fails_on: Vec<String>,
-    /// It panics on these nodes.
+    /// The callback panics on these nodes.
     #[serde(default)]
     panics_on: Vec<String>,
 }

@@ -76,7 +76,7 @@ impl FlagFile {
         Ok(Some(contents.enabled))
     }
 
-    /// Writes it so that a crash leaves the old or the new one.
+    /// Replaces the file atomically, so that a crash leaves either the old or the new list.
     pub fn store(&self, mut enabled: Vec<Enabled>) -> Result<(), FileError> {
         enabled.sort();
         let path = self.path();

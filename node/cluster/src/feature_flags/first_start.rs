@@ -72,7 +72,7 @@ pub enum ListError {
 /// Why a node does not start with the flags that it has.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StartRefused {
-    /// The forced list names something that is not there.
+    /// The list of flags for the first start is invalid, for example because it names an unknown flag.
     #[error("the list of feature flags for the first start is wrong: {0}")]
     Forced(String),
     /// These flags are disabled, and this version no longer has the code to run without them.
@@ -82,7 +82,7 @@ pub enum StartRefused {
         .0.join(", ")
     )]
     Required(Vec<String>),
-    /// A newer version enabled them.
+    /// These flags were enabled by a newer version, and this version does not know them.
     #[error(
         "unknown_enabled_feature_flags: these feature flags are enabled and this version does not know them: {}; a downgrade \
          is not possible",
@@ -119,8 +119,8 @@ pub fn initial(
         Forced::No => of(Stability::Stable).collect(),
         Forced::Only(only) => {
             known(only)?;
-            // A list that was written for RabbitMQ cannot name Warren's own flags, and without those classic queues are
-            // not durable.
+            // Add Warren's own flags to a list that names none of them. Such a list was written for RabbitMQ, and
+            // classic queues are not durable without those flags.
             let is_for_rabbitmq = !only.iter().any(|name| is_warrens(name));
             let implied = of(Stability::Stable).filter(|name| is_for_rabbitmq && is_warrens(name));
             implied.chain(only.iter().cloned()).collect()
@@ -162,7 +162,7 @@ pub fn initial(
         names.remove(&out);
     }
 
-    // `warren_0.2.0` keeps out binaries that have no legacy store.
+    // The legacy store requires `warren_0.2.0`, which keeps older binaries without that store from joining.
     if forced.selects_legacy_store() && !names.contains(WARREN_0_2) {
         return Err(StartRefused::Forced(format!("`-{KHEPRI_DB}` requires `{WARREN_0_2}` on all nodes")));
     }

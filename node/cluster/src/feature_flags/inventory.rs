@@ -49,7 +49,8 @@ impl Inventory {
         self
     }
 
-    /// As if the node had been reset: only required flags are on, and deprecated features as its configuration says.
+    /// The inventory that the node would have after a reset: only required flags are enabled, and deprecated features
+    /// follow its configuration.
     pub fn as_reset(mut self) -> Self {
         let required = |name: &String| self.flags.get(name).is_some_and(|f| f.stability == Stability::Required);
         self.enabled = self.flags.keys().filter(|name| required(name)).cloned().collect();
@@ -75,13 +76,13 @@ impl Inventory {
 /// Why nodes cannot be one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Incompatible {
-    /// Flags that are enabled on one side, and the nodes of the other that do not know them.
+    /// Each flag that is enabled on one side, with the nodes on the other side that do not support it.
     Flags(Vec<(String, Vec<String>)>),
     /// Two product versions that do not go together.
     Version {
         /// A node and its version.
         one: (String, String),
-        /// The other.
+        /// The other node and its version.
         other: (String, String),
     },
 }
@@ -119,8 +120,8 @@ impl fmt::Display for Incompatible {
 
 impl std::error::Error for Incompatible {}
 
-/// Whether this node and others can be one cluster: each flag that is enabled on one side is known on all of the other,
-/// or its provider is absent there.
+/// Checks that this node and the others can be one cluster. Their versions must be compatible, and a flag that is
+/// enabled on one side must be supported by every node on the other side that has the flag's provider.
 pub fn check_compatible(own: &Inventory, theirs: &[Inventory]) -> Result<(), Incompatible> {
     for other in theirs {
         check_versions((&own.node, &own.version), (&other.node, &other.version))?;

@@ -60,7 +60,7 @@ pub enum Ask {
     PostEnable(Lease, String, Vec<String>, bool),
     /// Which of these deprecated features are in use.
     Used(Vec<String>),
-    /// Which quorum queues that it has a member of, and which nodes, are below a machine version.
+    /// Returns the nodes, and the quorum queues with a member on the asked node, that are below this machine version.
     Behind(u16),
 }
 
@@ -81,10 +81,9 @@ pub enum AskReply {
 /// The queues and nodes that are below a machine version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Behind {
-    /// Quorum queues whose effective version is lower, as a person reads them, and the nodes whose members hold them
-    /// back.
+    /// The quorum queues below the version, by display name, each with the nodes whose members hold it back.
     pub queues: BTreeMap<String, BTreeSet<String>>,
-    /// Nodes whose binaries do not support it.
+    /// Nodes whose binaries do not support the version.
     pub nodes: BTreeSet<String>,
 }
 
@@ -168,12 +167,12 @@ struct Inner {
     /// Flags of plugins that this node does not have: they stay in the file.
     kept: Vec<Enabled>,
     virgin: bool,
-    /// Set while the file lacks an enabled flag, to the time when that was last logged.
+    /// Set while an enabled flag could not be written to the file. The value is when that failure was last logged.
     unwritten: Option<Instant>,
 }
 
 impl Member {
-    /// A node whose flags are off, but for deprecated features that are denied.
+    /// Creates a member with all flags disabled, except the flags that stand for denied deprecated features.
     pub fn new(description: Description, registry: Arc<Registry>, file: FlagFile) -> Self {
         let states = States::new(Arc::clone(&registry));
         for name in &description.denied {
@@ -218,7 +217,8 @@ impl Member {
         let _ = self.host.set(host);
     }
 
-    /// Sets what the file said; names that this binary does not know are kept for the next time it is written.
+    /// Enables the flags that were read from the file. Names that this binary does not know are kept, and written back
+    /// with the file.
     pub fn load(&self, enabled: Vec<Enabled>, virgin: bool) {
         let mut inner = self.inner.lock();
         inner.virgin = virgin;
@@ -256,8 +256,8 @@ impl Member {
         let mut inner = self.inner.lock();
         inner.changing.remove(&id);
         self.states.set(id, State::Enabled);
-        // Until a joining node has adopted the required flags, a file would keep it from restarting. Adopting writes
-        // one.
+        // Only update an existing file. A joining node has none until it adopts the cluster's flags, and a file without
+        // the required flags would keep it from restarting.
         if self.file.load().is_ok_and(|file| file.is_some()) {
             self.write(&mut inner);
         }

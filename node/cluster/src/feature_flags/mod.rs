@@ -1,10 +1,10 @@
 //! Feature flags and deprecated features.
 //!
 //! A flag says whether a change of messages between nodes, of stored data or of the cluster's behaviour is in force, so
-//! that nodes of neighbouring versions can be one cluster. [`registry`] is what flags are, [`catalogue`] those of this
-//! version; [`inventory`] is what nodes tell each other of them, and whether they can be one cluster. A
-//! [`Member`](member::Member) keeps a node's flags, a [`Controller`](controller::Controller) changes those of all
-//! nodes, and [`FeatureFlags`] is both with what a node needs of them.
+//! that nodes of neighbouring versions can be one cluster. [`registry`] defines the properties of flags, and
+//! [`catalogue`] lists the flags of this version. Nodes exchange an [`inventory`] of their flags to check that they are
+//! compatible. A [`Member`](member::Member) keeps one node's flags, and a [`Controller`](controller::Controller)
+//! changes the flags of all nodes. [`FeatureFlags`] combines the two for the rest of the broker.
 
 mod advertised;
 pub mod catalogue;

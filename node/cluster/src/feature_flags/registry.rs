@@ -42,7 +42,7 @@ pub enum RequireLevel {
     /// It is enabled when the node starts.
     #[default]
     Soft,
-    /// The code without it is gone: the node does not start.
+    /// The node refuses to start, because this version can no longer run without the flag.
     Hard,
 }
 
@@ -65,7 +65,7 @@ pub enum Phase {
     PermittedByDefault,
     /// Does not work unless the configuration permits it.
     DeniedByDefault,
-    /// Only another build has it.
+    /// The feature is left out of this build, and the configuration cannot permit it.
     Disconnected,
     /// The code is gone.
     Removed,
@@ -82,13 +82,13 @@ impl Phase {
         }
     }
 
-    /// Whether the configuration can say otherwise.
+    /// Whether the configuration can permit or deny a feature in this phase.
     pub fn is_configurable(self) -> bool {
         matches!(self, Phase::PermittedByDefault | Phase::DeniedByDefault)
     }
 }
 
-/// One flag as a node knows it. A deprecated feature is a flag, too: enabled, it is denied.
+/// One flag as a node knows it. A deprecated feature is a flag, too: enabling that flag denies the feature.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Properties {
     /// `[a-z0-9_.]+`.
@@ -153,7 +153,7 @@ impl Properties {
         };
     }
 
-    /// Required, and the code without it is gone.
+    /// Whether the flag is required, and this version can no longer run without it.
     pub fn is_hard(&self) -> bool {
         self.stability == Stability::Required && self.require_level == RequireLevel::Hard
     }
@@ -257,7 +257,7 @@ const MAX_FLAGS: usize = 300;
 /// The table of flags contradicts itself.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegistryError {
-    /// Not of the form that names have.
+    /// A flag's name is invalid.
     #[error("`{0}` is not a name for a feature flag: lower-case letters, digits, `_` and `.` are allowed")]
     Name(String),
     /// Two flags of one name.
@@ -269,7 +269,7 @@ pub enum RegistryError {
     /// A flag depends on itself.
     #[error("feature flag `{0}` depends on itself")]
     Cycle(String),
-    /// More than a node keeps.
+    /// There are more than `MAX_FLAGS` flags.
     #[error("there are more than {MAX_FLAGS} feature flags")]
     TooMany,
 }

@@ -47,7 +47,7 @@ pub struct FlagSettings {
     pub permits: Permits,
     /// `feature_flags.test_definitions`.
     pub definitions: Option<PathBuf>,
-    /// The product version, unless it is this binary's.
+    /// Overrides the product version that this node reports. `None` uses the binary's version.
     pub version: Option<String>,
     /// `--recreate-feature-flags`: what was enabled when the file was lost.
     pub recreate: Option<Vec<String>>,
@@ -65,13 +65,13 @@ pub enum FlagsError {
     /// The flags of this binary, or of the file that adds some, contradict each other.
     #[error("feature_flags.test_definitions: {0}")]
     Definitions(String),
-    /// The other nodes cannot be one cluster with it.
+    /// This node is incompatible with the other nodes.
     #[error("{0}")]
     Incompatible(String),
     /// Deprecated features that are denied here and in use.
     #[error("{0}")]
     InUse(EnableError),
-    /// It could not agree with the others.
+    /// This node could not synchronise its flags with the other nodes.
     #[error("failed to synchronize feature flags with the other nodes: {0}")]
     Sync(EnableError),
 }
@@ -94,7 +94,7 @@ pub struct FeatureFlags {
     version: String,
 }
 
-/// Something that nodes of an earlier release could not handle.
+/// The error for a feature whose flag is not enabled yet, because nodes of an earlier release could not handle it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{feature} requires the feature flag '{flag}': enable it once all nodes are upgraded")]
 pub struct FlagRequired {
@@ -330,7 +330,7 @@ impl FeatureFlags {
         self.member.connect(host);
     }
 
-    /// Sets the way to the other nodes, which starts later than the flags.
+    /// Sets the transport, which starts later than the flags.
     pub fn set_transport(&self, transport: &Transport) {
         let _ = self.cluster.transport.set(transport.clone());
     }

@@ -41,8 +41,8 @@ impl States {
         &self.registry
     }
 
-    /// Whether the flag is on: one load, for paths that messages take. While it is being decided, the old behaviour
-    /// counts.
+    /// Whether the flag is enabled; a flag that is still changing is not. It costs one atomic load, so it suits the
+    /// message path.
     pub fn is_on(&self, id: FlagId) -> bool {
         let (word, bit) = place(id);
         self.enabled[word].load(Ordering::Relaxed) & bit != 0

@@ -69,7 +69,7 @@ impl LegacyStore {
         let mut turn = std::pin::pin!(Arc::clone(&self.lock.queue).lock_owned());
         loop {
             let holder = self.lock.holder.lock().as_ref().map(|holder| (holder.node.clone(), holder.round));
-            // A repeated call.
+            // The call is a repetition, and its round holds the lock already.
             if holder.as_ref().is_some_and(|(_, held)| *held == round) {
                 return;
             }

@@ -8,7 +8,7 @@ use super::progress::Progress;
 /// The nodes that took part in the last commit.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct View {
-    /// Rises whenever they change, or one of them restarts.
+    /// Rises whenever the set of nodes changes, or one of the nodes restarts.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// Sorted. Empty on a node that has no tables.
@@ -69,7 +69,7 @@ pub(super) enum Call {
 pub(super) struct Commit {
     #[prost(fixed64, tag = "1")]
     pub round: u64,
-    /// Any that the callee missed, then the new one.
+    /// The batches that the callee has missed, followed by the new batch.
     #[prost(message, repeated, tag = "2")]
     pub batches: Vec<Batch>,
     /// `None` only releases the lock.

@@ -23,7 +23,7 @@ use super::round::Round;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Writes are frozen after a catch-up pass of at most this many rows.
 const SMALL_BACKLOG: usize = 500;
-/// After this many passes a backlog of up to [`MAX_BACKLOG`] rows has to do.
+/// After this many passes, writes are frozen even with a backlog of up to [`MAX_BACKLOG`] rows.
 const MAX_PASSES: usize = 20;
 const MAX_BACKLOG: usize = 20_000;
 /// Disk space needed per byte of rows: write-ahead log, table files and a snapshot.
@@ -170,8 +170,8 @@ impl Coordinator<'_> {
         self.enter(Phase::Switch).await;
         self.propose(Step::Switch(Switch { digest: frozen.digest, base: frozen.position.index }), u64::MAX).await?;
         self.enter(Phase::Finished).await;
-        // Waited for so that every node reports the new store when the command returns. One that is down switches
-        // later.
+        // Wait for the other nodes, so that all report the new store when the command returns. A node that is down
+        // switches later.
         self.chunks = u64::MAX;
         let _ = self.wait_for_nodes(0).await;
         Ok(())

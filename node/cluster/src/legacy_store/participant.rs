@@ -46,7 +46,8 @@ impl LegacyStore {
         let Some(view) = commit.view else { return Some(Default::default()) };
         self.with_state(move |store, state| {
             let _holder = holder;
-            // The view first: a node that has a batch must know who else may have newer ones.
+            // Store the view before the batches. After a crash, a node that has a batch must know which other nodes may
+            // have newer ones.
             if state.header.view != view {
                 state.header.view = view;
                 store.persist(state, &[]);

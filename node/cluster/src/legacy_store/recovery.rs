@@ -14,7 +14,7 @@ use super::{LegacyStore, is_majority};
 impl LegacyStore {
     /// Makes the local tables current and shows them to the broker. `None` if the node has to wait.
     pub(super) async fn load(self: &Arc<Self>, locked: &Locked) -> Option<()> {
-        // After a partition, the larger side wins.
+        // Load from the node whose view has the most nodes, so that the larger side wins after a partition.
         let running = locked.iter().filter(|(_, peer)| peer.loaded);
         let source = running.min_by_key(|(_, peer)| Reverse(peer.header.view.nodes.len())).map(|(node, _)| node);
         if let Some(node) = source {
@@ -79,7 +79,8 @@ impl LegacyStore {
 
 /// Decides whether `me` has the newest tables while no node is running. Otherwise returns the nodes to wait for.
 ///
-/// Any node in its last view may have outlived it, as may any in their views, so all of those must be present.
+/// Any node in the last view of `me` may have run for longer and have newer tables. The same holds for the nodes in
+/// those nodes' views, so all of them must be present.
 fn may_start_first(me: &str, locked: &Locked) -> Result<(), Vec<String>> {
     let mut seen = BTreeSet::from([me]);
     let mut next = vec![me];

@@ -43,8 +43,8 @@ impl<'s> Round<'s> {
     /// Locks the running nodes and brings this one up to date. `None` while it is frozen, paused or waiting for tables.
     pub async fn begin(store: &'s Arc<LegacyStore>) -> Option<Self> {
         let mut round = Round::lock(store).await;
-        // A node may have joined while this round waited for a lock. Leave one out only after trying it in the current
-        // view.
+        // Lock again if a peer's view has a node that this round has not locked, since it may have joined while the
+        // round waited. A node is left out only after an attempt to lock it in the current view.
         let mut tried = None;
         for _ in 0..MAX_RELOCKS {
             let view = round.view_with_absent_node();
@@ -112,7 +112,8 @@ impl<'s> Round<'s> {
         own.header = store.read(|state| state.header.clone()).await;
         own.loaded = true;
 
-        // A node that is still loading ends a pause, but stores no batch. So writes wait until it has its tables.
+        // Writes wait until a majority has loaded its tables. A node that is still loading counts towards ending a
+        // `pause_minority` pause, but cannot store a batch.
         let mut voters = store.voters().await;
         if !is_majority(&voters, |node| self.is_loaded(node)) {
             voters.retain(|node| !self.is_loaded(node));
@@ -180,7 +181,8 @@ impl<'s> Round<'s> {
             committed.filter_map(|(node, reply)| Some((node.clone(), reply?.header))).collect();
         headers.extend(own.map(|header| (store.name.clone(), header)));
 
-        // A node that was cut off between the phases must not acknowledge what the majority may never get.
+        // Withhold the replies unless a majority has committed. This node may have been cut off between the two phases,
+        // and must not acknowledge writes that the majority may never get.
         self.locked.retain(|node, _| headers.contains_key(node) || !view.nodes.contains(node));
         if self.pause_in_minority().await || !is_majority(&voters, |node| headers.contains_key(node)) {
             replies = None;

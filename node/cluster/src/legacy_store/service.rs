@@ -86,7 +86,8 @@ impl LegacyService {
         let state = (Arc::clone(&service), Arc::clone(flags));
         tasks.spawn("metadata migration", state, |(service, flags)| async move {
             service.store.watch_migration().await;
-            // The switch decides, whatever becomes of the node that was enabling the flag.
+            // The switch is the commit point, so enable `khepri_db` here even if the node that was enabling it has
+            // died.
             service.store.offload(move || flags.mark_enabled(KHEPRI_DB)).await;
             match service.retire().await {
                 Ok(()) => tracing::info!("metadata switched to the Raft store"),

@@ -57,7 +57,8 @@ impl LocalMember {
         }
 
         if request.returns {
-            // This node may have been cut off, and another leader have admitted the member meanwhile.
+            // Read the membership consistently before deciding that the returning node was removed. This node may have
+            // been cut off while another leader admitted the member.
             self.metadata.fence_membership(FENCE_TIMEOUT).await.map_err(|e| retry(&e.to_string()))?;
             status = look()?;
             if is_in(&status) {

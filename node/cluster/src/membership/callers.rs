@@ -1,11 +1,12 @@
 //! A node that lost its disk, and has no list of peers, learns of its cluster only because the members keep dialling
 //! it.
 //!
-//! So every node says at the handshake where it is reached, and remembers who said so. Being dialled proves no
-//! membership: nodes also dial configured peers and initial members that have left. The caller's cluster is asked for
-//! its nodes.
+//! So every node announces its address in the handshake, and remembers the addresses of its callers. A call alone does
+//! not prove membership, since nodes also dial configured peers and initial members that have left. The node therefore
+//! asks the caller for its cluster's list of nodes.
 //!
-//! What a running node says there also replaces a stored or configured address that does not lead to it.
+//! An address that a peer announces in the handshake also replaces a stored or configured address that does not reach
+//! that peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,9 +33,9 @@ const LISTEN_TIME: Duration = Duration::from_millis(700);
 /// How long a peer's known address gets to work after the peer has announced another. An address that works is kept,
 /// since it may lead through a proxy.
 const REDIAL_TIME: Duration = Duration::from_secs(2);
-/// Callers that are remembered; one that knows this node is enough.
+/// The most callers that are remembered. Finding one whose cluster lists this node is enough.
 const MAX_CALLERS: usize = 16;
-/// Interval between looks at the callers of a running node, and the pause after it has asked some.
+/// The interval at which a running node checks for unknown callers, and the pause after it has queried any.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 const ASK_PAUSE: Duration = Duration::from_secs(30);
 
@@ -69,7 +70,7 @@ impl Callers {
         tokio::time::sleep_until(self.opened + LISTEN_TIME).await;
     }
 
-    /// The callers whose cluster has a node of this name. The others are forgotten until they call again.
+    /// The callers whose cluster lists this node's name. The other callers are forgotten until they call again.
     pub(super) async fn that_know_this_node(&self, transport: &Transport) -> Vec<Peer> {
         let heard = self.heard.lock().clone();
         let asked = heard.into_iter().map(|(name, address)| async move {
@@ -109,7 +110,7 @@ impl Introduction for Callers {
 
     fn verify_handshake(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility> {
         self.inner.verify_handshake(name, version, said)?;
-        // A node calls itself if its list has it under another name.
+        // Ignore a call from this node itself, which happens if its list of peers has its address under another name.
         if name == self.own.name {
             return Ok(());
         }
@@ -152,7 +153,8 @@ pub async fn follow_addresses(member: Arc<LocalMember>) {
             let node = NodeId::of_name(&name);
             let is_news = match peers.iter().find(|(known, ..)| *known == node) {
                 Some((.., old)) => *old != address && !member.reaches_directly(node),
-                // An interrupted removal can leave a voter without a record.
+                // Dial an unknown peer only if it is in the metadata group. An interrupted removal can leave a voter
+                // that has no node record.
                 None => status.as_ref().is_some_and(|status| status.membership.on_node(node).is_some()),
             };
             if is_news {
@@ -163,14 +165,14 @@ pub async fn follow_addresses(member: Arc<LocalMember>) {
     }
 }
 
-/// Reports a cluster that calls only after this node has formed its own. Joining deletes what clients may have stored
-/// here since, so that is left to the operator.
+/// Logs an error if this node has formed its own cluster and is then called by another cluster that lists it as a
+/// member. Joining would delete what clients have stored here since, so that is left to the operator.
 #[warren_env::boxed]
 pub async fn watch(member: Arc<LocalMember>) {
     let LocalMember { callers, metadata, transport, .. } = &*member;
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;
-        // A decommissioned node runs on for a moment, with its old list of nodes.
+        // Ignore calls from a decommissioned node, which runs on for a moment with its old list of nodes.
         let dismissed = Relocation::get(&metadata.tree()).ok().flatten().and_then(|latest| latest.record.node);
         callers
             .heard
@@ -180,7 +182,7 @@ pub async fn watch(member: Arc<LocalMember>) {
             continue;
         }
         let knowing = callers.that_know_this_node(transport).await;
-        // A node that has just joined this one knows it, too.
+        // Skip a caller that has just joined this node's cluster, and lists this node for that reason.
         if let Some(caller) = knowing.iter().find(|caller| !metadata.has_node(NodeId::of_name(&caller.name))) {
             tracing::error!(
                 peer = caller.name,

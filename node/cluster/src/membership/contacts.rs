@@ -17,7 +17,8 @@ pub fn contacts(data: &Path) -> Vec<Peer> {
     serde_json::from_slice(&bytes).unwrap_or_default()
 }
 
-/// The `stored` peers, each after its entry among the `configured` ones if that has another address.
+/// Returns the `stored` peers. If `configured` has a different address for a peer, that entry is inserted before the
+/// stored one.
 pub fn configured_first(stored: Vec<Peer>, configured: &[Peer]) -> Vec<Peer> {
     let mut peers = Vec::new();
     for peer in stored {
@@ -27,7 +28,8 @@ pub fn configured_first(stored: Vec<Peer>, configured: &[Peer]) -> Vec<Peer> {
     peers
 }
 
-/// Whether a node that belongs to no cluster was reset, which leaves an empty list. A new data directory has none.
+/// Whether a node without a cluster was reset. A reset leaves a contacts file with an empty list, while a new data
+/// directory has no such file.
 pub fn was_reset(data: &Path) -> bool {
     warren_files::exists(data.join(CONTACTS))
 }

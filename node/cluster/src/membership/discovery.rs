@@ -50,7 +50,7 @@ pub struct Listing {
 
 /// The list of peers during formation. The transport dials exactly these.
 pub struct Candidates<'a> {
-    /// Where they come from.
+    /// The source of the list of peers.
     pub discovery: &'a Discovery,
     /// May include this node.
     pub peers: &'a mut Vec<Peer>,
@@ -84,8 +84,8 @@ impl Candidates<'_> {
         }
     }
 
-    /// Gives the entries of a fixed list the names of the nodes that replied at their addresses, where they mean those
-    /// nodes. Returns whether the list has changed.
+    /// Renames each entry of a fixed list that is an [alias](is_alias) of the node that replied at its address. Returns
+    /// whether the list has changed.
     pub(super) fn correct_names(
         &mut self,
         identity: &NodeIdentity,
@@ -181,18 +181,19 @@ fn is_founder(me: &str, peers: &[Peer], hellos: &[Hello]) -> bool {
         && hellos.iter().all(|hello| other_founder(hello, me, peers).is_none())
 }
 
-/// The node that may form a cluster with the sender of `hello` and without `me`: the sender itself, or one that `me`
-/// does not ask. Any other node that it waits for is judged by its own reply.
+/// The rival founder that the sender of `hello` waits for, if any: the sender itself, or a node that is not on the list
+/// of `me`. A founder that is on the list is not returned, because its own reply is checked.
 fn other_founder<'h>(hello: &'h Hello, me: &str, peers: &[Peer]) -> Option<&'h str> {
     let founder = hello.founder.as_deref()?;
     let is_asked = founder == me || peers.iter().any(|peer| peer.name == founder);
     (founder == hello.name || !is_asked).then_some(founder)
 }
 
-/// Whether an entry of the list `peers` means the node of another name that replied at its address: this very node, or
-/// one whose host is spelt differently.
+/// Whether `entry` is another name for the node that replied at its address. That holds if the reply came from this
+/// node itself, or if the two names differ only in their host part.
 fn is_alias(entry: &Peer, hello: &Hello, peers: &[Peer], identity: &NodeIdentity) -> bool {
-    // If a node has an entry of its own, a second one that leads to it is a wrong address of some other node.
+    // If the replying node is also listed under its real name, this entry stands for another node and has a wrong
+    // address.
     if peers.iter().any(|peer| peer.name == hello.name) {
         return false;
     }

@@ -1,8 +1,9 @@
 //! Keeps the nodes that a forced recovery left behind away from the recovered cluster.
 //!
-//! Each forced recovery appends a random id to its cluster's *lineage*, and nodes that join inherit that. Two nodes of one
-//! cluster pass the handshake only if their lineages are equal. A node whose lineage the other continues was left behind:
-//! it notes that in `$DATA/fenced.json` and exits, so it never serves again, also while it reaches only its old peers.
+//! Each forced recovery appends a random id to its cluster's *lineage*, and nodes that join inherit that. Two nodes of
+//! one cluster pass the handshake only if their lineages are equal. A node whose lineage is a prefix of its peer's was
+//! left behind. It records that in `$DATA/fenced.json` and exits. The file keeps it from serving again, even if it
+//! later reaches only its old peers.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -64,7 +65,8 @@ enum Mismatch {
         "runs a release before 0.6, and cannot show that its data is newer than this cluster's force_standalone_boot"
     )]
     PeerTooOld,
-    /// Neither stops, since only the operator knows which of the two is meant to last.
+    /// The two nodes come from different forced recoveries. Neither stops, since only the operator knows which cluster
+    /// to keep.
     #[error("comes from another force_standalone_boot of this cluster: stop one of the two clusters")]
     Diverged,
 }
@@ -81,7 +83,8 @@ pub fn check(data: &Path) -> Result<(), IdentityError> {
     read::<Fenced>(data, FENCED_FILE)?.map_or(Ok(()), |Fenced { by }| Err(left_behind(data, by)))
 }
 
-/// Lets the node start again. It must have a lineage of its own by now, or no data.
+/// Deletes the fence file, so that the node can start again. By now the node must have been recovered by force itself,
+/// or have no data.
 pub(super) fn lift(data: &Path) -> Result<(), IdentityError> {
     let path = data.join(FENCED_FILE);
     match fs::remove_file(&path).and_then(|()| fs::sync_dir(data)) {
@@ -123,7 +126,7 @@ impl Fence {
             return compared;
         }
 
-        // An orderly stop would go on confirming meanwhile, and so would a wait for a slow disk.
+        // Exit at once: during an orderly stop, or a wait for a slow disk, this node would keep confirming publishes.
         let data = self.data.clone();
         let by = peer.to_owned();
         abandon(EXIT_NEEDS_OPERATOR, move || {
@@ -145,21 +148,23 @@ impl Introduction for Fence {
     }
 
     fn verify_handshake(&self, name: &str, version: &str, payload: &[u8]) -> Result<(), Incompatibility> {
-        // First, so that this node learns nothing from a peer that was left behind, not even its address.
+        // Check the lineage first, so that this node learns nothing from a peer that was left behind, not even its
+        // address.
         self.meet(name, payload)
             .map_err(|why| Incompatibility { code: REFUSAL, reason: format!("node {name} {why}") })?;
         self.inner.verify_handshake(name, version, payload)
     }
 
     fn refused(&self, reason: &str) {
-        // Other refusals end a boot, and a peer that was left behind must not do that.
+        // Do not pass on a refusal over lineages. A refusal ends this node's boot, which a peer that was left behind
+        // must not be able to cause.
         if !reason.starts_with(REFUSAL) {
             self.inner.refused(reason);
         }
     }
 
     fn refused_by(&self, name: &str, payload: &[u8]) {
-        // The dial has failed already, and logs why.
+        // Call `meet` only to exit if this node was left behind. Any other mismatch is logged by the failed dial.
         let _ = self.meet(name, payload);
     }
 }

@@ -8,7 +8,8 @@
 //! join.
 //!
 //! The nodes' lists need not be equal. Each blank node says which node it waits for, and a node founds the cluster only
-//! if all on its list wait for it, directly or through each other. So no node is counted in by two founders.
+//! if all on its list wait for it, directly or through each other. So no node becomes an initial member of two
+//! clusters.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -151,7 +152,8 @@ pub async fn find_cluster(
             warn_of_unexpected(peer, hello);
         }
 
-        // Nodes that a forced recovery has left behind may reply too.
+        // Choose the cluster with the most forced recoveries, since nodes that a recovery has left behind may reply
+        // too.
         let members: Vec<_> = hellos.iter().filter_map(|hello| Some((hello, hello.cluster.as_ref()?))).collect();
         let member = members.iter().copied().min_by_key(|(_, cluster)| Reverse(cluster.recoveries.len()));
         if let Some((hello, cluster)) = member {
@@ -162,7 +164,7 @@ pub async fn find_cluster(
                 return Ok(Membership::InitialMember(Cluster { uid: initial_member.uid, ..cluster.clone() }));
             }
 
-            // The node that admits this one must have the lineage that this one is going to store.
+            // Ask for admission only at nodes with the chosen lineage, which this node is going to store.
             let alike = members.iter().filter(|(_, other)| other.recoveries == cluster.recoveries);
             let alike: Vec<&str> = alike.map(|(hello, _)| hello.name.as_str()).collect();
             let others: Vec<&Peer> =
@@ -207,7 +209,7 @@ pub async fn find_cluster(
         }
 
         round += 1;
-        // Nodes that are started together find each other at once.
+        // Keep the first pauses short, so that nodes that are started together find each other quickly.
         tokio::time::sleep(if round < QUICK_ROUNDS { pause.min(QUICK_PAUSE) } else { pause }).await;
         candidates.refresh(me, transport).await;
     }

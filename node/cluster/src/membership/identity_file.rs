@@ -79,7 +79,7 @@ pub enum IdentityError {
         /// What failed.
         error: std::io::Error,
     },
-    /// The file holds something else.
+    /// The file's content is invalid.
     #[error(
         "{path} cannot be read ({error}); restore it, or wipe the node's data directory and let the node join again"
     )]
@@ -146,7 +146,7 @@ impl NodeIdentity {
             return Err(IdentityError::Renamed { found: identity.name, wanted: name.to_owned() });
         }
 
-        // The file may be left from a cluster that the node belonged to before a reset.
+        // Ignore a lineage file of another cluster, which may be left from before a reset.
         if let Some(cluster) = &mut identity.cluster
             && let Some(lineage) = read::<Lineage>(directory, LINEAGE_FILE)?.filter(|known| known.cluster == cluster.id)
         {
@@ -218,7 +218,7 @@ impl NodeIdentity {
     }
 }
 
-/// Reads what [`random::id`] drew.
+/// Deserialises an id from [`random::id`], which is never zero.
 pub(super) fn not_zero<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     NonZeroU64::deserialize(deserializer).map(NonZeroU64::get)
 }

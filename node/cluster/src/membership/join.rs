@@ -4,8 +4,9 @@
 //! then does the node record that it will drop its data. A node that dies in between is unchanged, and the command can
 //! be repeated: the cluster replaces the member that never arrived.
 //!
-//! Start scripts repeat the command on members whose app is stopped, so the majority may be missing for the very reason
-//! that they wait here. A node that has joined therefore counts as a member unless the other node knows better.
+//! Start scripts repeat `join_cluster` on members whose app is stopped, and the cluster may lack a majority precisely
+//! because those members are stopped. So without a majority, a node that has joined before counts as a member, unless
+//! the named node's list of nodes lacks it.
 
 use std::time::Duration;
 
@@ -40,16 +41,16 @@ pub enum JoinError {
     /// One side rejected the other's secret or certificate.
     #[error("authentication failed: {0}")]
     AuthenticationFailed(String),
-    /// It is still starting and belongs to none.
+    /// The named node is still starting, and belongs to no cluster yet.
     #[error("node {0} belongs to no cluster yet")]
     NoCluster(String),
     /// The node must leave its current cluster first.
     #[error("already_clustered: this node belongs to a cluster with others; it leaves that with stop_app and reset")]
     Clustered,
-    /// The two cannot work together.
+    /// This node's version or feature flags are incompatible with the cluster's.
     #[error("{0}")]
     Incompatible(String),
-    /// The cluster there cannot take anybody in.
+    /// The cluster cannot admit a node now, usually because it has no majority.
     #[error("the metadata store of {name}'s cluster timed out; it may have lost its majority: {reason}")]
     NoMajority {
         /// The node that was named.
@@ -95,7 +96,8 @@ pub async fn join(
         }
     };
     let Some(cluster) = hello.cluster.clone() else {
-        // A peer that has lost its disk waits for the members to take it in again.
+        // A known peer without a cluster has lost its disk, and is waiting to rejoin this node's cluster. There is
+        // nothing for this node to join.
         return if is_peer { Ok(Joined::Already) } else { Err(JoinError::NoCluster(member.name.clone())) };
     };
 
@@ -121,7 +123,7 @@ pub async fn join(
     }
 
     check_compatible(&hello)?;
-    // Until the node is a member there, no feature flag is enabled that it may not know.
+    // Lock the cluster's feature flags during the join, so that no flag is enabled that this node may not know.
     let turn = lock_for_join(flags.clone(), transport, CallTarget::Address(member.address.clone()));
     let _turn = match tokio::time::timeout(timeout, turn).await {
         Ok(Ok(held)) => held,
@@ -138,7 +140,7 @@ pub async fn join(
     let new = NodeIdentity { name: me.name.clone(), incarnation, cluster: None, has_databases: false };
     let mut why = format!("no reply within {timeout:?}");
     let taken = async {
-        // Another change of members may be under way: one is made at a time.
+        // Retry, since the cluster makes one membership change at a time and another may be under way.
         while let Err(reason) = formation::join(&new, me, uid, false, &[member], transport).await {
             why = reason.to_string();
             tokio::time::sleep(PAUSE).await;

@@ -137,8 +137,8 @@ impl LocalMember {
         Ok(MembershipStatus { belongs, nodes: self.peers() })
     }
 
-    /// All other nodes that are configured, founded the cluster, belonged to it when this node heard of it last, or
-    /// were named to it since.
+    /// The other nodes to ask: configured peers, initial members, the nodes in the local metadata, and any others that
+    /// the transport knows.
     fn peers_to_ask(&self) -> Vec<Peer> {
         let configured = self.configured.iter().cloned();
         let initial_members =

@@ -19,7 +19,7 @@ use crate::legacy_store;
 const PENDING_FILE: &str = "next-life.json";
 const ENDED_FILE: &str = "ended-cluster.json";
 
-/// A node with one data directory.
+/// Identifies the node that formed a cluster, by its name and the incarnation of its data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
     /// `name@host`.
@@ -36,8 +36,9 @@ impl Founder {
     }
 }
 
-/// The nodes in whose name a registry may hold the cluster that a reset of this node has ended. A missing or unreadable
-/// file counts as empty.
+/// The founders of a cluster that ended when this node, its last member, was reset. A discovery registry may still name
+/// one of them as the founder, and this list shows that such an entry is stale. A missing or unreadable file counts as
+/// empty.
 pub fn ended_founders(data: &Path) -> Vec<Founder> {
     serde_json::from_slice(&fs::read(data.join(ENDED_FILE)).unwrap_or_default()).unwrap_or_default()
 }
@@ -64,9 +65,11 @@ impl PendingResetOrJoin {
         PendingResetOrJoin { identity, contacts: Vec::new(), ended: Vec::new() }
     }
 
-    /// The same for a node without peers, whose cluster ends with it if it has one.
+    /// Like [`blank`](Self::blank), for a node without peers. Its cluster, if it has one, ends with the reset, so the
+    /// cluster's founders are recorded.
     pub fn blank_after_last(old: &NodeIdentity) -> Self {
-        // A member of a release before 0.5 restored a lost founder key in its own name.
+        // List this node as a founder too. Before Warren 0.5, a member that restored a registry's lost founder key
+        // wrote its own name into it.
         let own = || Founder { name: old.name.clone(), incarnation: old.incarnation };
         let mut ended: Vec<Founder> = old.cluster.iter().flat_map(|cluster| [Founder::of(cluster), own()]).collect();
         ended.dedup();
@@ -119,7 +122,7 @@ pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(),
     })?;
     crate::clock::forget(data).map_err(|error| failed(data, error))?;
 
-    // A further reset of the blank node keeps the file: the registry may not have been told yet.
+    // Do not overwrite the file when a blank node is reset again, since the registry may still name the old founder.
     if !next.ended.is_empty() {
         write(data, ENDED_FILE, &next.ended)?;
     }

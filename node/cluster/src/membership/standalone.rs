@@ -58,7 +58,8 @@ pub fn make_standalone(name: &str, data: &Path, queues_data: &Path) -> Result<St
     let queues = Reduction::plan(&queues, StoreConfig::queues(), node)?;
     let metadata = Reduction::plan(&metadata, StoreConfig::metadata(), node)?;
 
-    // The fence comes first, so that an interruption leaves no group that goes on alone and still admits the others.
+    // Store the new lineage before shrinking the groups. Otherwise an interruption could leave a group that runs alone
+    // on a node that still accepts its old peers.
     let has_peers = !metadata.writes.is_empty() || !queues.writes.is_empty();
     if has_peers || cluster.recoveries.is_empty() || fence::check(data).is_err() {
         cluster.recoveries.push(warren_env::random::id());
@@ -75,11 +76,11 @@ pub fn make_standalone(name: &str, data: &Path, queues_data: &Path) -> Result<St
     Ok(Standalone { queues: queues.groups, reduced: queues.writes.len() })
 }
 
-/// What makes a node the only member of the groups in one database.
+/// The writes that make a node the only member of the groups in one database.
 struct Reduction {
     store: Arc<dyn LogStore>,
     groups: usize,
-    /// For each group that has other members.
+    /// The writes for each group that has other members.
     writes: Vec<Vec<Write>>,
 }
 

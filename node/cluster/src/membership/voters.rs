@@ -40,7 +40,7 @@ pub fn founding_role(number: usize) -> MemberRole {
 /// The role of a joining node. `old` matches the member that it replaces, if any.
 pub(crate) fn joining_role(membership: &Membership, old: impl Fn(&Member) -> bool) -> MemberRole {
     let stays = |m: &&Member| m.role != MemberRole::NonVoter && !old(m);
-    // The leader sets the target.
+    // The leader replaces the 0 by the log index that the member must reach to be promoted.
     let votes = MemberRole::Promotable { target: 0 };
     if membership.members.iter().filter(stays).count() < VOTERS { votes } else { MemberRole::NonVoter }
 }

@@ -34,7 +34,7 @@ pub(crate) type Items<'i> = Box<dyn Iterator<Item = Item> + Send + 'i>;
 pub struct Refused {
     /// [`Item::index`].
     pub index: usize,
-    /// Why.
+    /// Why the write failed.
     pub error: WriteError,
 }
 

@@ -50,7 +50,8 @@ impl Shared {
     pub(super) fn switch(&self, attempt: &Attempt, machine: &Machine) {
         let mut legacy_digest = self.gate.legacy_digest.lock();
         if legacy_digest.take() == attempt.switch.map(|switch| switch.digest) {
-            // Equal trees need no comparison, which would prolong the freeze.
+            // The Raft tree has the same digest as the legacy tables, so skip computing their differences, which would
+            // prolong the write freeze.
             self.publish(machine.applied(), Changes::default(), machine.tree(), None);
         } else {
             self.install(machine.tree(), machine.applied(), Absent::Unknown);

@@ -1,8 +1,9 @@
 //! Holds publishes back while this node knows that its routes are out of date.
 //!
-//! A node applies the metadata only after its own disk has synced it. So that a slow disk paces nobody else, a writer
-//! [announces](super::visibility) the revision at which the routes of each virtual host last changed, and replies to
-//! its client. A publish that arrives here afterwards waits at a [`RouteBarrier`] until that revision is applied.
+//! A node applies the metadata only after its own disk has synced it. A writer does not wait for a node with a slow
+//! disk. Instead it [announces](super::visibility) the revision at which the routes of each virtual host last changed,
+//! and then replies to its client. A publish that arrives here afterwards waits at a [`RouteBarrier`] until that
+//! revision is applied.
 //!
 //! Only queues, exchanges, bindings and the policies of exchanges count, so neither a leader that moves nor a queue's
 //! policy holds up a publish.
@@ -21,8 +22,8 @@ use warren_raft::defect::Defect;
 
 use super::Metadata;
 
-/// Virtual hosts share this many slots by hash, which bounds an announcement. Those in one slot wait for each other's
-/// changes. The number and the hash are part of the peer protocol.
+/// Virtual hosts share this many slots by hash, which bounds the size of an announcement. Virtual hosts in one slot
+/// wait for each other's changes. The number and the hash are part of the peer protocol.
 const SLOTS: usize = 64;
 /// Interval at which a node that is behind checks that it can still catch up.
 const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -32,7 +33,7 @@ fn slot(vhost: &str) -> usize {
     hash as usize % SLOTS
 }
 
-/// Whether a policy can give an exchange an alternate, or outrank a policy that does.
+/// Whether a policy can give an exchange an alternate exchange, or outrank a policy that does.
 fn can_reroute(policy: &Policy) -> bool {
     matches!(policy.apply_to, ApplyTo::All | ApplyTo::Exchanges)
 }
@@ -104,7 +105,8 @@ impl Lag {
 
     /// The projections show `revision`, and its changes are noted.
     pub fn set_applied(&self, revision: Reference) {
-        // A legacy store that had diverged goes back. No other node would ever reach the revisions that it drops.
+        // The revision goes back when a diverged legacy store is reloaded. Lower the recorded changes too, or other
+        // nodes would wait for revisions that they never reach.
         if self.applied.swap(revision.0, SeqCst) > revision.0 {
             self.changed.lower_to(revision);
         }
@@ -209,7 +211,7 @@ impl RouteBarrier {
     /// Waits until the node has caught up, and opens the barrier. Cancel safe.
     pub async fn pass(&mut self) {
         if let Some(awaited) = self.awaited {
-            // Boxed, since every idle connection has room for this future.
+            // Box the wait, so that it does not enlarge the future of every idle connection.
             Box::pin(self.lag.reach(|| awaited.min(self.announced()))).await;
             self.awaited = None;
         }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::Metadata;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Longer than an election takes.
+/// The time without a leader before the first warning. It is longer than an election takes.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -93,7 +93,8 @@ impl StateMachine for MetaMachine {
             if is_left_out() {
                 continue;
             }
-            // Staged rows are not reclaimable: a snapshot would only repeat them.
+            // Migration commands do not count towards `reclaimable`, since a snapshot would have to contain their
+            // staged rows anyway.
             if let Some(command) = migration::Command::from_bytes(&command) {
                 self.apply_migration(meta, command);
                 continue;
@@ -114,7 +115,8 @@ impl StateMachine for MetaMachine {
         }
 
         if !finished.is_empty() {
-            // Read under the lock, so that a later report of progress finds the replies that are held back here.
+            // Read the visible index under the lock of `pending`, so that a later progress report finds and releases
+            // the replies that are held back here.
             let mut pending = self.shared.pending.lock();
             let visible = self.shared.visible_index();
             finished.into_iter().for_each(|(seq, reply)| pending.done(seq, reply, entry.index, visible));

@@ -85,7 +85,7 @@ pub trait Observer: Send + Sync {
     fn vhost_created_or_deleted(&self, _name: &str) {}
 }
 
-/// What the metadata group's member on this node shares with everybody else on it.
+/// The state that this node's member of the metadata group shares with the [`Metadata`] handles.
 struct Shared {
     node: NodeId,
     /// Distinguishes this process's requests from those made before a restart.
@@ -108,7 +108,7 @@ struct Shared {
     nodes: watch::Sender<()>,
     /// Whether this node's tree has caught up since the process began.
     current: AtomicBool,
-    /// What quorum queues do where neither their arguments nor policies say so.
+    /// The settings of quorum queues that apply where neither arguments nor policies set a value.
     queue_defaults: Config,
     visibility: OnceLock<Visibility>,
     lag: Arc<lag::Lag>,
@@ -186,7 +186,7 @@ impl Shared {
 }
 
 impl Metadata {
-    /// Access for this process, on `node`.
+    /// Creates the handle for `node`. `origin` distinguishes this process's requests from those made before a restart.
     pub fn new(node: NodeId, origin: u64, limits: WriteLimits, queue_defaults: Config) -> Self {
         Metadata {
             shared: Arc::new(Shared {
@@ -222,7 +222,8 @@ impl Metadata {
         self.shared.observers.write().push(observer);
     }
 
-    /// Blocks until the observers know of all that the projections show, which is for one command at most.
+    /// Blocks until the observers have been notified of every change that the projections show. It waits for one
+    /// command at most.
     pub fn sync_observers(&self) {
         drop(self.shared.publishing.lock());
     }
@@ -262,12 +263,13 @@ impl Metadata {
         );
     }
 
-    /// Waits until publishes through all reachable nodes follow the routes that this node has for `vhost`. A write does
-    /// so by itself. This is for a declaration that finds its object, whose creator may still be waiting.
+    /// Waits until publishes through all reachable nodes follow the routes that this node has for `vhost`. A write
+    /// includes this wait. A declaration that finds its object already there calls this instead, since the write that
+    /// created the object may still be waiting.
     #[warren_env::boxed]
     pub async fn announce_routes(&self, vhost: &str) {
         let Some(visibility) = self.shared.visibility.get().filter(|_| !self.is_legacy()) else { return };
-        // The projections show a change a moment before it is noted.
+        // Wait until `lag` has recorded every change that the projections show. They are updated a moment before it.
         let shown = self.shared.projections.peek().applied();
         self.shared.lag.reach(|| shown).await;
 
@@ -359,7 +361,8 @@ impl Metadata {
                 // The log's time was ahead of the deadline that this node set. The only copy was refused, so it is safe
                 // to retry.
                 (Err(WriteError::Refused(MetaError::Expired)), 1) if Instant::now() < deadline => {}
-                // An earlier copy may have been applied, and forgotten since.
+                // Report an unknown outcome: an earlier copy of the request may have been applied, and its reply
+                // forgotten since.
                 (Err(WriteError::Refused(MetaError::Expired)), _) => return Err(WriteError::Timeout),
                 (outcome, _) => return outcome,
             }
@@ -389,7 +392,8 @@ impl Metadata {
         let mut next_round = Instant::now();
         let mut ask_peers_at = Some(next_round + VISIBILITY_QUERY_DELAY);
         if self.shared.visibility.get().is_some_and(Visibility::has_slow_peer) {
-            // The leader's report would not come in time.
+            // With a slow peer, do not wait for the leader's report that all nodes have applied the write. Ask the
+            // peers directly once the write is applied here.
             ask_peers_at = None;
             self.shared.pending.lock().stop_waiting(seq);
         }
@@ -413,8 +417,8 @@ impl Metadata {
                 Err(_) => {}
             }
 
-            // The write is slow, or other nodes are. Takes its reply as soon as it is applied here, and asks them
-            // below.
+            // Either the write or another node is slow. Take the reply as soon as the write is applied here, and ask
+            // the other nodes directly after the loop.
             ask_peers_at = None;
             if let Some(reply) = self.shared.pending.lock().stop_waiting(seq) {
                 break reply.map_err(WriteError::from);
@@ -425,8 +429,8 @@ impl Metadata {
         };
 
         self.shared.pending.lock().end(seq);
-        // Of a request that was sent twice, a copy may still be on its way to a leader: its reply is kept until the
-        // deadline.
+        // Let the machine forget the reply only if the request was sent once. Otherwise another copy may still reach a
+        // leader, and the stored reply keeps it from being applied twice.
         if copies == 1 && !matches!(outcome, Err(WriteError::Timeout | WriteError::NoQuorum)) {
             self.acknowledge(request.id);
         }
@@ -453,7 +457,7 @@ impl Metadata {
         }
     }
 
-    /// Whether there has been no leader for so long that nobody is to wait for one.
+    /// Whether there has been no leader for `fail_fast_after`, so that writes fail at once.
     fn fails_fast(&self) -> bool {
         let Some(limit) = self.limits.fail_fast_after else { return false };
         self.shared.leaderless.lock().is_some_and(|since| since.elapsed() >= limit)
@@ -474,11 +478,11 @@ impl Metadata {
         })
     }
 
-    /// Runs `look` on this node's tree. What it misses may just have been created through another node, so it runs
-    /// again once this node has caught up: with what was announced to it, and then with the leader, if there is a
-    /// majority and that takes under a second. It is too slow for message paths.
+    /// Runs the lookup `look` on this node's tree, and retries a miss, since the object may just have been created
+    /// through another node. The first retry waits for the changes that were announced to this node. The second waits
+    /// up to a second to catch up with the leader, if there is a majority. This is too slow for message paths.
     pub async fn find<T>(&self, look: impl Fn() -> Option<T>) -> Option<T> {
-        // Read before the lookup, so that catching up just after it leads to another.
+        // Read this before the lookup, so that a miss is retried even if the node catches up right after it.
         let is_behind = self.shared.lag.is_behind();
         let mut found = look();
         if found.is_none() && is_behind {

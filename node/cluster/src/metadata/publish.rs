@@ -25,7 +25,8 @@ impl Metadata {
         }
     }
 
-    /// Legacy commands do not name their origin, so the first running node reports the events of all.
+    /// Reports the events of a legacy command if this is the running node with the lowest id. Legacy commands do not
+    /// name their origin, so one node reports them all.
     pub(super) fn report_legacy(&self, changes: &Changes) {
         let Shared { events, node, .. } = &*self.shared;
         if !self.shared.others().iter().any(|other| other < node && self.is_up(*other)) {

@@ -124,7 +124,7 @@ impl Metadata {
         self.shared.queue_defaults.consumer_disconnected_timeout_ms
     }
 
-    /// Whether a quorum queue has that timeout from an argument or a policy. `None` as for
+    /// Whether a quorum queue has a `consumer-disconnected-timeout` from an argument or a policy. `None` as for
     /// [`quorum_config`](Self::quorum_config).
     pub fn has_own_disconnected_timeout(&self, group: GroupId) -> Option<bool> {
         let (queue, arguments, policies) = self.queue_settings(group)?;

@@ -6,7 +6,8 @@
 
 use warren_proto::ids::NodeId;
 
-/// The most rounds from one copy to the next. It bounds the delay after a loss that nothing shows, as in a full mailbox.
+/// The most rounds from one copy to the next. It bounds the delay after an undetected loss, as when a full mailbox
+/// drops the command.
 const MAX_INTERVAL: u32 = 16;
 
 /// The backoff of one command, in rounds of [`RETRY`](super::RETRY).

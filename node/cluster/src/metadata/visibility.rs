@@ -1,10 +1,10 @@
 //! Delays the reply to a write until the other nodes have applied it, or know that they are behind.
 //!
-//! A client always finds what it declared on its own node. But it may tell a client on another node, which then gets
-//! there before the change does. Usually all nodes apply a write within a millisecond. The leader learns that from its
-//! followers' Raft responses, and tells the nodes that recently forwarded commands.
+//! A client always finds what it declared on its own node. But it may tell a client on another node, which could use
+//! the object before that node has applied the change. Usually all nodes apply a write within a millisecond. The leader
+//! learns that from its followers' Raft responses, and tells the nodes that recently forwarded commands.
 //!
-//! A writer that hears nothing soon makes two calls to each node, one of each kind at a time:
+//! If the leader's report is late, the writer makes two calls to each node, with at most one of each kind in flight:
 //!
 //! | call | the other node | the reply waits for it |
 //! |---|---|---|
@@ -36,7 +36,8 @@ pub const APPLIED: &str = "metadata.applied";
 /// The peer call that tells a node when routes last changed.
 pub const ANNOUNCE: &str = "metadata.announce";
 
-/// How long a reply waits for other nodes to apply its write, which lets their listings and logins follow it too.
+/// How long a reply waits for other nodes to apply its write, so that listings and logins on those nodes reflect the
+/// write too.
 pub const DEFAULT_WAIT: Duration = Duration::from_millis(50);
 /// A node is slow if it takes longer than this to apply what the writer has.
 const SLOW_APPLY: Duration = Duration::from_millis(25);
@@ -71,9 +72,9 @@ pub(super) struct Visibility {
 
 struct Peer {
     known: Arc<Progress>,
-    /// The highest index that a reply waits for it to apply.
+    /// The highest index that this peer must apply for a waiting reply.
     wanted: watch::Sender<u64>,
-    /// The highest revision that a reply waits for it to hear of.
+    /// The highest revision that must be announced to this peer for a waiting reply.
     to_announce: watch::Sender<u64>,
 }
 
@@ -186,8 +187,8 @@ impl Visibility {
         let deadline = Instant::now() + self.wait.unwrap_or(DEFAULT_WAIT);
         let mut behind = self.behind(index, nodes);
 
-        // All are asked before the first reply is awaited, so that the calls overlap. Slow ones are asked too, which
-        // shows whether they still are.
+        // Ask all peers before awaiting the first reply, so that the calls overlap. Ask slow peers too, to find out
+        // whether they are still slow.
         for (_, peer) in &behind {
             raise(&peer.wanted, index);
         }
@@ -297,7 +298,8 @@ async fn send_announcements(
     mut wanted: watch::Receiver<u64>,
 ) {
     while wanted.wait_for(|wanted| *wanted > *known.heard.borrow()).await.is_ok() {
-        // Read first, so that the announcement has all changes up to it.
+        // Read the applied revision before building the announcement, so that the announcement covers all changes up to
+        // that revision.
         let complete = lag.applied();
         let call = async {
             transport.call(CallTarget::Node(node), ANNOUNCE, lag.announcement(), ANNOUNCE_TIMEOUT).await?.one().await

@@ -9,7 +9,7 @@ use warren_queues::quorum::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry
 use super::LeaderLocator;
 use super::merge::delivery_limit;
 
-/// What a queue was declared with and what its policies say, by the key that both have.
+/// A queue's arguments and policies, looked up by one key: the policy key `KEY` corresponds to the argument `x-KEY`.
 pub(super) struct Sources<'a> {
     pub arguments: &'a FieldTable,
     pub policies: &'a Definition,
@@ -50,8 +50,8 @@ pub fn disconnected_timeout_ms(arguments: &FieldTable, policies: &Definition) ->
     Sources { arguments, policies }.least("consumer-disconnected-timeout")
 }
 
-/// The configuration of a quorum queue's machine. `policies` is its [effective definition](super::merged); what neither
-/// says is as in `default`.
+/// The configuration of a quorum queue's machine. `policies` is its [effective definition](super::merged); settings
+/// that neither the arguments nor the policies give come from `default`.
 pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Config) -> Config {
     let sources = Sources { arguments, policies };
     Config {
@@ -70,7 +70,7 @@ pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Co
         max_length_bytes: sources.least("max-length-bytes"),
         overflow: match sources.policy_first("overflow") {
             Some("reject-publish") => Overflow::RejectPublish,
-            // This includes `reject-publish-dlx`, which is one of the queue's options.
+            // `reject-publish-dlx` ends up here too. It is handled separately, by `quorum_options`.
             _ => Overflow::DropHead,
         },
         message_ttl_ms: sources.least("message-ttl"),
@@ -133,7 +133,8 @@ fn delayed_retry(sources: &Sources<'_>) -> Option<DelayedRetry> {
         _ => return None,
     };
     let min_ms = sources.least("delayed-retry-min").filter(|min| *min > 0)?;
-    // The minimum and the maximum can come from different sources, each of which is valid alone.
+    // Raise the maximum to the minimum if needed. One can come from an argument and the other from a policy, and those
+    // are validated separately.
     let max_ms = sources.least("delayed-retry-max").unwrap_or(min_ms).max(min_ms);
     Some(DelayedRetry { on, min_ms, max_ms })
 }

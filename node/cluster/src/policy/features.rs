@@ -15,7 +15,7 @@ pub const MAX_DEDUPLICATION_KEYS: u64 = MAX_KEY_BYTES / Deduplication::KEY_BYTES
 /// The policy keys of deduplication. The second is how RabbitMQ's plugin spells the first.
 pub const DEDUPLICATION_KEYS: [&str; 4] =
     ["message-deduplication", "x-message-deduplication", "cache-size", "cache-ttl"];
-/// The plugin's keys for the window, which nodes before 0.4 do not know.
+/// The keys with which RabbitMQ's plugin configures the deduplication window. Nodes before Warren 0.4 do not know them.
 pub const PLUGIN_CACHE_KEYS: [&str; 3] = ["x-cache-size", "x-cache-ttl", "x-cache-persistence"];
 
 /// Whether a quorum queue has message groups.
@@ -39,7 +39,8 @@ pub fn quorum_features(arguments: &FieldTable, policies: &Definition) -> Feature
         sources.least(key).into_iter().chain(as_in_plugin).min()
     };
     let deduplication = is_on.then(|| Deduplication {
-        // An exchange's holding queue forwards messages at once, so without a window it would remember no key.
+        // By default, a holding queue remembers keys without a time limit. It forwards messages at once, so keys that
+        // left with their messages would deduplicate nothing.
         ttl_ms: least("cache-ttl").unwrap_or(if forwards { u64::MAX } else { 0 }),
         max_keys: least("cache-size").filter(|size| *size > 0).unwrap_or(u64::MAX).min(MAX_DEDUPLICATION_KEYS),
     });
@@ -58,7 +59,8 @@ pub fn classic_deduplication(arguments: &FieldTable, policies: &Definition) -> O
 
 /// The features of a deduplicating exchange's queue, with the policies of that exchange.
 pub fn exchange_features(mut arguments: FieldTable, applied: &Applied) -> Features {
-    // A policy replaces an argument, or the window of an exchange could never grow. An operator policy only limits it.
+    // Let a policy replace the argument, or an exchange's deduplication window could never grow. An operator policy can
+    // only shrink the window.
     for key in ["cache-size", "cache-ttl"] {
         let argument = format!("x-{key}");
         if applied.definition().is_some_and(|policy| policy.contains_key(key) || policy.contains_key(&argument)) {

@@ -35,7 +35,7 @@ pub(super) enum Merge {
 /// Values that a key may have.
 #[derive(Clone, Copy)]
 enum Values {
-    /// An integer from this one on.
+    /// An integer of at least this value.
     From(i64),
     /// An integer between these.
     Between(i64, i64),

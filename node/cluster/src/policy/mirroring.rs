@@ -30,7 +30,8 @@ impl Mirrors {
         }
     }
 
-    /// How many members there are to be, if the cluster has enough nodes. Two would survive no failure.
+    /// How many members there are to be, if the cluster has enough nodes. `exactly` 2 gives three members, because two
+    /// would survive no failure.
     pub fn size(&self) -> usize {
         match self {
             Mirrors::All => usize::MAX,

@@ -33,7 +33,8 @@ pub struct QuorumSettings {
     pub classic_rules: Option<ClassicRules>,
     /// The settings of machine version 6.
     pub options: Options,
-    /// Its overflow has been `reject-publish-dlx` since before that worked, so it goes on dropping its head.
+    /// Whether the queue's overflow was set to `reject-publish-dlx` before Warren supported that on quorum queues. Such
+    /// a queue keeps behaving as with `drop-head`.
     pub has_outdated_overflow: bool,
 }
 
@@ -61,7 +62,8 @@ impl QuorumSettings {
         let features = Features { pause, ..super::quorum_features(&arguments, &policies) };
         let mut options = quorum_options(&arguments, &policies);
 
-        // Its publishers have never been refused, and an upgrade alone must not change that.
+        // An older queue ignores `reject-publish-dlx` until a policy sets it anew. Its publishers have never been
+        // refused, and an upgrade alone must not change that.
         let mut both = applied.policy.iter().chain(&applied.operator_policy);
         let has_outdated_overflow = options.dead_letters_rejected
             && predates_options(queue)

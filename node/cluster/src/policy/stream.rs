@@ -8,9 +8,11 @@ use warren_proto::table::FieldTable;
 
 const DEFAULT_SEGMENT_BYTES: u64 = 500_000_000;
 const DEFAULT_FILTER_BYTES: u64 = 16;
-/// A quota has room for this many segments. Retention spares the newest one of each stream.
+/// Under a quota, a segment may take at most the quota divided by this, because retention never deletes a stream's
+/// newest segment.
 const SEGMENTS_PER_QUOTA: u64 = 256;
-/// Each segment costs files and syncs, so a small retention makes it no smaller than this. Only a small quota does.
+/// A small retention limit never shrinks segments below this size, since each segment costs files and syncs. A small
+/// quota still can.
 const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 
 fn number(key: &str, arguments: &FieldTable, policies: &Definition) -> Option<u64> {

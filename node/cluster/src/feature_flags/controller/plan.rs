@@ -61,7 +61,8 @@ impl Controller {
             let enabled_somewhere = inventories.iter().any(|i| i.enabled.contains(name));
             if let Some(version) = flag.machine_version.filter(|_| !enabled_somewhere) {
                 let behind = self.behind(&nodes, version).await?;
-                // A real run would wait for queues that no member holds back.
+                // Fail only if a node or a member does not support the version. A real run would wait for the other
+                // queues.
                 if behind.is_held_back() {
                     return Err(EnableError::MachineVersion { name: name.to_owned(), version, behind });
                 }

@@ -1,4 +1,4 @@
-//! Which flags `all` stands for. One that some node lacks is no reason to leave the others out.
+//! Selects the flags for enabling `all`. A flag that some node lacks is skipped, and the others are still enabled.
 
 use super::{lacking, names};
 use crate::feature_flags::inventory::{Inventory, merged};

@@ -78,7 +78,8 @@ impl FeatureFlags {
         // A task of its own finishes the change even if the operator disconnects.
         let was_legacy = self.is_on_legacy_store();
         let result = run_detached(async move { controller.enable(&names).await }).await;
-        // Past the migration's commit point, losing a node does not undo the flag.
+        // Report success if the metadata has switched to the Raft store. After that commit point, an error such as a
+        // lost node does not undo `khepri_db`.
         if name == catalogue::KHEPRI_DB && was_legacy && !self.is_on_legacy_store() { Ok(()) } else { result }
     }
 

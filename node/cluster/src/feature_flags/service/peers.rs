@@ -131,7 +131,7 @@ impl Introduction for FeatureFlags {
 
     fn verify_handshake(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility> {
         let advertised: AdvertisedFlags = match said {
-            // A node from before feature flags: it knows none.
+            // An empty payload comes from a release that has no feature flags.
             [] => AdvertisedFlags::default(),
             said => serde_json::from_slice(said)
                 .map_err(|error| Incompatibility { code: "incompatible_feature_flags", reason: error.to_string() })?,
