@@ -1,4 +1,4 @@
-//! What a consumer holds: messages by message id.
+//! The unsettled messages that a consumer holds, by message id.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -54,7 +54,8 @@ impl<T> CheckedOut<T> {
         self.ring.push_back(Some(message));
         self.in_ring += 1;
 
-        // A message that stays while many pass moves to the map, so that the ring's front can advance.
+        // Move old unsettled messages from the ring to the map once the ring is mostly holes, so that the ring's front
+        // can advance.
         while self.ring.len() > MIN_SPAN.max(MAX_SPARSENESS * self.len()) {
             if let Some(message) = self.ring.pop_front().flatten() {
                 self.old.insert(self.base, message);

@@ -1,4 +1,4 @@
-//! The consumers of a queue, by either name, and whose turn it is.
+//! The consumers of a queue, indexed by id and by key, and the order in which they are served.
 
 use std::collections::BTreeMap;
 
@@ -116,7 +116,8 @@ impl<C: Schedulable> Consumers<C> {
         Some(*consumer)
     }
 
-    /// Makes the service queue agree with what the consumer may be given now. Call it after every change to it.
+    /// Adds the consumer to the service queue or removes it, according to whether it can receive a message now. Call
+    /// this after every change to a consumer.
     pub fn reschedule(&mut self, key: ConsumerKey) {
         let Some(consumer) = self.by_key.get_mut(&key) else { return };
         let can_receive = consumer.can_receive();

@@ -1,4 +1,5 @@
-//! Counts what a queue's limits remove, so that a tool can account for the messages that it has put there.
+//! Counts the messages that a queue's limits remove, so that a tool can account for all messages that it has published
+//! to the queue.
 
 use crate::wire::{DecodeError, Reader, put_varint};
 

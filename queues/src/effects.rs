@@ -1,4 +1,4 @@
-//! A buffer for what must happen outside a machine, in order, with its memory reused.
+//! An ordered, reusable buffer of *effects*: the actions that a state machine asks its host to carry out.
 
 use bytes::Bytes;
 use warren_proto::ids::SessionRef;

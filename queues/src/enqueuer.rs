@@ -1,4 +1,5 @@
-//! Sequencing of what a session publishes: a resend is never enqueued twice, a gap never passed over.
+//! Checks the sequence numbers of a session's publishes, so that a resend is not enqueued twice and nothing is enqueued
+//! after a gap.
 
 use warren_proto::ids::SessionRef;
 

@@ -1,4 +1,4 @@
-//! Moves a running queue from one machine to the other.
+//! Moves a running queue from the classic state machine to the quorum state machine, or back.
 //!
 //! The host copies the content of the messages while the old machine serves: it takes a [`Backlog`], and notes in
 //! [`Copies`] where each message went. Then it stops the old machine and builds the new one, with
@@ -30,7 +30,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Those of `entries` with an id of at least `from`.
+    /// Builds a backlog of the entries with an id of at least `from`.
     pub(crate) fn new(entries: impl Iterator<Item = Entry>, from: u64) -> Self {
         let mut backlog = Backlog::default();
         let mut run = Box::<Packed>::default();

@@ -1,4 +1,4 @@
-//! Whether a queue delivers.
+//! Whether an operator has paused a queue's deliveries.
 
 /// How often a queue was paused or resumed, so it is odd during a pause. A queue keeps the highest one that it has
 /// seen: neither a late request nor a new leader with old metadata can undo a change.

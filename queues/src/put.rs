@@ -1,6 +1,6 @@
-//! A *put* stores a message that an operator moves or restores. Its source lets go of it at the confirm, so a queue
-//! either keeps it or refuses it: unlike a publish it is never dropped for its deduplication key, and evicts no other
-//! message.
+//! A *put* stores a message that an operator moves or restores. The source gives up its copy when the put is confirmed,
+//! so the queue must either keep the message or refuse it. Unlike a publish, a put is never dropped for its
+//! deduplication key, and evicts no other message.
 
 use crate::enqueuer::Origin;
 use crate::retention;

@@ -1,4 +1,5 @@
-//! Whose turn it is: consumers that can take a message, highest priority first, round robin among equals.
+//! The order in which consumers with room for a message are served: highest priority first, and round robin among
+//! equals.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! One consumer.
+//! The state of one consumer of a classic queue.
 
 use super::config::ConsumerTimeout;
 use super::entry::Entry;

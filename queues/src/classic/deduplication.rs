@@ -80,7 +80,8 @@ impl Machine {
     /// Learns the key of a message that is in the queue already. It is known until that message leaves.
     pub fn restore_key(&mut self, position: u64, key: Key) {
         let Some(own) = &mut self.departures.deduplicator else { return };
-        // A second message with that key stays, so it does not count as dropped.
+        // Keep the count of dropped duplicates unchanged: a restored message stays in the queue even if its key is
+        // already known.
         let duplicates = own.keys.duplicates;
         own.keys.insert(key, Reference(position), 0);
         own.keys.duplicates = duplicates;

@@ -108,7 +108,8 @@ impl Machine {
             }
             counts.push(count);
 
-            // A stored run can outlast its messages, so new messages must not reuse its positions.
+            // Skip the positions of this run of dead letters. The stored run can outlast its messages, and would then
+            // cover new messages that reused those positions.
             self.next_position = self.next_position.max(positions.end);
         }
         counts

@@ -28,7 +28,8 @@ impl Machine {
         }
         self.checkout(now_ms, fx);
 
-        // Expiry and limits come after all deliveries: what a consumer can take at once is not dropped.
+        // Apply expiry and length limits after all deliveries, so that a message which a consumer can take at once is
+        // not dropped.
         self.shrink_allowance();
         if self.messages.ready() == 0 || self.work_owed() {
             return;
@@ -51,7 +52,8 @@ impl Machine {
                 return;
             }
 
-            // A message with a time to live of 0 expires now, and still gets one delivery.
+            // Expire overdue messages, but spare a fresh message that expires in this very millisecond: a time to live
+            // of 0 allows one delivery.
             self.expire_if(|entry| entry.expires_at_ms < now_ms.saturating_add(u64::from(entry.redelivered)), fx);
             if self.messages.ready() == 0 {
                 return;

@@ -186,7 +186,7 @@ impl Packed {
             deleted.extend(self.pop());
         }
 
-        // From the back, so that removing a chunk shifts none that is still to come.
+        // Visit the chunks from the back, so that removing one does not shift the indexes that are still to be visited.
         for at in self.chunks_with(&selection.span()).rev() {
             let mut before = self.chunks[at].base;
             let mut bytes = Vec::new();

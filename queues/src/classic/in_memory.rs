@@ -33,7 +33,8 @@ impl Queue {
         let reply = self.execute(now_ms, command).map(|message| delivered(&self.content, message));
         self.machine.advance(now_ms, &mut self.events);
 
-        // Deliveries are merged only within one buffer, and never across the reply to an attach.
+        // Forget the effects that later deliveries could be appended to. Deliveries are merged only within one effects
+        // buffer, and never across the reply to an attach.
         if fx.is_empty() {
             self.slots.clear();
         } else if let Reply::Attached { key, .. } = &reply {
@@ -52,7 +53,7 @@ impl Queue {
                 Event::Demonitor(session) => fx.push(Effect::Demonitor(*session)),
                 Event::Dropped { count, .. } => fx.push(Effect::Rejected { count: *count }),
                 Event::LastConsumerGone => fx.push(Effect::LastConsumerGone),
-                // No consumer has a timeout or grants credit.
+                // These events cannot occur, because this queue's consumers have no timeout and grant no credit.
                 Event::TimedOut { .. } | Event::ActivityChanged(_) => {}
             }
         }

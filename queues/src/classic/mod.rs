@@ -4,9 +4,10 @@
 //! message by an [`Entry`] of a few bytes and leaves the content to its host, which may keep it on disk. [`Queue`] is a
 //! machine with the content in memory.
 //!
-//! It is not replicated and not in a log, so it may change from release to release. Its commands and replies are those
-//! of the quorum queue wherever the meaning is the same. What differs: a message that is requeued returns to its
-//! *original* position; a consumer can be exclusive; the host learns when the last consumer has gone (auto-delete).
+//! The machine is not replicated and its commands are not logged, so it may change from release to release. Its
+//! commands and replies are those of the quorum queue wherever the meaning is the same. What differs: a message that is
+//! requeued returns to its *original* position; a consumer can be exclusive; the host learns when the last consumer has
+//! gone (auto-delete).
 //!
 //! A client without a prefetch limit, or without acknowledgements, must not make a queue pour its whole backlog into
 //! one session's buffers. So no more than [`UNSENT_WINDOW`] messages are on their way to such a consumer: the session

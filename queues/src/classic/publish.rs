@@ -50,7 +50,7 @@ pub struct Publish {
 pub enum Published {
     /// It is in the queue: the host stores its content.
     Enqueued(Entry),
-    /// It was enqueued before, or its key is known.
+    /// The publish is a resend of an enqueued message, or its deduplication key is known.
     Duplicate,
     /// The queue is full, or was when it first came.
     Rejected,
@@ -75,7 +75,8 @@ impl Rejections {
             Some(last) if last.end == seq => last.end += 1,
             _ => self.0.push_back(seq..seq + 1),
         }
-        // The oldest runs merge: a nack for an enqueued message loses nothing, an ack for a rejected one would.
+        // Bound the list by merging its two oldest runs. A resend from between them is then nacked although it was
+        // enqueued, which is safe. Forgetting a run would confirm a rejected message, and so lose it.
         if self.0.len() > MAX_REJECTED_RUNS
             && let Some(oldest) = self.0.pop_front()
         {
@@ -154,7 +155,7 @@ impl Machine {
             return Published::Enqueued(entry);
         }
 
-        // The queue is full. A resend of this publish has to be rejected too.
+        // The queue is full. Record the sequence number, so that a resend of this publish is rejected too.
         if let Some(origin) = origin {
             self.rejections.entry(origin.session).or_default().add(origin.seq);
         }
@@ -162,7 +163,8 @@ impl Machine {
             return Published::Rejected;
         }
 
-        // Its publisher gets a nack and keeps it, so the dead letter need not survive a restart.
+        // Make the dead letter transient: the publisher gets a nack and keeps the message, so this copy need not
+        // survive a restart.
         let entry = self.new_entry(now_ms, Content { durable: false, ..content }, attributes);
         self.departures.dead_letter(&self.config, DeadReason::MaxLen, entry, fx);
         Published::DeadLettered(entry)
@@ -172,7 +174,8 @@ impl Machine {
     /// `Duplicate`.
     pub fn enqueue_stamped(&mut self, now_ms: u64, publish: Publish, stamp: Stamp, fx: &mut Events) -> Published {
         if self.receipts.contains(stamp) {
-            // A repeat comes through the session of a new worker, whose sequence has to go on.
+            // The queue has already taken this envelope, and a new outbox worker is resending it. Drop the message but
+            // consume its sequence number, so that the worker's next publish does not look like a gap.
             return match publish.origin.and_then(|origin| self.admit(origin, fx)) {
                 None | Some(Published::Rejected) => Published::Duplicate,
                 Some(outcome) => outcome,
@@ -232,7 +235,7 @@ impl Machine {
             expires_at_ms: match retention::time_to_live(attributes.ttl_ms, self.config.message_ttl_ms) {
                 None => Entry::NEVER,
                 Some(0) => now_ms,
-                // The clock is rounded down, and no message may expire early.
+                // Add 1 ms, because the clock is rounded down and no message may expire early.
                 Some(ttl_ms) => now_ms.saturating_add(ttl_ms).saturating_add(1),
             },
             head_size,

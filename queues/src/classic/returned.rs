@@ -1,7 +1,7 @@
 //! The requeued messages of a classic queue, in the order of their positions.
 //!
-//! They come back in any order, and a consumer without a prefetch limit can return millions. So the latest few are in a
-//! map, which is packed into a sorted run whenever it is full, and the runs are merged as they are read.
+//! Messages are requeued in any order, and a consumer without a prefetch limit can return millions. So the latest few
+//! are in a map, which is packed into a sorted run whenever it is full, and the runs are merged as they are read.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +76,8 @@ impl Returned {
 
         let before = deleted.len();
         deleted.extend(selection.ids().iter().filter_map(|position| self.loose.remove(position)));
-        // A run that loses its first entry gets another key.
+        // Take all runs out of the map and insert them again, because a run is keyed by its first entry, which may be
+        // deleted.
         for mut run in std::mem::take(&mut self.runs).into_values() {
             run.delete(selection, deleted);
             self.keep(run);

@@ -1,4 +1,4 @@
-//! Sessions are lost, or cut off for a time: what they held returns, as failed.
+//! Handles sessions that have ended or are disconnected: their unsettled messages are requeued as failed deliveries.
 
 use warren_proto::ids::{NodeId, SessionRef};
 

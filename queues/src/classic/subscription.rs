@@ -1,4 +1,4 @@
-//! Consumers come and go: attach, dequeue, cancel, remove.
+//! The commands that add and remove consumers: attach, dequeue, cancel and remove.
 
 use super::Response;
 use super::command::Attach;
@@ -28,7 +28,8 @@ impl Machine {
                 // Later deliveries must follow the reply to this attach, so they cannot join an earlier effect.
                 consumer.common.slot = DeliverSlot::default();
                 self.attached += u64::from(!consumer.attached());
-                // Deliveries that are under way still count against its window.
+                // Keep the consumer's unsent count or credit, because deliveries in flight still count against its
+                // window.
                 consumer.window = match (window, consumer.window) {
                     (Window::Unsent(_), Window::Unsent(unsent)) => Window::Unsent(unsent),
                     (_, credit @ Window::Credit { .. }) => credit,
@@ -112,7 +113,7 @@ impl Machine {
         self.renew(now_ms);
         self.expire(now_ms, fx);
 
-        // A request that is sent again gets the message that the first one took.
+        // If this dequeue is a resend, reply with the message that the first attempt took.
         let ready = self.messages.ready();
         if let Some(consumer) = self.consumers.by_id_mut(id) {
             return match (consumer.kind, consumer.held.first()) {

@@ -1,4 +1,4 @@
-//! What time does: messages and the queue expire, and consumers time out.
+//! Timed events: message expiry, queue expiry and consumer timeouts.
 
 use super::consumer::Kind;
 use super::entry::Entry;

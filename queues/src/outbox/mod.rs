@@ -1,4 +1,5 @@
-//! What a queue owes to other queues: its dead letters, or the messages that an exchange's queue releases.
+//! The messages that a queue still has to send to other queues: its dead letters, or the messages that an exchange's
+//! internal queue releases.
 //!
 //! The *source* queue keeps each such message as a [`Letter`] in its [`Outbox`]. A worker outside the machine takes it
 //! through three [`Step`]s, of which the first and the last change the source's state:

@@ -1,4 +1,5 @@
-//! What a target has taken from the outboxes of other queues.
+//! A target queue's record of the stamps that it has accepted from other queues' outboxes, by which it recognises
+//! resends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +67,8 @@ impl Receipts {
         let Some(window) = self.windows.get_mut(&stamp.epoch) else { return self.open_window(stamp, now_ms) };
         window.insert(stamp);
 
-        // All envelopes of a log entry have the same time.
+        // Update the age index only if the time has changed. All envelopes of a log entry have the same time, so most
+        // skip this.
         if window.used_ms != now_ms {
             self.by_age.remove(&(window.used_ms, stamp.epoch));
             self.by_age.insert((now_ms, stamp.epoch));

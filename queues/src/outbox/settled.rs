@@ -1,8 +1,8 @@
 //! Envelopes that a standby's copy of a queue keeps after the primary has settled them.
 //!
-//! A standby copies each queue at its own pace, so its copy of a source may see an envelope settled that its copy of
-//! the target has not got. A promotion sends such envelopes again under their old stamps, which a target that has them
-//! recognises.
+//! A standby copies each queue at its own pace. Its copy of the source queue may therefore settle an envelope that its
+//! copy of the target queue has not received yet. A promotion sends such envelopes again under their old stamps, so a
+//! target that already has the message drops the duplicate.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -98,7 +98,8 @@ impl Outbox {
     pub(crate) fn reinstate(&mut self, settled: SettledEnvelopes) {
         debug_assert!(self.retained.is_empty(), "a letter would be in two places");
 
-        // A letter may still be here for another target, or come back for several.
+        // Index the routed letters by position, so that each keeps a single id. A letter may still be in the outbox for
+        // another target, or be reinstated for several targets.
         let mut ids: BTreeMap<u64, u64> =
             self.routed.iter().map(|(id, routed)| (routed.letter.position, *id)).collect();
         for Settled { target, envelope: Envelope { seq, epoch, letter }, .. } in settled.0 {
@@ -109,7 +110,7 @@ impl Outbox {
                 self.next_id += 1;
                 self.bytes += u64::from(letter.size);
             }
-            // The standby may lack the queue that took the letter, which then has to be routed again.
+            // Leave `was_settled` false, so that the letter is routed again if the standby lacks its target queue.
             self.routed.entry(id).or_insert(Routed { letter, envelopes: 0, was_settled: false }).envelopes += 1;
             slot.insert(Slot { id, epoch });
         }

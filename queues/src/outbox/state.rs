@@ -238,7 +238,8 @@ impl Outbox {
         let Routed { letter, was_settled, .. } = routed.remove();
         self.bytes -= u64::from(letter.size);
         if !was_settled {
-            // All its targets were deleted. The new id keeps a repeat of its old route from applying.
+            // All targets of the letter were deleted, so queue it for routing again. It gets a new id, so that a resend
+            // of the old route step does not match it.
             return self.push(letter);
         }
 
@@ -346,7 +347,8 @@ fn take<T>(map: &mut BTreeMap<u64, T>, keys: &MsgIds) -> Vec<(u64, T)> {
     for run in keys.runs() {
         let end = run.start.saturating_add(run.count);
         if run.count >= LONG_RUN && map.first_key_value().is_some_and(|(first, _)| *first >= run.start) {
-            // The oldest go first, as a rule. Cutting the tree once is cheaper than rebalancing it for each.
+            // The run starts at the front of the map, as is usual. Split the tree once, which is cheaper than
+            // rebalancing it after each removal.
             let rest = map.split_off(&end);
             taken.extend(std::mem::replace(map, rest));
         } else {

@@ -4,16 +4,18 @@ use super::messages::Message;
 use super::state::{Meta, Queue};
 
 impl Queue {
-    /// Keeps the rules of a quorum queue from reaching back to what happened under the classic ones.
+    /// Exempts the messages of a converted classic queue from the quorum queue's priorities, and their earlier failures
+    /// from its delivery limit.
     pub(super) fn inherit_backlog(&mut self, meta: &Meta) {
-        // The classic queue ignored priorities, so those of its messages are not known. Serving all of them first is
-        // the only order in which no new message passes an older one of its own priority.
+        // Record the point of conversion, so that all older messages are served first. The classic queue ignored their
+        // priorities, so in any other order a new message might overtake an older one of the same priority.
         if let Some(mirror) = &mut self.mirror {
             mirror.converted_at = Some(meta.reference);
             self.messages.set_converted_at(mirror.converted_at);
         }
 
-        // There was no delivery limit. Clients still see the earlier failures, but the limit counts from here.
+        // Exempt earlier failed deliveries from the delivery limit, which the classic queue did not have. Clients still
+        // see them in the delivery count.
         self.messages.carry_over_failures();
         let keys: Vec<_> = self.consumers.iter().map(|consumer| consumer.common.key).collect();
         for key in keys {

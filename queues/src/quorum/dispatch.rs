@@ -36,7 +36,8 @@ impl Queue {
             let followers = self.messages.followers(&message);
             deliver(consumer, message, deadline, fx);
 
-            // Later messages of its group go to the same consumer, within the batch size and its credit.
+            // Deliver later messages of the same group to this consumer too, up to the batch size and the consumer's
+            // credit.
             if let Some((group, most)) = followers {
                 for _ in 0..usize::from(most).min(consumer.credit() as usize).min(*budget) {
                     let Some(follower) = self.messages.take_follower(group) else { break };
@@ -107,7 +108,8 @@ impl Queue {
             return;
         };
         if consumer.drain && consumer.can_receive() && available > 0 {
-            // The apply stopped at its bound: the rest is handed out before credit is given up.
+            // This command used up its work budget while messages are still ready. Postpone the reply, so that they are
+            // delivered before the drain discards the remaining credit.
             return;
         }
 

@@ -1,5 +1,5 @@
-//! Dead letters before version 5: published once from an effect, or kept and checked out to a worker. This is frozen,
-//! and the [outbox](crate::outbox) has replaced it.
+//! Dead letters before version 5: published once from an effect, or kept and checked out to a worker. This behaviour is
+//! released and must not change. Later versions use the [outbox](crate::outbox).
 
 use std::collections::{BTreeMap, VecDeque};
 

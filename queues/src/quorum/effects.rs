@@ -173,7 +173,7 @@ pub struct CreditReply {
     pub credit: u32,
     /// Ready messages, if it may get any.
     pub available: u64,
-    /// Whether it asked to give up what it could not use.
+    /// Whether the consumer asked to give up its unused credit.
     pub drain: bool,
     /// Whether it may get any: false while it waits behind a single active one.
     pub active: bool,

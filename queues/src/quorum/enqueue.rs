@@ -1,4 +1,4 @@
-//! Publishing.
+//! Publishing to a quorum queue: registers publishers, and enqueues or refuses their messages.
 
 use warren_proto::ids::SessionRef;
 
@@ -30,7 +30,7 @@ impl Queue {
 
         let &mut Enqueuer { next_seq, blocked } = self.sessions.enqueuer_or_insert(session, fx);
         if blocked {
-            // The session may have missed the earlier notice.
+            // Tell the session again that it is blocked, because it may have missed the earlier notice.
             fx.push(Effect::QueueStatus { session, reject: true });
         }
         Reply::Registered { next_seq, blocked }
@@ -133,7 +133,8 @@ impl Queue {
                 self.messages.refused(size);
                 return Some(Reply::NotFound);
             }
-            // A duplicate is about to be dropped. If it replaced its original, neither would be delivered.
+            // A duplicate needs no room, because it is about to be dropped. It must not replace its scheduled original,
+            // or neither message would be delivered.
             _ if is_duplicate => true,
             // A replacement takes the room of the message that it removes.
             Some(Schedule::Replace(id)) => self.messages.cancel_scheduled(&id),

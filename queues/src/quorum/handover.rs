@@ -53,7 +53,8 @@ impl Queue {
 
         if let Some((rules, keys)) = machine.keys() {
             let keys = keys.renumbered(|id| copies.new_id(id));
-            // A state that names a reference beyond its last command does not decode.
+            // Raise the last applied reference to cover the renumbered keys. The decoder refuses a state with a
+            // reference beyond its last command.
             queue.applied = queue.applied.max(keys.last_departed().unwrap_or_default());
             queue.messages.restore_gates(Gates::with_keys(rules, keys));
         }
@@ -116,7 +117,8 @@ impl Queue {
 
         let old = std::mem::replace(self, Queue { applied: meta.reference, version: meta.version, ..new });
         if let Some(mirror) = &mut self.mirror {
-            // An election before the import is no failover of the queue.
+            // Clear the position of the last promotion, so that an election before the import does not count as a
+            // failover of the queue.
             mirror.promotion = mirror.promotion_at(meta).map(|last| Promotion { at: Reference::default(), ..last });
         }
 
@@ -188,7 +190,7 @@ impl Queue {
             meta: consumer.meta.clone(),
             role: match consumer.kind {
                 Kind::Dequeue => ConsumerRole::Dequeue,
-                // A classic queue cancels a consumer that times out.
+                // Hand over a timed-out consumer as cancelled, because a classic queue cancels consumers that time out.
                 _ if consumer.lifecycle == Lifecycle::Cancelled || !consumer.timed_out.is_empty() => {
                     ConsumerRole::Cancelled
                 }

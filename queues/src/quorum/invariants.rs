@@ -218,7 +218,8 @@ impl Queue {
             bands.add(message.size, message.expiry);
         }
 
-        // Most queues have one band, which is in order by itself: only what lies beside it has to be sorted.
+        // Most queues have one band, which is already sorted. Then only the messages outside that band need sorting to
+        // find duplicates.
         let one_band = self.messages.bands().iter().count() <= 1;
         let mut all = Vec::new();
         for (_, band) in self.messages.bands().iter() {

@@ -1,4 +1,4 @@
-//! What happens when too many messages wait.
+//! Enforces a quorum queue's length limits, by dropping messages or by blocking publishers.
 
 use super::config::Overflow;
 use super::effects::{DeadReason, Effect, Effects};

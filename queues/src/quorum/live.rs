@@ -56,7 +56,7 @@ fn live_messages<'a>(
     let mut scattered: Vec<_> = outside.collect();
     scattered.sort_unstable();
 
-    // The FIFOs are in order already, and too long to be copied.
+    // Merge the FIFOs through iterators: they are already sorted, and too long to copy.
     let mut sources: Vec<Box<dyn Iterator<Item = (Reference, u32)> + 'a>> = vec![Box::new(scattered.into_iter())];
     for fifo in fifos {
         sources.push(Box::new(fifo.outlines().map(|(reference, size, _)| (reference, size))));

@@ -76,7 +76,7 @@ pub enum Custody {
     Declared,
     /// It took them over from a classic queue.
     Imported,
-    /// It has left them to a classic queue.
+    /// The queue has handed its messages over to a classic queue.
     Released,
 }
 
@@ -190,7 +190,8 @@ impl Queue {
 
     fn set_rules(&mut self, meta: &Meta, rules: Option<ClassicRules>, fx: &mut Effects) -> Reply {
         let max_priority = rules.map_or(0, |rules| rules.max_priority);
-        // A leader with old metadata must not make a quorum queue classic again.
+        // Refuse to change the highest priority, or to make a converted quorum queue classic again, as a leader with
+        // stale metadata might ask.
         if self.mirror.is_some() && self.classic_rules().is_none_or(|old| old.max_priority != max_priority) {
             return Reply::Unsupported;
         }
@@ -211,7 +212,8 @@ impl Queue {
         }
 
         if exclusive || self.exclusive_consumer().is_some() {
-            // Consumers on unreachable nodes make way. They learn of it when they are back.
+            // Remove the other consumers if all of them are on unreachable nodes, and refuse the attach otherwise. The
+            // removed consumers find out when their nodes return.
             let others = self.consumers.iter().filter(|c| c.attached() && c.common.id != attach.consumer);
             let absent: Option<Vec<_>> = others.map(|c| c.suspected.map(|_| c.common.key)).collect();
             let Some(absent) = absent.filter(|_| !self.config.single_active) else { return Reply::ExclusiveUse };
@@ -249,7 +251,7 @@ impl Queue {
             let expiry = self.expiry(meta, enqueue.ttl_ms);
             let priority = rules.band(enqueue.priority);
             match handling.filter(|handling| handling.key.is_some() && meta.version >= MV5) {
-                // A classic queue has neither delays nor groups.
+                // Apply only the deduplication key, because a classic queue has neither delays nor groups.
                 Some(handling) => {
                     let pending =
                         Pending { not_before_ms: 0, reference: meta.reference, size, carried, expiry, priority };
@@ -260,7 +262,7 @@ impl Queue {
             return Reply::Ok;
         }
 
-        // The queue is full. A resend of this publish has to be rejected too.
+        // The queue is full. Record the sequence number, so that a resend of this publish is rejected too.
         if let (Some(mirror), Some(origin)) = (&mut self.mirror, enqueue.origin) {
             mirror.rejections.entry(origin.session).or_default().add(origin.seq);
         }

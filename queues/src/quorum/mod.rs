@@ -1,7 +1,8 @@
 //! The quorum queue: the machine that every member of a queue's Raft group runs.
 //!
-//! It holds a reference, a size and a few counts per message; bodies are read from the log by whoever delivers them.
-//! [`Queue::apply`] is deterministic and total: every command has a result in every state, on every member the same.
+//! The machine holds a reference, a size and a few counts per message; bodies are read from the log by whoever delivers
+//! them. [`Queue::apply`] is deterministic and total: every command has a result in every state, on every member the
+//! same.
 //!
 //! | Machine version | What changed |
 //! |---|---|

@@ -161,7 +161,7 @@ impl Queue {
         }
         self.moves.last = Some(meta.reference);
 
-        // A job selects from one page, so the span has no more messages than that.
+        // The page needs no limit: a job selects its messages from one page, so the selection spans at most that many.
         let Some(recorded) = &mut self.moves.recorded else { return };
         let mut page = Page::new(selection.span(), usize::MAX);
         self.messages.fill(&mut page);
@@ -171,14 +171,15 @@ impl Queue {
 
     /// Puts messages back, as if their mover had returned them. Adds `shift_ms` to their delays.
     pub(super) fn requeue_moved(&mut self, moved: MovedMessages, rule: &ReturnRule, shift_ms: i64) {
-        // One acknowledgement can name a message twice.
+        // Remove duplicates, because one acknowledgement can name a message twice.
         let mut moved: Vec<Moved> = moved.0.into_iter().map(|(_, moved)| moved).collect();
         moved.sort_by_key(|moved| moved.message.reference);
         moved.dedup_by_key(|moved| moved.message.reference);
 
         let shift = |at_ms: u64| at_ms.saturating_add_signed(shift_ms);
         for Moved { mut message, group, not_before_ms, left_ms } in moved {
-            // It may have lived on in its target, so the time since it left does not count.
+            // Give the message the time to live that it had when it was moved out, because it might not have expired in
+            // its target queue.
             let extend = |at_ms: u64| rule.now_ms.saturating_add(at_ms.saturating_sub(left_ms).max(1));
             message.expiry = When::from(message.expiry.get().map(extend));
             self.messages.hold_again(&message, group);

@@ -1,4 +1,4 @@
-//! Sessions are lost, and come back.
+//! Handles sessions that end, are disconnected, or reconnect.
 
 use warren_proto::ids::{NodeId, SessionRef};
 

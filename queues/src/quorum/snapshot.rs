@@ -274,7 +274,7 @@ impl Queue {
             }
         }
 
-        // What formats 3 and 4 append.
+        // Read the fields that formats 3 and 4 append.
         let (expired, purges) = if format >= FORMAT_MV3 {
             messages.set_priority_mode(codec::priority_mode(&mut r)?);
             (r.flag("expired")?, RecentPurges::decode(&mut r)?)
@@ -401,7 +401,7 @@ fn admitted(r: &mut Reader<'_>, bytes: &Bytes, messages: &mut Messages) -> Resul
         let band = r.u8()?;
         position = position.wrapping_add_signed(r.zigzag()?);
         let message = message(r, bytes, &mut last)?;
-        // From version 6, requeued messages can be among them.
+        // Delivery counts need not be zero here: from version 6, admitted messages can be requeued ones.
         if band > MAX_PRIORITY || message.deadline != When::NEVER || message.delivery_count > message.acquired_count {
             return Err(DecodeError::Value("admitted message"));
         }

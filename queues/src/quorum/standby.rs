@@ -15,11 +15,12 @@ impl Queue {
     /// all sessions. It takes the place of two commands, at `meta` and after it. A leader calls
     /// [`become_leader`](Self::become_leader) next.
     pub fn promote(&mut self, meta: &Meta, settled: SettledEnvelopes, moved: MovedMessages, shift_ms: i64) {
-        // Leases belong to backups of the other cluster.
+        // End the outbox's leases, which belong to backups of the primary cluster.
         drop(self.outbox.end_leases());
         self.outbox.reinstate(settled);
 
-        // Times are keys of ordered collections, and a tombstone would hide a message that comes back.
+        // Rebuild the state to shift its times, which are keys of ordered collections and cannot change in place.
+        // Rebuilding also clears tombstones, which would hide the moved messages that are requeued below.
         let has_moved = moved.oldest_ms().is_some();
         if shift_ms != 0 || has_moved {
             self.rebuild(shift_ms);
@@ -28,7 +29,8 @@ impl Queue {
         // No client could use the queue since the primary was lost, so `x-expires` counts from now.
         self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
 
-        // No message is to blame, so none comes closer to its delivery limit or waits for a retry.
+        // Requeue without counting a failed delivery and without a retry delay, because no consumer has failed to
+        // process these messages.
         let is_new = self.begin(meta);
         debug_assert!(is_new);
         let mut fx = Effects::new();
@@ -40,7 +42,8 @@ impl Queue {
             self.return_all(key, &rule, &mut fx);
         }
 
-        // Later messages may have taken the room of the moved ones, and a length limit must drop neither.
+        // Let the queue exceed its length limits as far as needed. Later messages may have filled it since the moved
+        // messages left, and neither may be dropped.
         if has_moved {
             self.puts.allowance = self.needed_allowance();
         }
@@ -50,7 +53,8 @@ impl Queue {
         let next = Meta { reference: Reference(meta.reference.0 + 1), ..*meta };
         self.apply(&next, Command::PurgeNodes { nodes }, &mut fx);
 
-        // Those heads have left tombstones where they will be again.
+        // Rebuild again to clear the tombstones of the group heads that were blocked above. The tombstones would hide
+        // those messages when they become ready again.
         if has_reordered {
             self.rebuild(0);
         }
@@ -64,10 +68,12 @@ impl Queue {
         }
     }
 
-    /// Follows an unplanned promotion at `meta`, in place of a third command. The letters that are owed may have had a
-    /// route which the standby never saw, so they wait for one, whatever their strategy.
+    /// Completes an unplanned [promotion](Self::promote) at `meta`, as the third command of its log entry. Makes the
+    /// outbox's letters wait for a route whatever their dead-letter strategy, because the primary may have had a route
+    /// that the standby never saw.
     pub fn await_routes(&mut self, meta: &Meta) {
-        // The primary may also have passed on all that is overdue, which can be more than one command takes.
+        // Expire the overdue messages now, beyond the work budget of one command. The primary may already have
+        // dead-lettered all of them, so they must wait for a route too.
         let meta = Meta { reference: Reference(meta.reference.0 + 2), ..*meta };
         if self.config.dead_letter.is_some() && self.begin(&meta) {
             let room = (MAX_UNCOUNTED_BYTES / Outbox::LETTER_BYTES).saturating_sub(self.outbox.len());

@@ -1,4 +1,4 @@
-//! The queue's state, and the one way to change it.
+//! The state of a quorum queue, and how commands are applied to it.
 
 use bytes::Bytes;
 use warren_proto::ids::{MachineVersion, Reference};
@@ -132,7 +132,7 @@ impl Queue {
             }
             _ => true,
         };
-        // If an earlier command stopped at its bound, a drain may still wait for its reply.
+        // If an earlier command used up its work budget, a consumer's drain request may still be waiting for its reply.
         let owed = self.work_owed();
         let mut budget = MAX_WORK;
         let mut granted = None;
@@ -293,7 +293,8 @@ impl Queue {
                 self.apply_mv4(meta, fx, |queue, fx| queue.enqueue_stamped(meta, &publish, None, fx))
             }
             Operation::Close(name) => self.apply_mv4(meta, fx, |queue, _| queue.close(name)),
-            // At-least-once dead letters count for the limits, so publishers may go on now.
+            // Check the length limits after the steps: at-least-once dead letters count towards them, so settling some
+            // may unblock publishers.
             Operation::Outbox(steps) if self.config.at_least_once() => {
                 self.apply_mv4(meta, fx, |queue, _| queue.apply_steps(&steps))
             }
@@ -402,11 +403,12 @@ impl Queue {
             self.finish_drains(fx);
         }
 
-        // Limits come last: what a consumer has just taken no longer counts.
+        // Enforce the length limits last, so that messages which were just delivered do not count.
         self.dlx_checkout(fx);
         self.enforce_limits(meta, &mut budget, fx);
         if self.mirror.is_some() {
-            // Only a mirrored queue keeps the messages that it drops for its limit as dead letters for the worker.
+            // Serve the dead-letter worker again, because a mirrored queue keeps the messages that the limit has just
+            // dropped as dead letters.
             self.dlx_checkout(fx);
         }
         self.arm_expiry(fx);
@@ -551,7 +553,7 @@ impl Queue {
             self.drops.count_raises(limits(&self.config), limits(&config));
         }
 
-        // A single active consumer is fixed when the queue is declared.
+        // Keep the setting for a single active consumer, which is fixed when the queue is declared.
         let single_active = self.config.single_active;
         self.config = Config { single_active, ..config };
 

@@ -1,4 +1,4 @@
-//! Consumers come and go: attach, dequeue, cancel, remove.
+//! The commands that add and remove consumers: attach, dequeue, cancel and remove.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +74,8 @@ impl Queue {
 
         if !was_attached {
             consumer.lifecycle = Lifecycle::Up;
-            // The consumer may keep what it holds, but its turn is over if another one has taken it.
+            // The consumer keeps its unsettled messages, but has to wait if another consumer has become the single
+            // active one.
             consumer.waiting = self.config.single_active && another_active;
         }
 
@@ -101,7 +102,7 @@ impl Queue {
         }
         self.pass_time(meta, budget, fx);
 
-        // A request that is sent again gets the message that the first one took.
+        // If this dequeue is a resend, reply with the message that the first attempt took.
         let ready = self.messages.ready();
         if let Some(consumer) = self.consumers.by_id(id) {
             return match (consumer.kind, consumer.held.first()) {

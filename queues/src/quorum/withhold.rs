@@ -21,7 +21,8 @@ impl Queue {
         serial: u64,
         fx: &mut Effects,
     ) -> Reply {
-        // A quorum queue does not return messages to their places.
+        // Only a mirrored queue can withhold, because a quorum queue does not requeue messages at their original
+        // positions.
         if self.classic_rules().is_none() {
             return Reply::Unsupported;
         }
@@ -37,7 +38,8 @@ impl Queue {
         });
         self.consumers.reschedule(key);
 
-        // A cancelled consumer ends with its last message, and may have kept the next active one waiting.
+        // Remove a cancelled consumer that now holds no message, and activate the consumer that may have been waiting
+        // for it.
         self.remove_if_finished(meta, key, fx);
         self.activate(fx);
         Reply::Ok

@@ -27,7 +27,8 @@ impl Stream {
         let mut seq = first_seq;
         for publish in publishes {
             match publish {
-                // After a gap nothing is appended, and of a resend only what is new.
+                // Skip all publishes after a gap in the sequence numbers, and resent publishes that were already
+                // appended.
                 _ if !in_sequence || seq < expected => {}
                 Publish::Message { stamp: Some(stamp), .. } if self.receipts.contains(stamp) => {}
                 Publish::Message { stamp, filter_value, entry } => {

@@ -19,7 +19,8 @@ pub(super) const APPEND: u8 = 1;
 pub(super) const CONTROL: u8 = 2;
 pub(super) const WALL_OFFSET: u8 = 3;
 
-// Kinds of publishes. Those from `FRAME` on also begin a head, where they differ from every message format.
+// The tags of the kinds of publishes. Tags from `FRAME` on are also used as the first byte of a message's head, so they
+// must differ from the first byte of every message format.
 const MESSAGE: u8 = 0;
 /// A message whose filter value follows a [`Stamp`]. Warren 0.3 cannot apply it.
 const STAMPED: u8 = 1;

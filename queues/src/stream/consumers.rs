@@ -53,7 +53,7 @@ impl Consumers {
         let Some(first) = members.first() else { return };
         let chosen = first.partition as usize % members.len();
 
-        // The chosen one becomes active only after the current one has stepped down.
+        // The chosen consumer becomes active only after the current one has stepped down.
         let (at, activity) = match members.iter().position(|member| member.activity() != Activity::Waiting) {
             None => (chosen, Activity::Active),
             Some(current) if current == chosen => return,

@@ -124,7 +124,7 @@ impl Stream {
             round.writes.push(Effect::Trim(self.extent().first_offset));
         }
 
-        // No publisher is confirmed before its chunk is written.
+        // Put the replies after the writes, so that no publish is confirmed before its chunk is written.
         round.writes.append(&mut round.replies);
         round.writes
     }

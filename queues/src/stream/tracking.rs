@@ -1,4 +1,4 @@
-//! Numbers that clients keep in a stream under a reference.
+//! The consumer offsets and publisher sequence numbers that a stream stores under names chosen by clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 

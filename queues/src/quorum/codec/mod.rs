@@ -42,8 +42,9 @@
 //! | 81 | Scheduled; from version 6 | 0 = replace, 1 = keep, 2 = cancel or 3 = invalid; the id, 16 bytes; then a whole command 32, 61 or 70 |
 //! | 82 | CancelScheduled; from version 6 | the id, 16 bytes; the call, 8 bytes |
 //!
-//! An enqueue that *follows* has the session of the last one with an origin in the same log entry, and the next number:
-//! most publishes of an entry do, and this saves them some twenty bytes.
+//! An enqueue with the flag *follows* omits its origin. It has the session of the previous enqueue with an origin in
+//! the same log entry, and the next sequence number. Most publishes of an entry qualify, and each saves some twenty
+//! bytes.
 //!
 //! A number that may be absent is written as 0, or as the number plus 1. A mode is 0 and a prefetch count, or 1 and the
 //! initial delivery count.

@@ -1,6 +1,7 @@
 //! An ordered map for keys that mostly arrive and leave in ascending order, as references and times do.
 //!
-//! Those cost a push and a pop, where a B-tree would be descended several times for each message on every replica.
+//! Such a key costs one push and one pop, whereas a B-tree would be descended several times for each message on every
+//! replica.
 
 use std::collections::{BTreeMap, VecDeque};
 

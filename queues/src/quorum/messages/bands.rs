@@ -1,4 +1,4 @@
-//! Messages that were never handed out: a FIFO for each priority.
+//! Messages that were never delivered, in one FIFO for each priority. Such a FIFO is called a *band*.
 
 use std::mem;
 
@@ -251,7 +251,8 @@ impl Bands {
             return Some(first);
         }
 
-        // It is a normal message's turn.
+        // It is the turn of normal priority. Serve its first message only if that is older than the first message of
+        // high priority.
         let normal = self.bands.iter().position(|band| band.priority < FIRST_HIGH && band.len() > 0);
         Some(normal.filter(|at| self.bands[*at].head() < high.head()).unwrap_or(first))
     }

@@ -1,4 +1,5 @@
-//! What a publish passes before it is ready, in this order: deduplication, its group, and its time.
+//! The *gates* that a publish passes before it is ready, in this order: deduplication, the wait behind earlier messages
+//! of its group, and its delay.
 
 use std::collections::BTreeSet;
 
@@ -88,7 +89,8 @@ impl Gates {
 
     /// The memory of the scheduled messages, their ids and the groups, without the deduplication keys.
     pub fn message_memory(&self) -> usize {
-        // The nodes of a tree are half empty where keys only ascend.
+        // Count each scheduled message twice, because a B-tree's nodes stay half empty when keys are inserted in
+        // ascending order.
         let scheduled = self.scheduled.len() * 2 * size_of::<Pending>() + self.scheduled_index.memory();
         scheduled + self.groups.memory() + self.optional.fair.memory() + self.optional.ids.memory()
     }
@@ -255,7 +257,8 @@ impl Messages {
         let is_due = gates.scheduled.first().is_some_and(|first| first.not_before_ms <= meta.ts_ms);
         let Some(mut due) = is_due.then(|| gates.take_scheduled()).flatten() else { return false };
 
-        // Its time to live starts now: a late timer or an outage must not expire what nobody could have consumed.
+        // Extend the expiry by the time that the message is overdue. Otherwise a late timer or an outage could expire a
+        // message that was never available to consumers.
         due.expiry = When::from(due.expiry.get().map(|at| at.saturating_add(meta.ts_ms - due.not_before_ms)));
         gates.optional.ids.remove(due.reference);
         if let Some(message) = self.rejoin_line(due.message()) {

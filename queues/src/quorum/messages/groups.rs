@@ -1,8 +1,9 @@
 //! Message groups. Only the oldest message of a group, its *head*, is scheduled, ready, held or requeued like any other
 //! message. The rest are *blocked* here, so dispatch never has to skip a message.
 //!
-//! A consumer may be given *followers* together with a head. They count as heads while it holds them. Whichever of them
-//! it requeues is blocked again, so that no other consumer gets it while the first still works on the group.
+//! A consumer may be given later messages of the group, called *followers*, together with the head. Followers count as
+//! heads while the consumer holds them. A requeued follower is blocked again, so that no other consumer gets it while
+//! the first consumer still works on the group.
 
 #![allow(clippy::disallowed_types, reason = "clients choose the keys, so the map needs a seed; listings are sorted")]
 
@@ -226,7 +227,8 @@ impl Groups {
         static NONE: Fifo<Pending> = Fifo::new();
         let mut seen = BTreeSet::new();
         self.heads.iter().filter_map(move |(head, id)| {
-            // Each look-up misses the cache, which is most of a snapshot's cost with many groups of one message.
+            // Skip the look-up if no group has blocked messages. Each look-up misses the processor's cache, which would
+            // dominate the cost of a snapshot with many one-message groups.
             if self.blocked == 0 {
                 return Some((*head, *id, &NONE));
             }

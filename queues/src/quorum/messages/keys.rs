@@ -98,8 +98,9 @@ impl Keys {
             }
         }
 
-        // A message that has left has no new id. Its reference only tells apart keys whose windows end in the same
-        // millisecond, so these get the lowest numbers that no queued key has.
+        // Renumber the keys of messages that have left the queue, and so have no new id. Their references only
+        // distinguish keys that expire in the same millisecond, so use the lowest numbers that no queued message's key
+        // has.
         let mut last_ms = None;
         let mut spare = 0;
         for ((until_ms, _), key) in self.lingering.iter() {

@@ -1,7 +1,7 @@
 //! The messages of a queue: which are ready in what order, how many there are, and how many bytes.
 //!
-//! Consumers hold what is checked out, the [`Dlx`](super::dlx::Dlx) what is dead and kept; every message passes through
-//! here on its way to them and back, so that the counters are kept in one place.
+//! Delivered messages are held by their consumers, and retained dead letters by the [`Dlx`](super::dlx::Dlx). Every
+//! message passes through this module on its way there and back, so that the counters are kept in one place.
 
 mod ascending;
 mod bands;

@@ -1,4 +1,4 @@
-//! Where messages meet the [`Options`] of version 6: fair groups, the delivery rate and schedule ids.
+//! Applies the [`Options`] of version 6 to messages: fair groups, the delivery rate and schedule ids.
 
 use bytes::Bytes;
 use warren_proto::ids::Reference;
@@ -132,7 +132,8 @@ impl Messages {
     pub fn take_from_largest_group(&mut self) -> Option<Message> {
         let (bytes, group) = self.gates.as_mut()?.optional.fair.largest_backlog()?;
 
-        // A group's offer is in no backlog, and can be larger than all backlogs.
+        // Also consider the messages that groups have offered to the bands. They count towards no group's backlog, and
+        // a single one can be larger than the largest backlog.
         let offers = self.bands.admitted().take(COMPARED_OFFERS).map(|(_, _, offer)| (offer.size, offer.reference));
         if let Some((_, reference)) = offers.max().filter(|(size, _)| u64::from(*size) > bytes) {
             return self.take_selected(&std::iter::once(reference.0).collect()).pop();

@@ -121,7 +121,8 @@ impl PackedFifo {
             }
         } else {
             self.head = self.open.read(&mut self.next);
-            // A queue that stays short without ever being empty would otherwise hold a whole block of dead records.
+            // Drop the consumed start of the open run. A queue that stays short without ever being empty would
+            // otherwise hold a whole block of dead records.
             if self.next.offset > SPARE_BYTES.max(self.open.end().offset / 2) {
                 self.open.drop_before(self.next);
                 self.next = self.open.start();
@@ -191,8 +192,9 @@ impl PackedFifo {
         let before = deleted.len();
         count_steps(ids.len());
 
-        // The end of the previous run, if that was replaced. A run that no longer follows it is replaced too, or every
-        // checkpoint would have to encode it again.
+        // `new_end` is the end of the previous run, if that run was rewritten. Runs are delta-encoded, so the next run
+        // is rewritten too if it no longer continues from there. Otherwise every checkpoint would have to encode it
+        // again.
         let mut new_end = None;
         let mut at = self.run_with(selection.span().start);
         while at <= self.blocks.len() && (!ids.is_empty() || new_end.is_some()) {
@@ -253,7 +255,8 @@ impl PackedFifo {
         }
 
         for at in 0..=self.blocks.len() {
-            // A block's first expiry may count from that of a message which has left.
+            // Reuse a block as it is only if its deltas continue from the cursor. Its first expiry may be relative to a
+            // message that has left the queue.
             if let Some(block) = self.blocks.get(at).filter(|block| at > 0 && block.run().follows(cursor)) {
                 cursor.skip(block.run());
                 visit(out, Encoded::Block(block));

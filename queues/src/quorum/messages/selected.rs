@@ -1,7 +1,7 @@
 //! Finding and deleting waiting messages by their references.
 //!
-//! The packed bands are searched. All other messages are in no order of references, and are found through
-//! [indexes](super::lazy_index), so a call costs in proportion to its page or selection.
+//! The packed bands are sorted by reference, and are searched directly. All other messages are found through
+//! [indexes](super::lazy_index). The cost of a call is thus proportional to its page or selection.
 
 use std::collections::BTreeMap;
 
@@ -34,15 +34,17 @@ impl Messages {
 
     /// Drops those of the selected messages that nobody holds, and returns how many.
     pub fn delete(&mut self, selection: &Selection) -> u64 {
-        // Each cursor begins with this, and one that only reads needs no indexes on the other members.
+        // Return before any index is built. Every cursor starts with an empty delete, and a cursor that only reads
+        // needs no indexes on the other members.
         if selection.ids().is_empty() {
             return 0;
         }
 
         let mut deleted = self.take_selected(selection);
 
-        // Groups go on only now, so that none advances to a selected message. They do so in the order of the log: where
-        // chunks end differs between a member that has restored a snapshot and one that has not.
+        // Advance the message groups only after all selected messages are removed, so that no group advances to one of
+        // them. Sort into log order first, to stay deterministic: the order of removal depends on chunk boundaries,
+        // which differ on a member that has restored a snapshot.
         deleted.sort_unstable_by_key(|message| message.reference);
         for message in &deleted {
             self.reclaim_message(message);
@@ -51,7 +53,8 @@ impl Messages {
         deleted.len() as u64
     }
 
-    /// Takes them out of their lists. They keep their keys, and the heads among them their groups.
+    /// Removes the selected messages from their lists. Their deduplication keys stay, and their groups do not advance
+    /// yet.
     pub(super) fn take_selected(&mut self, selection: &Selection) -> Vec<Message> {
         let mut deleted = self.bands.delete(selection);
         deleted.extend(self.returns.delete(selection));

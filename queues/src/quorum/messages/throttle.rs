@@ -37,7 +37,8 @@ impl Throttle {
     pub fn take_slot(&mut self, now_ms: u64) {
         let now_ns = now_ms.saturating_mul(NS_PER_MS);
         let is_on_schedule = now_ns <= self.next_ns().saturating_add(TOLERANCE_NS);
-        // After a pause only whole intervals within the tolerance count, so a low rate begins with one message.
+        // After an idle period, restart the schedule in the past by the tolerance less one interval. That bounds the
+        // first burst, which at a low rate is a single message.
         let restart_ns = now_ns.saturating_sub(TOLERANCE_NS.saturating_sub(self.interval_ns));
         self.last_ns = if is_on_schedule { self.next_ns() } else { restart_ns };
     }

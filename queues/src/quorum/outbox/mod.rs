@@ -1,4 +1,4 @@
-//! The quorum queue at both ends of an [outbox](crate::outbox), from version 5 on.
+//! The quorum queue as the source and as the target of an [outbox](crate::outbox), from version 5 on.
 
 pub(super) mod codec;
 
@@ -140,7 +140,7 @@ impl Queue {
         let empty = Queue::new(self.config.clone());
         let Queue { applied, version, mut outbox, moves, mirror, .. } = std::mem::replace(self, empty);
 
-        // Nobody can back up a deleted queue, and its whole log is about to go.
+        // End the leases of backups: a deleted queue cannot be backed up, and its whole log is about to be removed.
         drop(outbox.end_leases());
         self.outbox = outbox;
         self.moves = moves;
@@ -163,7 +163,8 @@ impl Queue {
     ) -> Reply {
         let Stamped { stamp, enqueue, handling } = publish;
         if self.receipts.contains(*stamp) {
-            // A repeat comes through the session of a new worker, whose sequence has to go on.
+            // The queue has already taken this envelope, and a new outbox worker is resending it. Drop the message but
+            // consume its sequence number, so that the worker's next publish does not look like a gap.
             self.messages.refused(enqueue.message.body_size());
             return match enqueue.origin.and_then(|origin| self.admit(origin, fx)) {
                 None | Some(Reply::NotFound) => Reply::Ok,
@@ -174,7 +175,8 @@ impl Queue {
         let letters_before = self.outbox.next_id();
         let reply = self.enqueue(meta, enqueue, handling.as_ref(), schedule, fx);
 
-        // A full queue that dead-letters the message has taken it. If its source tried again, it would die again.
+        // Also confirm a message that this queue dead-lettered because it is full. After a nack the source would retry,
+        // and each retry would be dead-lettered again.
         let overflowed = self.outbox.next_id() > letters_before;
         if reply == Reply::Ok || overflowed {
             self.receipts.insert(*stamp, meta.ts_ms);
