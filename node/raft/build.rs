@@ -3,7 +3,8 @@
 use std::env;
 use std::error::Error;
 
-// Rebuilds this for another clone: see `.cargo/config.toml`.
+// Reading this variable makes cargo rebuild the script for each clone that shares the target directory. See
+// `.cargo/config.toml`.
 const _: Option<&str> = option_env!("WARREN_CLONE");
 
 const PROTOS: &str = "../../proto/peer";

@@ -1,8 +1,9 @@
-//! One measure of a node's disk, and how it compares with the peers'. It moves leaders and feeds health.
+//! Measures the write latency of a node's disk and compares it with the peers'. The result moves leaders off slow
+//! disks, and feeds the health checks.
 //!
 //! The *latency* is the time of the last synced write, or of one that is still under way if that is longer. It leaves
 //! out the wait for the writer and a generous time for the write's bytes, so load on a healthy disk does not raise it.
-//! Nor does it count against a device that moves many bytes meanwhile, as when the kernel writes its cache back.
+//! A long write is also excused if the device transfers many bytes meanwhile, as when the kernel writes its cache back.
 //! Each node takes a [sample](DiskHealth::sample) for each of its heartbeats, which carries the result to its peers.
 //! Verdicts count samples instead of reading a clock, so that a pause of the process is not blamed on the disk.
 
@@ -119,7 +120,8 @@ impl Verdict {
         match is_bad {
             Some(true) if self.evidence + 1 < needed => self.evidence += 1,
             Some(true) => self.left = RECOVERY_SAMPLES,
-            // A single sample does not clear the evidence, since a peer has a long write now and then too.
+            // A good sample only reduces the evidence. It may look good merely because a peer had a long write at that
+            // moment.
             Some(false) => self.evidence = self.evidence.saturating_sub(2),
             None if self.since_bad > RECOVERY_SAMPLES => self.evidence = 0,
             None => {}
@@ -130,7 +132,8 @@ impl Verdict {
 impl State {
     fn latency_ms(&self, now_ms: u64) -> Option<u64> {
         let running = self.running.iter().map(|from_ms| now_ms.saturating_sub(*from_ms));
-        // A disk that is seldom written still counts as slow from the beginning of its next write.
+        // Use the last write's latency while it is recent, or while another write is running. A slow disk that is
+        // seldom written then counts as slow as soon as its next write begins.
         let last = self.last.filter(|(ended_ms, _)| now_ms <= ended_ms + FRESH_MS || !self.running.is_empty());
         running.chain(self.stalled_ms).chain(last.map(|(_, latency_ms)| latency_ms)).max()
     }
@@ -197,7 +200,8 @@ impl DiskHealth {
 
     /// Compares the disk with the last reports of the reachable peers, and returns this node's. Call it every 100 ms.
     pub fn sample(&self, peers: &[(NodeId, DiskReport)], now_ms: u64) -> DiskReport {
-        // The upper median: while half of the peers are slow too, no other leader would do better.
+        // Compare with the upper median of the peers' latencies. If half of the peers are slow too, moving the leaders
+        // would not help.
         let mut latencies: Vec<u64> = peers.iter().filter_map(|(_, report)| report.latency_ms).collect();
         latencies.sort_unstable();
         let peers_ms = latencies.get(latencies.len() / 2).copied();
@@ -208,7 +212,8 @@ impl DiskHealth {
         let own_ms = latency_ms.map(|ms| ms.min(DiskReport::MAX_LATENCY_MS));
         state.slow_ms = latency_ms.filter(|ms| *ms >= SLOW_MS).unwrap_or(state.slow_ms);
 
-        // Only the time of writing counts against the disk, or one long sync before a lull would condemn it.
+        // Count a slow sample only while a write is running or stalled, and the device is not busy with many bytes.
+        // Otherwise one long sync before an idle period would mark the disk as slow.
         let is_to_blame = (!state.running.is_empty() || state.stalled_ms.is_some()) && now_ms > state.busy_until_ms;
         let is_slow = own_ms.map(|ms| ms >= SLOW_MS).filter(|is_slow| !is_slow || is_to_blame);
         let was_outlier = state.outlier.holds();

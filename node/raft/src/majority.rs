@@ -1,6 +1,7 @@
-//! The one test for whatever takes a voter away: does the group keep a majority that can do its work?
+//! Checks that a group keeps a working majority when a voter is removed or stopped.
 //!
-//! A leader asks it as it proposes a removal, and the checks before a stop ask it of what they have surveyed.
+//! A leader runs this check before it proposes a removal. The checks before a node's stop run it on the replica states
+//! that they have collected.
 
 use warren_proto::ids::NodeId;
 

@@ -1,10 +1,11 @@
 //! What a member with damaged entries asks of the other members' stores. No leader takes part, and no group wakes.
 //!
 //! An entry with one index and term is the same in all logs of a group, with one exception: a member may have *pruned*
-//! an entry below its snapshot to the commands that are still needed. Such a copy serves only a member whose own
-//! snapshot covers the entry too, and which will therefore never apply it or send it to be applied.
+//! an entry below its snapshot to the commands that are still needed. A pruned copy is given only to a member whose own
+//! snapshot covers the entry too. That member will never apply the entry, or send it to be applied.
 //!
-//! A request names the member that it is for. A queue that is mirrored anew has the same group id and another log.
+//! A request names the member that it is for, because the group id is not enough: a queue that is mirrored a second
+//! time has the same group id but a different log.
 
 use bytes::Bytes;
 use prost::Message;
@@ -93,9 +94,11 @@ pub fn answer(store: &dyn Database, request: &[u8]) -> Option<Bytes> {
     let mut reply = Reply::default();
     let mut bytes = 0;
     for wanted in &request.entries {
-        // A failed read has been reported, and this member repairs itself in turn.
+        // Skip an entry that is unreadable here too. The store has reported the damage, which starts this member's own
+        // repair.
         let entry = store.read(group, &[wanted.index]).ok().and_then(|mut read| read.pop().flatten());
-        // The floor is read after the entry, which is pruned only once the floor has passed it.
+        // Read the floor after the entry. Entries are pruned only at or below the floor, so an entry that is still
+        // above it was read whole.
         let is_usable = |entry: &Entry| entry.index <= request.floor || entry.index > store.floor(group);
         if let Some(entry) = entry.filter(|entry| entry.term == wanted.term && is_usable(entry)) {
             bytes += entry.data.len();

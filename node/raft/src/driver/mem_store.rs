@@ -106,7 +106,7 @@ impl MemStore {
         let count = survive.min(inner.pending.len());
         let kept: Vec<_> = inner.pending.drain(..count).collect();
         for (_, writes) in kept {
-            // A write that cannot be applied is a defect that the sync of a live run reports.
+            // Ignore a write that cannot be applied. `sync` reports such a bug in runs without a crash.
             let _ = inner.apply(&writes);
         }
         inner.pending.clear();

@@ -1,8 +1,8 @@
 //! The deterministic half of the Raft host: the groups of one shard, without threads, clocks or sockets.
 //!
 //! A [`Driver`] is told what happens (requests, messages, ticks, writes that became durable) and, when
-//! [polled](Driver::poll), says what is to be done ([`Output`]). Messages whose promise depends on a write stay inside
-//! until that write is reported [durable](Driver::persisted). The same inputs and seed give the same outputs.
+//! [polled](Driver::poll), says what is to be done ([`Output`]). A message that depends on a write, such as a vote, is
+//! held back until that write is reported [durable](Driver::persisted). The same inputs and seed give the same outputs.
 
 mod config;
 mod defects;
@@ -451,7 +451,8 @@ impl<M: StateMachine> Driver<M> {
     pub fn poll(&mut self, out: &mut Output) -> bool {
         out.clear();
 
-        // Each group runs once. One that is marked again waits for the next poll, so that the others' output leaves.
+        // Run each group at most once. A group that gets more work waits for the next poll, so that it cannot delay the
+        // output of the others.
         for _ in 0..self.dirty.len() {
             let Some(slot) = self.dirty.pop_front() else { break };
             let Some(group) = self.groups.get_mut(slot).and_then(Option::as_mut) else { continue };
@@ -479,7 +480,7 @@ impl<M: StateMachine> Driver<M> {
         if !shared.writes.is_empty() {
             let number = shared.number;
             shared.number += 1;
-            // The next round is likely to be like this one, and growing the list would move its large items.
+            // Reserve room for as many writes as this round had, because growing the list would copy its large items.
             let next = Vec::with_capacity(shared.writes.len().min(RESERVED_WRITES));
             let writes: Vec<Write> = std::mem::replace(&mut shared.writes, next);
             let mut writers = std::mem::take(&mut shared.writers);

@@ -91,7 +91,7 @@ impl<M: StateMachine> Driver<M> {
         self.open(spec.group, spec.me, state, HardState::default(), None, (0, 0))?;
         self.shared.write(spec.group, Write::Create(record));
 
-        // Other members may have been created sooner, and have asked for this one's vote already.
+        // Deliver the vote requests that arrived before this member existed, from members that were created sooner.
         let campaign = spec.campaign;
         for (from, message) in self.early.take(spec.group) {
             self.step(from, message);
@@ -240,7 +240,8 @@ impl<M: StateMachine> Driver<M> {
     pub fn close_group(&mut self, group: GroupId) -> bool {
         self.with(group, |group, shared| {
             if group.replica.is_raft_leader() {
-                // Hibernating followers run no election timer, so they would never replace this leader.
+                // Wake the followers. While they hibernate they run no election timer, and would never replace this
+                // leader.
                 wake_members(&group.replica, shared);
             }
         });
@@ -252,7 +253,8 @@ impl<M: StateMachine> Driver<M> {
         self.guarded(slot, |g, shared| g.stop_machine(shared));
         self.index.remove(&group);
         self.groups[slot] = None;
-        // Another group may get the slot before the next tick, and would be ticked twice.
+        // Remove the slot from the awake list now. Another group may get the slot before the next tick, and would be
+        // ticked twice.
         self.awake.retain(|awake| *awake != slot);
         self.free.push(slot);
         self.shared.cache.remove(group);
@@ -309,7 +311,8 @@ fn rebuild<M: StateMachine>(
         state.applied_term = meta.term;
     }
 
-    // A commit index is not synced for its own sake; an applied membership and a snapshot prove what was committed.
+    // The stored commit index may be stale, because a change to it alone is not synced. Raise it to the indexes of the
+    // snapshot and the applied membership, which are known to be committed.
     let floor = state.applied;
     let commit = record.hard_state.commit.max(floor).max(record.membership.index).min(record.last_index.max(floor));
     if !state.supports(state.version) {
@@ -328,8 +331,8 @@ fn rebuild<M: StateMachine>(
         }
         let restored = state.machine.restore(&bytes, meta.index, meta.version, cx);
         restored.map_err(|e| OpenError::Machine(e.to_string()))?;
-        // The live commands must be listed before the replay changes the state. The next start begins at this snapshot
-        // again, and so does a member that receives it.
+        // Tell the store which commands are live now, before the replay changes the state. It must keep all that the
+        // snapshot refers to, because the next restart, and any member that receives the snapshot, start from there.
         store.retain(group, state.machine.live_commands());
     }
 
@@ -348,7 +351,8 @@ fn replay<M: StateMachine>(
 ) -> Result<Option<MachineVersion>, OpenError> {
     while state.applied < commit {
         let entries = match readable_prefix(store, group, state.applied + 1, commit + 1, REPLAY_BYTES) {
-            // Raft hands the rest out again, and the member then waits for the damaged entry.
+            // End the replay at a damaged entry. Raft returns the remaining entries for applying later, and the member
+            // then waits for a repair.
             Err(StoreError::Corrupt(_)) => break,
             read => read?,
         };

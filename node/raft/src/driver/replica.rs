@@ -144,8 +144,8 @@ impl<M: StateMachine> Replica<M> {
         GroupCx {
             group: self.id,
             role: self.role,
-            // A deposed leader may apply entries before its role is updated, and must not speak in its successor's
-            // term.
+            // Give a leader the term in which it was elected. A deposed leader may apply entries before its role is
+            // updated, and must not act under its successor's term.
             term: if self.role == Role::Follower { self.raw.raft.term } else { self.role_term },
             leader: self.leader,
             now_ms: self.now_ms(shared),

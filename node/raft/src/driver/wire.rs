@@ -68,7 +68,8 @@ fn kind_to_wire(t: MessageType) -> Option<RaftMessageKind> {
         MessageType::MsgTimeoutNow => RaftMessageKind::RaftTimeoutNow,
         MessageType::MsgReadIndex => RaftMessageKind::RaftReadIndex,
         MessageType::MsgReadIndexResp => RaftMessageKind::RaftReadIndexResponse,
-        // A snapshot goes by transfer; local messages and forwarded proposals never leave.
+        // These have no wire form. Snapshots have their own transfer protocol, and local messages and forwarded
+        // proposals are never sent.
         MessageType::MsgSnapshot
         | MessageType::MsgHup
         | MessageType::MsgBeat
@@ -176,7 +177,8 @@ pub(crate) fn split_append(message: &mut RaftMessage, max_bytes: usize) -> Optio
 /// Converts a received message for Raft. Returns `None` if it is malformed or of a kind that Raft does not handle.
 pub(crate) fn message_from_wire(m: RaftMessage) -> Option<eraftpb::Message> {
     let kind = kind_from_wire(RaftMessageKind::try_from(m.kind).ok()?)?;
-    // Raft takes a message without a term for one of its own; only a forwarded read request has none.
+    // Refuse a message without a term, which Raft would treat as a local one. Only a forwarded read request has no
+    // term.
     if (m.term == 0) != (kind == MessageType::MsgReadIndex) || m.from_uid == 0 {
         return None;
     }
@@ -199,7 +201,7 @@ pub(crate) fn message_from_wire(m: RaftMessage) -> Option<eraftpb::Message> {
         entries.push(entry_to_raft(entry_from_wire(e)?));
     }
     match kind {
-        // Raft trusts these shapes; what comes from outside is checked here.
+        // Validate the entries of a peer's message here, because Raft assumes that they are well formed.
         MessageType::MsgAppend => {
             let consecutive = entries.iter().zip(1..).all(|(e, n)| m.index.checked_add(n) == Some(e.index));
             if !consecutive {

@@ -1,5 +1,5 @@
-//! Entries that wait for the disk, in mailboxes or for the writer. A follower that is slower than the majority holds no
-//! leader up, so it has to slow its intake down by itself.
+//! Bounds the entries that wait for the disk, in mailboxes or in the writer's queue. A leader does not wait for a
+//! follower that is slower than the majority, so that follower has to limit its own intake.
 
 use std::time::Duration;
 

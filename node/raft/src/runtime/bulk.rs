@@ -50,7 +50,8 @@ impl<M: StateMachine> BulkWorker<M> {
         if let Some(BulkJob { shard, work }) = job {
             let (group, transfer) = work.whose();
             let done = perform(&*self.store, work).unwrap_or_else(|e| WorkDone::Failed(e.to_string()));
-            // A shard that is gone needs no reply; one whose mailbox is full is waited for, off the hot path.
+            // This blocks while the shard's mailbox is full, which is acceptable off the hot path. If the shard has
+            // stopped, the result is dropped.
             self.shards[shard].send(Mail::WorkDone(group, transfer, done));
         }
 

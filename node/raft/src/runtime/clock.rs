@@ -1,7 +1,7 @@
 //! The clocks of a process, or of a simulated host, in ms.
 //!
-//! *Local time* starts at the wall clock and then passes evenly, so setting the wall clock makes no disk seem to stand
-//! still. The entries of all groups carry *cluster time*, which is local time plus an offset that the layer above sets.
+//! *Local time* starts at the wall clock and then passes evenly, so setting the wall clock cannot look like a stalled
+//! disk. The entries of all groups carry *cluster time*, which is local time plus an offset that the layer above sets.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};

@@ -220,7 +220,7 @@ impl<M: StateMachine> Mailbox<M> {
             core.begin();
             combiner.deliver_all(core);
             core.work(false);
-            // The writer or the bulk worker may have been given something.
+            // Wake the simulation's task, because this round may have queued work for the writer or the bulk worker.
             self.shared.wake_task();
 
             let needs_thread = core.needs_thread();
@@ -282,7 +282,8 @@ impl<M: StateMachine> Inbox<M> {
             if matches!(mail, Mail::Wake) {
                 self.shared.is_woken.store(false, Ordering::Release);
             }
-            // Mail in the combiner is older than this one, since none is added while any is queued.
+            // Deliver the combiner's mail first. It is older, because nothing is added to the combiner while mail is
+            // queued for the thread.
             self.deliver_pending(core);
             core.deliver(mail)
         });

@@ -176,8 +176,8 @@ struct Inner<M: StateMachine> {
 
 impl<M: StateMachine> Drop for Inner<M> {
     fn drop(&mut self) {
-        // The threads end by themselves. The timeout is for a shard that reads from a stalled disk, and so empties
-        // no mailbox.
+        // Tell the shards to stop, without joining their threads. The timeout covers a shard that is stuck on a stalled
+        // disk with a full mailbox.
         for mailbox in &self.mailboxes {
             let _ = mailbox.send_timeout(Mail::Stop, Duration::from_secs(1));
         }
@@ -341,7 +341,8 @@ impl<M: StateMachine> Host<M> {
             return Ok(());
         }
 
-        // A removal since the lookup has already woken its waiters, and would never wake this one.
+        // Register the waiter, and then check that the group still exists. If it was removed since the lookup, nothing
+        // would ever wake this waiter.
         let applied = published.wait_applied(index);
         if !self.inner.registry.get(group).is_some_and(|current| Arc::ptr_eq(&current, &published)) {
             return Err(HostError::NoSuchGroup);

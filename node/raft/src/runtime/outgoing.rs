@@ -41,7 +41,8 @@ impl Batcher {
                 }
                 Some(_) => self.0.push(PeerBatch { to, lane, bytes, messages: vec![message] }),
                 None => {
-                    // A message takes hundreds of bytes, so counting is cheaper than growing the list.
+                    // Count the batch's messages to allocate its list once. Each takes hundreds of bytes, so growing
+                    // the list would cost more.
                     let later = rest.as_slice().iter().filter(|next| (next.to, next.lane) == (to, lane)).count();
                     let mut messages = Vec::with_capacity(1 + later);
                     messages.push(message);

@@ -372,7 +372,7 @@ impl<M: StateMachine> Core<M> {
                 let _ = reply.send(self.driver.digest(group));
             }
             Mail::Alone(group, reply) => {
-                // The asker may have gone away.
+                // Ignore a failed reply: the caller may have stopped waiting.
                 let _ = reply.send(self.driver.make_alone(group));
             }
             Mail::Adopt(group, snapshot, reply) => {
@@ -403,12 +403,13 @@ impl<M: StateMachine> Core<M> {
     }
 
     fn dispatch(&mut self, out: &mut Output) {
-        // First to the disk, then to the network: both then work at the same time.
+        // Hand the write to the writer before sending the messages, so that the disk and the network work in parallel.
         if let Some(batch) = out.write.take() {
             crate::failpoint!("raft.before_persist");
             self.last_write = batch.number;
             let charge = self.backlog.charge(batch.writes.iter().map(writer::size).sum());
-            // The writer is gone only when the host is, and then nothing is acknowledged any more either.
+            // The send fails only if the host has stopped. Dropping the write is safe then, because it is never
+            // acknowledged.
             let _ = self.writer.send(PendingWrite { shard: self.number, batch, charge });
         }
         self.message_charges.clear();
@@ -419,7 +420,8 @@ impl<M: StateMachine> Core<M> {
                 let work = refused.into_inner().work;
                 let (group, number) = work.whose();
                 let done = match work {
-                    // Unlike a transfer, the encoding of a snapshot would not be retried, so it is done here.
+                    // The bulk worker could not take the job. Encode the snapshot on this thread, because an encoding,
+                    // unlike a transfer, would not be retried.
                     Work::Encode { state, .. } => WorkDone::Encoded(state.encode()),
                     _ => WorkDone::Failed("too many snapshot transfers".into()),
                 };

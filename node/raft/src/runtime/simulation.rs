@@ -119,7 +119,7 @@ impl<M: StateMachine> Stop for Steps<M> {
     fn stop(&mut self) {
         let Some(mut log) = self.log.take() else { return };
         for shard in self.shards.drain(..) {
-            // A thread, too, delivers the mail that is ahead of the order to stop.
+            // Deliver the waiting mail before stopping, as a shard's real thread would.
             while shard.inbox.has_mail()
                 && shard.core.lock().as_mut().is_some_and(|core| core.round(&shard.inbox, None))
             {}
@@ -166,7 +166,8 @@ impl<M: StateMachine> Shard<M> {
 
 impl<M: StateMachine> Drop for Shard<M> {
     fn drop(&mut self) {
-        // After a crash the core is still there, and mailboxes would keep it alive and work on it in place.
+        // Drop the shard's core explicitly. After a simulated crash the mailboxes would keep it alive, and senders
+        // would go on running its rounds.
         let core = self.core.lock().take();
         drop(core);
         self.inbox.close();

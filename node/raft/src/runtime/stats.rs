@@ -26,7 +26,7 @@ pub struct HostStats {
 /// What a host holds and has under way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RuntimeStats {
-    /// Of all groups together.
+    /// The sums over all groups.
     pub groups: DriverStats,
     /// Bytes of recent entries in memory.
     pub cache_bytes: u64,
@@ -69,7 +69,7 @@ impl<M: StateMachine> Host<M> {
         let waiting_mail = self.inner.mailboxes.iter().map(|m| m.len() as u64).sum();
         for mailbox in &self.inner.mailboxes {
             let (send, receive) = oneshot::channel();
-            // A shard whose mailbox is full has no time for this.
+            // Skip a shard whose mailbox is full, instead of waiting for it.
             if mailbox.try_send(Mail::Stats(send)).is_ok()
                 && let Ok((stats, counted)) = receive.await
             {

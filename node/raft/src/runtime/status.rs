@@ -110,7 +110,8 @@ impl Published {
             changed = true;
         }
 
-        // Pairs with `wait_applied`, which does the same in the opposite order: one of the two sees the other's store.
+        // Store the applied index, and then load the lowest awaited index. `wait_applied` stores and loads them the
+        // other way round, so at least one side sees the other's store and no wake-up is lost.
         self.applied.store(status.applied, Ordering::SeqCst);
         if self.lowest_wait.load(Ordering::SeqCst) <= status.applied {
             self.wake(status.applied);

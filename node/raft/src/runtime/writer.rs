@@ -1,4 +1,5 @@
-//! The log's writer. It does group commit: all that the shards handed over during one sync shares the next.
+//! The log's writer. It does group commit: all writes that the shards submit during one sync are made durable together
+//! by the next sync.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -77,7 +78,7 @@ pub(super) struct Writer {
     /// Emptied after each write; their buffers are kept.
     writes: Vec<Write>,
     charges: Vec<Charge>,
-    /// Of each shard, the last batch in this write.
+    /// For each shard, the number of its last batch in this write.
     newest: Vec<Option<u64>>,
 }
 
@@ -172,7 +173,7 @@ pub(super) fn size(write: &Write) -> usize {
     match write {
         Write::Append(_, entries) => entries.iter().map(|e| e.data.len() + 64).sum(),
         Write::Snapshot(_, _, state) | Write::Install(_, _, state, _) => state.len(),
-        // The blocks are the machine's memory, and most of them are on disk already.
+        // Do not count the blocks: they share their memory with the state machine, and most are on disk already.
         Write::SplitSnapshot(_, _, state) => state.rest().len(),
         Write::Create(_) | Write::HardState(..) | Write::Membership(..) | Write::Delete(_) => 64,
     }

@@ -148,7 +148,8 @@ impl Blobs {
                     let large = entries.iter().filter(|entry| entry.data.len() >= MIN_BLOB_BYTES);
                     selected.entry(*group).or_default().extend(large);
                 }
-                // A successor of the group may have other entries under the same index and term.
+                // Write no blobs for a group that this batch deletes. A new group with the same id may have different
+                // entries under the same index and term.
                 Write::Delete(group) => {
                     wanted.remove(group);
                     selected.remove(group);
@@ -177,7 +178,7 @@ impl Blobs {
 
         if sync {
             SYNCS.time(|| file.sync_data())?;
-            // A new file's name has to be durable too.
+            // Sync the directory of a new file, so that the file's name is durable too.
             if start == 0 {
                 SYNCS.time(|| self.open_directory.sync_all())?;
             }

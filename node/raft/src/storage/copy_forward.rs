@@ -47,7 +47,8 @@ impl RocksStore {
 
         let mut survey = Survey::new(self);
         let blob_bytes = |first: u32, last: u32| self.shared.catalog.lock().file_bytes(first..=last);
-        // The counts miss what died before a restart closed the segment, yet a blob file still holds it.
+        // Treat every segment with a blob file as a candidate. If a restart closed the segment, its counts omit the
+        // entries that were dead by then, but the blob file still holds them.
         let may_hold_dead = |(number, segment): &(u32, Segment)| {
             segment.alive < segment.entries || survey.listed_bytes(*number) > 0 || blob_bytes(*number, *number) > 0
         };
@@ -74,8 +75,9 @@ impl RocksStore {
             }
         }
 
-        // Counts of entries say nothing of bytes. Without a bound on the size, a backlog of large messages beside a
-        // busy queue of small ones would be copied again and again.
+        // When there are many segments, also copy those whose entries are mostly dead by count, but only if they are
+        // small. Otherwise a backlog of large messages beside a busy queue of small ones would be copied again and
+        // again.
         let many = self.writer.lock().segments.len() > MANY_SEGMENTS;
         let usual = self.config.segment_bytes.min(self.config.short_segment_bytes).min(self.space.max_segment());
         let small = MIN_SPARSE_BYTES.max((usual / SMALL_FRACTION) as u64);
@@ -109,7 +111,7 @@ impl RocksStore {
             return Ok(false);
         }
 
-        // Whole entries first, since their sizes are known without reading them.
+        // First compare the size of the alive entries with the limit, because that size is known without reading them.
         if files.blob_bytes > 0 || segments.clone().map(|(_, s)| s.alive).sum::<u64>() < files.entries {
             let alive = segments.clone().map(|(number, segment)| self.alive_bytes(*number, segment));
             if alive.sum::<Result<u64, _>>()? < limit {
@@ -120,7 +122,7 @@ impl RocksStore {
             return Ok(false);
         }
 
-        // Then the live commands alone, which may have to be read.
+        // Then count only the live commands within those entries, which may require reading them.
         for (number, segment) in segments {
             let Some(live) = survey.live_bytes(*number, segment.alive, limit)? else { return Ok(false) };
             limit -= live;
@@ -145,7 +147,8 @@ impl RocksStore {
     pub(super) fn entry_bytes(&self, number: u32, above: impl Fn(GroupId, &Index) -> u64) -> Result<u64, StoreError> {
         let indexes: Vec<_> = self.groups.read().iter().map(|(group, index)| (*group, index.clone())).collect();
         let here = |run: &&Run| run.segment == number;
-        // In files with shortened index keys, the bare prefix stands for the block before the entry.
+        // Append a zero byte to the prefix. In files with shortened index keys, the bare prefix would select the block
+        // before the entry.
         let key = |group, index| [keys::entries_from(number, group, index), vec![0]].concat();
 
         let mut bounds = Vec::new();
@@ -255,7 +258,8 @@ fn copy_run(
         }
     }
 
-    // A scan skips what is missing. Relocating the run all the same would hide that loss.
+    // Check that every alive entry was read. A scan silently skips missing entries, and relocating the run would hide
+    // their loss.
     let done = if *bytes >= COPY_BATCH { entries.last().map_or(run.last, |e| e.index) } else { run.last };
     if index.alive_in(&Run { last: done, ..run }) != entries.len() as u64 {
         let missing = format_args!("group {group}: entries of segment {segment} are missing");

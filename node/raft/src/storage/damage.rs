@@ -55,7 +55,8 @@ impl RocksStore {
                 break;
             }
 
-            // A scan, so that whatever would stop a follower's catch-up or a copy forward counts as damage.
+            // Verify with a scan, as a follower's catch-up and a copy forward read, so that whatever would stop them
+            // counts as damage.
             verified.bytes += SEEK_BYTES;
             let mut is_spent = false;
             let scanned = self.scan_values(group, &run, run.first, run.last, |key, value| {
@@ -80,7 +81,8 @@ impl RocksStore {
         }
 
         if !failed.is_empty() {
-            // An entry may have died or moved meanwhile. The batch that did so publishes its index before it unlocks.
+            // Ignore failures of entries that have died or moved meanwhile. Wait for the writer's lock first, because a
+            // batch publishes its index before it releases that lock.
             drop(self.writer.lock());
             let index = self.index(group);
             failed.retain(|(key, _)| index.as_ref().is_some_and(|index| index.holds(key)));
@@ -101,7 +103,8 @@ impl RocksStore {
 
         let mut replaced = 0;
         self.in_batch(|store, batch| {
-            // Checked under the writer's lock. A later member of this group may have another log.
+            // Check under the writer's lock that the copies are still for this member. A member that has replaced it
+            // may have a different log.
             if store.member(group) != Some(member) {
                 return Ok(());
             }

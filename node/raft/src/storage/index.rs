@@ -222,7 +222,7 @@ impl Staging {
             self.runs.insert(at, run);
         }
 
-        // It may also have closed the gap to the run before it.
+        // Merge the run with the previous one if they are now adjacent.
         if at > 0 && self.runs[at - 1].continues(&self.runs[at]) {
             self.runs[at - 1].last = self.runs[at].last;
             self.runs.remove(at);

@@ -200,7 +200,7 @@ impl RocksStore {
         let path = path.as_ref();
         let lock = lock(path)?;
 
-        // Asked before RocksDB opens, which creates a new log file.
+        // Check for a missing write-ahead log before opening RocksDB, which creates a new one.
         let mut lost_writes = lacks_wal(path);
         let opened = open_database(path, &config).inspect(|db| {
             lost_writes |= wal_loss::take_stop(path).is_some_and(|stopped| db.latest_sequence_number() < stopped);
@@ -318,7 +318,8 @@ impl RocksStore {
             if errors.unwrap_or(0) > 0 {
                 let mut why = "a background flush or compaction failed".to_owned();
                 if let Some(corruption) = self.corruption_of_small_families() {
-                    // Without the marker, the node would start and then fail in the same compaction, again and again.
+                    // Record the corruption in a marker file. Without the marker, the node would start and then fail in
+                    // the same compaction, again and again.
                     let marked = fs::write(self.path.join(CORRUPTED), &corruption);
                     why = format!("{why}: {corruption}");
                     if let Err(error) = marked {

@@ -23,7 +23,8 @@ const ARENA_STEP: usize = 256 << 10;
 const SMALL_FLUSH_LIMIT: usize = 1 << 30;
 
 pub(super) fn database(config: &StoreConfig) -> Result<Options, StoreError> {
-    // Preallocated WAL files would hold as much disk as a full memtable, idle or not.
+    // Turn off RocksDB's preallocation, with which a WAL file would take as much disk as a full memtable even on an
+    // idle node.
     let mut options = Options::default()
         .get_options_from_string("allow_fallocate=false")
         .map_err(|e| StoreError::Write(e.to_string()))?;
@@ -45,11 +46,12 @@ pub(super) fn database(config: &StoreConfig) -> Result<Options, StoreError> {
     let open_files = OPEN_FILES.min(warren_net::reserved_descriptors() / 8);
     options.set_max_open_files(open_files as i32);
     if open_files < OPEN_FILES {
-        // Each of the cache's shards rounds its share up.
+        // Use only two shards for a small table cache. Each shard rounds its share of the open files up, so many shards
+        // would exceed the limit.
         options.set_table_cache_num_shard_bits(1);
     }
 
-    // Most backlogs are consumed in order, page by page, which is slow unless the kernel reads ahead.
+    // Leave the kernel's read-ahead on, because most backlogs are consumed in order, page by page.
     options.set_advise_random_on_open(false);
     options.set_max_background_jobs(config.background_jobs);
     options.set_bytes_per_sync(1 << 20);
@@ -73,7 +75,8 @@ pub(super) fn families(config: &StoreConfig) -> Result<Vec<ColumnFamilyDescripto
         table
     };
 
-    // Reading a message reads whole blocks, also of a file's index, and in a long backlog none of them is cached.
+    // Keep data and index blocks small. Reading one message reads whole blocks of both kinds, and in a long backlog
+    // none of them is cached.
     let mut log_table = table(4 << 10);
     log_table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     log_table.set_metadata_block_size(2 << 10);
@@ -82,14 +85,15 @@ pub(super) fn families(config: &StoreConfig) -> Result<Vec<ColumnFamilyDescripto
 
     let mut log = Options::default();
     log.set_block_based_table_factory(&log_table);
-    // A block ends before a value that would overfill it, so that a small message is never read with a large one.
-    // A shortened index key would make the size of a range miss its last block, which may be a whole large entry.
+    // A block ends before a value that would overfill it, so that a small message is never read with a large one. Index
+    // keys are not shortened, or the estimated size of a range would miss its last block, which may be a whole large
+    // entry.
     let mut log = log
         .get_options_from_string("block_based_table_factory={block_size_deviation=99;index_shortening=kNoShortening}")
         .map_err(|e| StoreError::Write(e.to_string()))?;
 
     log.set_arena_block_size(ARENA_STEP);
-    // The store itself decides when a memtable ends: when the segment does. RocksDB never gets there first.
+    // Make the write buffer so large that RocksDB never flushes by itself. The store flushes when it closes a segment.
     log.set_write_buffer_size(config.segment_bytes.saturating_mul(4).clamp(1 << 30, 4 << 30));
     log.set_max_write_buffer_number(3);
     log.set_disable_auto_compactions(true);
@@ -118,7 +122,7 @@ pub(super) fn families(config: &StoreConfig) -> Result<Vec<ColumnFamilyDescripto
         ColumnFamilyDescriptor::new(LOG, with_insert_hints(log, GROUP_PREFIX)?),
         ColumnFamilyDescriptor::new(META, with_insert_hints(small(DBCompressionType::None), GROUP_KEY)?),
         ColumnFamilyDescriptor::new(SNAP, small(DBCompressionType::Lz4)),
-        // RocksDB insists on it; nothing is written there.
+        // RocksDB requires the default column family. Nothing is written to it.
         ColumnFamilyDescriptor::new("default", small(DBCompressionType::None)),
     ])
 }

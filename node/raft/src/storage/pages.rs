@@ -178,7 +178,7 @@ impl<'a> PageReader<'a> {
         self.batch_of(all)
     }
 
-    /// The same, [pruned](crate::live_commands::prune) to the commands at strictly ascending positions.
+    /// Reads the batch, [pruned](crate::live_commands::prune) to the commands at strictly ascending positions.
     pub fn batch_of(mut self, positions: impl Iterator<Item = u16>) -> Result<Option<Bytes>, StoreError> {
         let mut builder = BatchBuilder::new(MachineVersion(0));
         for position in positions {
@@ -200,13 +200,14 @@ impl<'a> PageReader<'a> {
             return self.append_from_page(position, out).map(|()| true);
         }
 
-        // The pages that begin with the command, or else the last that begins before it.
+        // Find the pages that begin with this command. If there are none, the command is in the last page that begins
+        // before it.
         let end = self.firsts.partition_point(|first| *first <= position);
         let start = self.firsts.partition_point(|first| *first < position).min(end - 1);
         for number in start..end {
             let Some(page) = (self.fetch)(number as u32)? else { return Ok(false) };
             if number == start && end - start > 1 {
-                // Growing step by step would hold a huge command twice.
+                // Reserve the whole size at once, because growing the buffer would briefly hold a huge command twice.
                 out.reserve((end - start) * page.len());
             }
             self.rest = page.into();

@@ -1,5 +1,5 @@
-//! Setting a group's data aside: all rows of it that can be read, as they are, in a file of their own. The file is
-//! described in `docs/storage-format.md`.
+//! Quarantines a group: copies all of its readable rows, unchanged, into a file of their own. The file is described in
+//! `docs/storage-format.md`.
 
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -41,12 +41,12 @@ impl RocksStore {
         directory: &Path,
         has_room: &dyn Fn() -> bool,
     ) -> Result<Quarantined, StoreError> {
-        // Entries that are moved to another segment meanwhile would be missed.
+        // Block the upkeep during the copy, which would miss entries that move to another segment.
         let _no_upkeep = self.upkeep.lock();
 
         let now = warren_env::time::wall().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
         let file = directory.join(format!("group-{:016x}-{now}.{EXTENSION}", group.0));
-        // One name for all attempts: what a crash left of one is overwritten by the next.
+        // All attempts use the same temporary name, so that a partial file left by a crash is overwritten.
         let part = directory.join(format!("group-{:016x}.part", group.0));
 
         let written = self.write_rows(group, directory, &part, has_room).and_then(|counts| {
@@ -57,7 +57,7 @@ impl RocksStore {
         match written {
             Ok((rows, unreadable)) => Ok(Quarantined { file, rows, unreadable }),
             Err(error) => {
-                // A disk that is full needs the room.
+                // Delete the partial file, because the disk may be full.
                 let _ = fs::remove_file(&part);
                 Err(StoreError::Write(format!("{}: {error}", file.display())))
             }
@@ -114,7 +114,7 @@ impl RocksStore {
         for run in runs {
             let mut next = run.first;
             let mut skipped = 0;
-            // Behind a block that cannot be read others may be readable.
+            // Continue after an unreadable block, because later blocks may be intact.
             while next <= run.last && skipped < MAX_SKIPPED {
                 let range = |from| keys::entries_from(run.segment, group, from);
                 match self.rows_between(keys::LOG, (range(next), range(run.last + 1)), out)? {
@@ -167,7 +167,7 @@ impl RocksStore {
                     Err(error @ StoreError::Read(_)) => return Err(io::Error::other(error)),
                     Ok(None) | Err(_) => out.unreadable += 1,
                 },
-                // Left to `rows_of_shared_blobs`.
+                // Skip pointers into shared blob files. `rows_of_shared_blobs` copies those entries.
                 None if entry_key.is_some() && shared::Pointer::parse(value).is_some() => {}
                 None => out.add(family, key, value)?,
             }
@@ -222,7 +222,7 @@ impl Rows<'_> {
 
         let mut row = Vec::with_capacity(13 + key.len() + value.len());
         row.push(family);
-        // Keys are short, and no value is longer than a batch.
+        // Both lengths fit into 32 bits: keys are short, and no value is longer than a batch.
         row.extend_from_slice(&(key.len() as u32).to_le_bytes());
         row.extend_from_slice(&(value.len() as u32).to_le_bytes());
         row.extend_from_slice(key);

@@ -136,8 +136,9 @@ impl RocksStore {
         let mut found = None;
         while let Some((key, value)) = iterator.item() {
             if let Some(entry) = split::entry_of_part(key) {
-                // Stepping through the parts would read them a second time. A staged entry with the same index and term
-                // sorts among them, so they are skipped only once the run's own was found.
+                // Seek past the parts of an entry, because stepping through them would read them a second time. Do so
+                // only after this run's entry was found: a staged entry with the same index and term sorts among the
+                // parts.
                 if found == Some(entry.index) {
                     iterator.seek(keys::entries_from(run.segment, group, entry.index + 1));
                 } else {
@@ -147,7 +148,7 @@ impl RocksStore {
             }
 
             let key = EntryKey::parse(key).ok_or_else(|| corrupt("an entry's key has the wrong length"))?;
-            // Entries that were superseded after their segment closed have keys too.
+            // Take only the keys of this run. A closed segment also has the keys of entries that were superseded later.
             if key.term == run.term && key.staged == run.staged {
                 if !take(&key, value)? || key.index == last {
                     return Ok(());

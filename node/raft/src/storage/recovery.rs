@@ -153,7 +153,8 @@ fn read_rows(
                 return Err(corrupt(format_args!("group {group}: invalid row in segment {segment}")));
             }
             let run = Run { first: run.first, last: run.last, term: run.term, segment, staged: run.staged };
-            // A row that the index forgets would outlast the group's deletion, and add its entries to the next member.
+            // Rewrite the row if this run is left out of the index. Otherwise the row would survive the group's
+            // deletion, and add its entries to the group's next member on this node.
             if is_in_log(index, &run) && index.alive_in(&run) > 0 {
                 index.runs.push(run);
             } else if stale.last() != Some(&(segment, group)) {
@@ -251,7 +252,7 @@ fn sort_and_check(group: GroupId, index: &mut Index) -> Result<(), StoreError> {
     }
     index.join();
 
-    // A gap below it loses messages but leaves Raft intact, so it is only reported.
+    // A gap below the floor loses messages but leaves Raft intact, so it is only reported.
     let live = super::ranges::count(&index.live, 1, index.floor);
     let found =
         index.runs.iter().map(|r| super::ranges::count(&index.live, r.first, r.last.min(index.floor))).sum::<u64>();
@@ -283,7 +284,7 @@ fn write_rows(
         }
     };
 
-    // Stale rows first: a segment that is closed now may have had some.
+    // Rewrite the stale rows first, because some may belong to the segment that is closed below.
     stale.iter().for_each(|(segment, group)| row(&mut batch, *segment, *group));
     if let Some(segment) = scanned {
         let count = segments.get(&segment).copied().unwrap_or_default();

@@ -96,7 +96,7 @@ impl Salvage {
             }
         }
 
-        // The blob lists make up for pointers in corrupt blocks.
+        // Also read the blob lists, which repeat pointers that may have been lost in corrupt blocks.
         let mut pointers = FxHashMap::default();
         let listed = recovery::for_each_blob(&db, |shared::Blob { key, pointer }| {
             let known = logs.entry(key.group).or_default().entry(key.index).or_insert(key);
@@ -184,7 +184,8 @@ impl Salvage {
         let mut term = snapshot.term;
         let keys = self.logs.get(&group).into_iter().flat_map(BTreeMap::values);
         for key in keys.filter(|key| key.index > snapshot.index && key.staged == 0) {
-            // A closed segment keeps the end of a log that a later leader replaced by a shorter one.
+            // The log ends where the term falls. The remaining keys are entries that a later leader truncated, which a
+            // closed segment still holds.
             if key.term < term {
                 break;
             }

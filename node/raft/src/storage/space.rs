@@ -77,7 +77,8 @@ impl Space {
 impl RocksStore {
     /// Measures the [`Space`] anew, and returns what the store has yet to write.
     pub(super) fn measure_space(&self) -> u64 {
-        // RocksDB compacts the small families when it sees fit, which copies them.
+        // Reserve space for flushing the memtables, and for a second copy of the small families, which RocksDB may
+        // compact at any time.
         let unwritten = self.sum_of(properties::CUR_SIZE_ALL_MEM_TABLES, &[LOG, META, SNAP])
             + self.sum_of(properties::TOTAL_SST_FILES_SIZE, &[META, SNAP]);
         if let Ok(free) = warren_files::free_space(&self.path) {

@@ -1,4 +1,5 @@
-//! Entries that are alive for only some of their commands: how much of a segment they need, and reading only that.
+//! Handles entries of which only some commands are still needed: measures how much of a segment those commands take,
+//! and reads only them.
 //!
 //! Nothing here is stored. The driver [lists](crate::log_store::LogStore::retain) a group's live commands after each
 //! snapshot and at each start, and without a list all entries stay whole.
@@ -91,7 +92,8 @@ impl Liveness {
     }
 }
 
-/// The lists as one round of upkeep sees them. It only chooses what to copy, so it may be out of date.
+/// The groups' lists of live commands, as one round of upkeep sees them. They may be out of date, because they serve
+/// only to choose which segments to copy.
 pub(super) struct Survey<'a> {
     store: &'a RocksStore,
     lists: FxHashMap<GroupId, Arc<List>>,
@@ -157,7 +159,8 @@ impl<'a> Survey<'a> {
             for run in index.runs.iter().filter(|run| run.segment == segment) {
                 for range in ranges::within(&index.live, run.first, run.last) {
                     let part = Run { first: *range.start(), last: *range.end(), ..*run };
-                    // What cannot be read counts for nothing. If that leads to a copy, the copy reports it.
+                    // Count unreadable entries as zero bytes. If the segment is copied as a result, the copy reports
+                    // the damage.
                     let _ = self.store.scan_pruned(group, &index, &part, |entry, read| {
                         self.budget = self.budget.saturating_sub(read);
                         bytes += stored_size(&entry);
@@ -188,7 +191,8 @@ impl RocksStore {
         let list = self.liveness.lists.lock().get(&group).cloned();
         let list = list.filter(|_| self.may_page());
         self.scan_values(group, run, run.first, run.last, |key, value| {
-            // Above the floor an entry may yet be replayed, or sent to a follower that applies it.
+            // Prune only entries at or below the floor. A later entry may still be replayed, or sent to a follower that
+            // applies it.
             let list = list.as_ref().filter(|_| key.index <= index.floor);
             let positions = list.map(|list| list.commands.positions(key.index)).unwrap_or_default();
             Ok(self.load_pruned(key, value, &positions)?.is_none_or(|(entry, read)| take(entry, read as u64)))

@@ -2,8 +2,8 @@
 //! entry.
 //!
 //! RocksDB copies a value once into the write batch, twice more to flush it and once to read it, each time as a whole.
-//! So the parts of a huge entry are written first, and count for nothing until its own key follows. They go with their
-//! segment.
+//! So the parts of a huge entry are written first, and are ignored until the entry's own key is written. They are
+//! deleted with their segment.
 
 use bytes::{BufMut, Bytes};
 use rocksdb::{ReadOptions, WriteBatch};

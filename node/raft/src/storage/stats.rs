@@ -42,7 +42,7 @@ impl RocksStore {
     /// What a group has written to the open segment, what the table files with its alive entries hold of it, and its
     /// alive records in the shared blob files of closed segments.
     pub(super) fn read_stored_bytes(&self, groups: &[GroupId]) -> Vec<u64> {
-        // Behind a stalled write, what is only in the write-ahead log goes uncounted.
+        // If a stalled write holds the lock, give up and leave out the bytes that are only in the write-ahead log.
         let (open, open_bytes) = match self.writer.try_lock_for(STORED_BYTES_WAIT) {
             Some(writer) => (writer.open, writer.open_bytes.clone()),
             None => (u32::MAX, Default::default()),

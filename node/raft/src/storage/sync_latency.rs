@@ -1,8 +1,8 @@
 //! Estimates how long the disk takes for a sync that has next to nothing to write.
 //!
-//! Only small batches are timed, and the estimate is the least of the recent samples. The rest is transfer and queueing,
-//! so a window that followed it would feed its own growth. A flood gives samples too: its entries go to blob files, and
-//! its batches have only their pointers.
+//! Only small batches are timed, and the estimate is the minimum of the recent samples. Any time above that is transfer
+//! and queueing. A window sized by that time would cause more queueing, and so keep growing. Heavy traffic yields
+//! samples too, because its entries go to blob files and its batches hold only pointers.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicUsize};

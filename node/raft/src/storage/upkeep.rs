@@ -59,14 +59,15 @@ impl RocksStore {
         self.check_failed(&mut writer)?;
 
         let (since, then) = writer.idle_mark;
-        // Otherwise a huge entry would stay in memory until the next write.
+        // Close an overfull segment at once. Otherwise a huge entry would stay in memory until the next write.
         let overfull = writer.unflushed >= writer.segment_limit(&self.config, &self.space).saturating_add(OVERFULL);
         if !overfull && since.elapsed() < self.config.idle_close {
             return Ok(false);
         }
 
         let grown = writer.unflushed.saturating_sub(then);
-        // The count has fallen only if a segment filled up in between.
+        // The store is also busy if the unflushed bytes have fallen, because a segment has then filled up since the
+        // last check.
         let busy = writer.unflushed < then || grown > IDLE_GROWTH;
         writer.idle_mark = (Instant::now(), writer.unflushed);
         if !overfull && (busy || writer.unflushed < MIN_IDLE_CLOSE_BYTES) {
@@ -118,8 +119,8 @@ impl RocksStore {
             closed.filter(|(_, s)| !s.settled).map(|(n, _)| *n).collect()
         };
 
-        // Counted after the list was made. A segment that closes in between then delays another by a round, but no
-        // unflushed segment is taken for flushed.
+        // Count the unflushed memtables after listing the segments. If a segment closes in between, another one is
+        // settled a round late, but an unflushed segment is never mistaken for a flushed one.
         let waiting = usize::try_from(self.unflushed_memtables()?).unwrap_or(usize::MAX);
         let flushed = unsettled.len().saturating_sub(waiting);
 
@@ -153,7 +154,7 @@ impl RocksStore {
             })?;
         }
 
-        // The records go before the files, so a crash can leave a file without records but never the reverse.
+        // Delete the records before the files, so a crash can leave a file without records but never the reverse.
         self.commit(&mut writer, batch)?;
         for number in &dead {
             writer.segments.remove(number);
@@ -186,7 +187,7 @@ impl RocksStore {
                     continue;
                 };
                 if level == 0 {
-                    // Files cannot be dropped from level 0.
+                    // Compact the file into level 1 first, because RocksDB does not drop files from level 0.
                     self.compact(first, last)?;
                 }
                 let from = keys::segment_start(first);
@@ -199,7 +200,8 @@ impl RocksStore {
 
     /// Deletes the blob files of closed segments that hold no alive entry, whatever the table files hold.
     fn sweep_blobs(&self) -> Result<(), StoreError> {
-        // Indexes are published under this lock, so they list all that was written below `open`.
+        // Read `open` under the writer's lock. Indexes are published under that lock, so they then list every entry of
+        // the earlier segments.
         let mut writer = self.writer.lock();
         self.check_failed(&mut writer)?;
         let open = writer.open;

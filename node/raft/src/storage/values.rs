@@ -1,4 +1,4 @@
-//! Values of the three column families: a version byte, then what it says. A reader refuses versions it does not know.
+//! Values of the three column families: a version byte, then the content. A reader refuses versions it does not know.
 
 use std::ops::RangeInclusive;
 

@@ -55,7 +55,7 @@ impl Room {
 
     /// Appends zeroes to the newest log file of a database. The next sync covers them.
     pub fn make(&mut self, database: &Path) -> io::Result<()> {
-        // Set first, so that a failure is not retried with each write.
+        // Count the room before writing it, so that a failure is not retried with each write.
         self.left = self.written.clamp(MIN_ROOM, MAX_ROOM);
 
         // RocksDB may have begun another file by itself, and deleted this one.
@@ -66,8 +66,8 @@ impl Room {
         }
 
         match &mut self.file {
-            // Page by page: the kernel may cache one large write as one large page, which each sync would write as a
-            // whole.
+            // Write page by page: the kernel may cache one large write as one large page, which each sync would write
+            // as a whole.
             Some(file) => (0..self.left / PAGE).try_for_each(|_| file.write_all(&[0; PAGE])),
             None => Ok(()),
         }

@@ -1,10 +1,10 @@
 //! Verifies the write-ahead log before RocksDB replays it.
 //!
-//! A power cut leaves a torn last record: the file had grown, and not all of its pages were written. Nothing in it was
-//! acknowledged, and it is cut off. Anything else is corruption, and RocksDB does not find all of it: a length that
-//! reaches beyond the end of the file, or a page of zeroes, makes it drop acknowledged records without a word. And it
-//! takes a last record of full length with a wrong checksum for corruption. So every file is read here first. A torn
-//! record is told from corruption by what follows: behind a torn record no other begins.
+//! A power cut can leave a torn last record: the file has grown, but not all of its pages were written. Such a record
+//! was never acknowledged, and is cut off. Any other damage is corruption. RocksDB confuses the two. It silently drops
+//! acknowledged records after a page of zeroes, or after a length that reaches beyond the end of the file. It also
+//! reports a torn record of full length as corruption. So this module reads every file first, and counts a bad record
+//! as torn only if no other record begins after it.
 //!
 //! The format is RocksDB's: blocks of 32 KiB; in them fragments of checksum (masked CRC-32C of type and payload, u32),
 //! length (u16) and type (u8), little-endian, and payload; a record is one full fragment, or a first, middles and a
@@ -40,7 +40,8 @@ pub(super) fn check(database: &Path) -> io::Result<Option<Corruption>> {
         let (tail, batches) = read(&file)?;
         match tail {
             Tail::Whole => {}
-            // Zeroes are room, rather than lost records, if the sequence numbers go on without a gap.
+            // Trailing zeroes are preallocated space, rather than lost records, if the sequence numbers go on without a
+            // gap.
             Tail::Room(end) if next.is_none_or(|next| next <= batches.end) => cuts.push((file, end)),
             Tail::Torn(end) if newest => {
                 tracing::warn!(file = %file.display(), end, "truncating torn record at the end of the log");
@@ -203,10 +204,10 @@ impl Scan {
                     match kind {
                         MIDDLE if self.torn && !self.ended => {}
                         LAST if self.torn && !self.ended => self.ended = true,
-                        // The beginning of another record.
+                        // Another record begins after the bad one, so this is corruption and not a torn write.
                         _ if self.torn => self.corrupted = true,
                         FIRST | MIDDLE => {}
-                        // Anything else is complete by itself.
+                        // Any other type of fragment completes a record.
                         _ => self.whole = self.at + align(end) as u64,
                     }
                     at = align(end);
@@ -285,7 +286,7 @@ pub(super) fn scripted(script: &[u8]) -> (Vec<u8>, Option<Tail>) {
         let room = BLOCK - begin % BLOCK - HEADER;
         let length = usize::from(u16::from_le_bytes([fragment[1], fragment[2]])).min(room);
         let kind = fragment[0] % 6;
-        // No header begins in this, so that the search for other records is quick.
+        // Fill the payload with bytes that cannot look like a header, so that the search for later records is quick.
         put(&mut log, kind, &vec![0xff; length]);
         if !matches!(kind, FIRST | MIDDLE) {
             whole = log.len();

@@ -36,7 +36,8 @@ pub(crate) struct PeerIdentity {
 /// Who is at the other end.
 #[derive(Debug, Clone)]
 pub(crate) enum AuthState {
-    /// It has not passed the challenge. After its hello, this holds what its proof has to cover.
+    /// The dialer has not passed the challenge. Once it has sent its hello, this holds the messages that its proof has
+    /// to cover.
     Unauthenticated(Option<Box<(Hello, Nonce)>>),
     /// The command line over TCP, which knows the secret but is no node.
     Client,

@@ -189,7 +189,7 @@ pub(super) async fn over<F: Future<Output = Result<TcpStream, DialError>>>(
     let mut client = connect_over(socket, format!("http://{address}"), keepalive).await?;
     let mut handshake = Ok(Err(DialError::AuthenticationFailed("there is no secret".into())));
     for secret in secrets {
-        // A wrong proof uses up its challenge, but leaves the connection open for another.
+        // Try each secret on the same connection. A wrong proof uses up its challenge, but the connection stays open.
         handshake = timeout(me.handshake_time(HANDSHAKE_TIME), challenge(&mut client, secret, me)).await;
         if !matches!(handshake, Ok(Err(DialError::AuthenticationFailed(_)))) {
             break;

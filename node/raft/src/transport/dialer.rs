@@ -46,7 +46,7 @@ const PROBES: usize = 3;
 /// The same refusal of the same peer is logged this often.
 const REPEAT_LOG: Duration = Duration::from_secs(30);
 
-/// One known peer: where it is, and what waits for it.
+/// A known peer: its address, and the frames that wait to be sent to it.
 pub(crate) struct RemotePeer {
     pub node: NodeId,
     pub name: String,
@@ -238,7 +238,8 @@ impl LaneDialer {
             if self.lane == Lane::Control && self.remote.route.send_replace(None).is_some() {
                 self.remote.replies.lock().at = None;
                 broke_at = (began.elapsed() > BACKOFF_MAX).then(Instant::now);
-                // The connection for calls took the same route. Calls in progress keep it.
+                // Forget the connection for calls too, because it used the same route. Calls in progress keep their own
+                // handle to it.
                 *self.remote.calls.lock().await = None;
             }
             if self.outbox().detach() {
@@ -322,7 +323,7 @@ impl LaneDialer {
             Err(error) => error,
         };
         match error {
-            // The peer has replied, and would say the same on any route.
+            // Do not look for a relay: the peer was reached, and would refuse this node on any route.
             DialError::AuthenticationFailed(_) | DialError::Incompatible(_) => return Err(error),
             // The refusal is reported before the search for a relay, which keeps the failover after a crash quick. The
             // search still follows, because the refusal may come from a firewall.

@@ -1,8 +1,8 @@
 //! Refuses a second process of a peer, such as one that was started on a copy of its data directory.
 //!
 //! Two processes with one identity would vote twice, and take the lanes from each other. A node that has restarted
-//! looks the same at first, except that its old process falls silent. So a newcomer is put off while the old process is
-//! heard, and is a duplicate if that one goes on beating.
+//! looks the same at first, except that its old process falls silent. So the new process has to wait while the old one,
+//! the *incumbent*, is still heard. It is refused as a duplicate if the incumbent keeps sending heartbeats.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -59,7 +59,7 @@ impl Contender {
         self.last_attempt = now;
         match incumbent {
             Incumbent::None => Verdict::Admit,
-            // A known duplicate must not slip in while the incumbent pauses.
+            // Keep refusing a known duplicate, even if the incumbent is silent for a while.
             _ if self.is_duplicate => Verdict::Refuse,
             Incumbent::Silent(silence) if silence < OVERLAP => Verdict::Wait,
             Incumbent::Silent(_) | Incumbent::Disconnected => Verdict::Admit,

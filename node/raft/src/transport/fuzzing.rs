@@ -1,4 +1,4 @@
-//! What the fuzz targets in `node/raft/fuzz` check of private code.
+//! Entry points that let the fuzz targets in `node/raft/fuzz` reach private code.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -16,7 +16,7 @@ const FRAGMENT_UNIT: usize = 256 << 10;
 /// The frames of one stream: what is reassembled can be split and reassembled again.
 pub fn frames(mut input: &[u8]) {
     let mut reassembly = fragment::Reassembly::default();
-    // Each may copy megabytes.
+    // Limit the number of frames, because each may copy megabytes.
     for _ in 0..16 {
         let Ok(mut frame) = Frame::decode_length_delimited(&mut input) else { return };
         if let Some(frame::Kind::Fragment(fragment)) = &mut frame.kind {

@@ -82,7 +82,8 @@ impl Inner {
             let now = Instant::now();
             next = now + if leads { BEAT_INTERVAL } else { BEAT_INTERVAL + FOLLOWER_BEAT_DELAY };
             let late = now.saturating_duration_since(last).saturating_sub(BEAT_INTERVAL);
-            // Scheduling noise is part of what the detector measures; a suspended process is not.
+            // If this task is more than one interval late, assume that this process was suspended, and do not count
+            // that time as the peers' silence. Shorter delays are ordinary jitter, which the detector should measure.
             let stalled = if late > BEAT_INTERVAL { late } else { Duration::ZERO };
             last = now;
 
@@ -107,7 +108,8 @@ impl Inner {
         let nodes: Vec<NodeId> = self.detectors.lock().keys().copied().collect();
         let mut suspected_since = Vec::new();
         for node in nodes {
-            // A node that is not a peer yet is heard without being dialled.
+            // This is `None` for a node that sends heartbeats but is not a peer yet. It is not dialled, so its missing
+            // lane is no failure.
             let is_routed = self.remote(node).map(|remote| remote.has_control_lane());
             self.detect(node, |detector| {
                 detector.routed(is_routed.unwrap_or(true), now);

@@ -57,7 +57,8 @@ impl Task {
     /// Polls on this thread. False if the owner has to look at the task all the same.
     fn poll_inline(self: &Arc<Self>) -> bool {
         let Some(mut slot) = self.future.try_lock() else { return false };
-        // The connection's timers belong to its own runtime, and the budget of the caller's task is not its concern.
+        // Poll inside the connection's own runtime, which owns its timers, and without the cooperative budget of the
+        // calling task.
         let _entered = self.runtime.enter();
         let mut once = unconstrained(poll_fn(|_| self.poll(&mut slot)));
         let poll = || Pin::new(&mut once).poll(&mut Context::from_waker(Waker::noop()));
@@ -82,7 +83,7 @@ struct Owner(Arc<Task>);
 impl Owner {
     fn poll(&self, cx: &Context<'_>) -> Poll<()> {
         self.0.owner.register(cx.waker());
-        // Another thread holds the lock for one poll, which does not block.
+        // Waiting for the lock is fine here: another thread holds it only for one non-blocking poll.
         self.0.poll(&mut self.0.future.lock())
     }
 }

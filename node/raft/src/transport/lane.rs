@@ -1,4 +1,4 @@
-//! A lane to one peer: frames wait here, bounded, until the stream that carries them takes them.
+//! A lane to one peer: a bounded queue of frames that wait to be sent on one gRPC stream.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -128,7 +128,8 @@ enum LaneState {
 /// has, and a peer whose address changed has new lanes.
 fn next_attempt() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
-    // The number goes on the wire, so it must not depend on earlier simulations in this process.
+    // Count per simulated host. The number goes on the wire, so it must not depend on earlier simulations in this
+    // process.
     #[cfg(feature = "simulation")]
     if let Some(host) = warren_env::simulation::Host::current() {
         #[derive(Default)]
@@ -167,7 +168,8 @@ impl Outbox {
     #[allow(clippy::result_large_err, reason = "giving the frame back is the point")]
     pub(crate) fn push(&self, frame: Frame, on_break: OnBreak) -> Result<(), Frame> {
         let bounds = self.lane.bounds();
-        // A huge frame counts for less than the bound, so that it can be sent and does not shut out those behind it.
+        // Count a huge frame as at most three quarters of the lane's bound, so that it fits and leaves room for later
+        // frames.
         let len = frame.encoded_len().min(bounds.bytes / 4 * 3);
 
         let mut state = self.state.lock();
@@ -186,7 +188,7 @@ impl Outbox {
         self.bytes.fetch_add(len, Ordering::Relaxed);
         state.waiting.push_back(Queued { frame, len, on_break, position: None });
 
-        // Woken outside the lock, which the stream takes next.
+        // Release the lock before waking the stream, which needs the lock next.
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -366,7 +368,8 @@ impl Stream for LaneStream {
             if state.attempt != this.attempt {
                 return Poll::Ready(None);
             }
-            // A frame that is sent before the listener accepts the stream could be lost without a gap being reported.
+            // Send nothing until the listener has accepted the stream. An earlier frame could be lost without a gap
+            // being reported.
             if !matches!(state.phase, LaneState::Open) || state.waiting.is_empty() {
                 state.waker = Some(cx.waker().clone());
                 return Poll::Pending;
@@ -375,7 +378,7 @@ impl Stream for LaneStream {
             this.fragments = state.fragments;
             std::mem::swap(&mut state.waiting, &mut this.taken);
             for queued in &this.taken {
-                // The length that is kept with a huge frame is capped.
+                // Measure a large frame again, because `push` may have capped its recorded length.
                 let size = if queued.len > fragment::LARGE { queued.frame.encoded_len() } else { queued.len };
                 state.sent += size as u64;
                 this.count += 1;

@@ -222,7 +222,8 @@ impl PeerService {
             return Err(Status::unauthenticated("wrong cluster secret"));
         };
 
-        // A refusal carries the proof too, so that the dialer may believe what this node has said of itself.
+        // Attach this node's proof to refusals too, so that the dialer can trust the introduction that this node has
+        // sent.
         let own_proof = secret::prove(shared, Side::Listener, &hello, &nonce);
         let proved = |refusal: Status| Status::with_details(refusal.code(), refusal.message(), own_proof.clone());
 
@@ -278,7 +279,7 @@ impl PeerService {
         let mut reassembly = Reassembly::default();
         let mut data_at_last_sample = 0;
         loop {
-            // Unread frames fill HTTP/2's window, which stops the sender.
+            // Stop reading while the lane is throttled. Unread frames fill HTTP/2's window, which stops the sender.
             while self.inner.throttles[lane.number()].get().is_some_and(|throttled| throttled()) {
                 tokio::time::sleep(THROTTLE_POLL).await;
             }
@@ -327,7 +328,8 @@ impl PeerService {
                 continue;
             }
 
-            // Under the inlet's lock, so that a successor learns exactly how far this stream got.
+            // Deliver and count the frame under the inlet's lock, so that a stream which replaces this one learns
+            // exactly how many frames arrived.
             let Some(handler) = self.inner.handler(lane) else {
                 continue;
             };
@@ -440,7 +442,7 @@ impl Peer for PeerService {
             .try_acquire_owned()
             .map_err(|_| Status::resource_exhausted("too many calls at once"))?;
 
-        // A call may take long, so it leaves the peer threads.
+        // Run the call on the main runtime, because a long call would hold up a peer thread.
         let CallRequest { method, payload } = request.into_inner();
         let (replies, stream) = Replies::channel();
         let stop = self.inner.stop.clone();

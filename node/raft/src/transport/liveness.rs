@@ -173,7 +173,8 @@ impl Detector {
 
         let mut changes = Vec::new();
         if self.process != Some(process) {
-            // Another process replies to the name: whatever the old one held is gone, even if nobody noticed it die.
+            // A different process has connected under the peer's name. Report the old process as gone, even if it was
+            // never suspected.
             if self.process.replace(process).is_some() {
                 changes = self.depart(Departure::Restarted);
             }
@@ -208,7 +209,7 @@ impl Detector {
 
     /// A beat of the peer came with this notice. Returns whether it changes what is known.
     pub(crate) fn record_notice(&mut self, process: ProcessId, sequence: u64, notice: u32) -> bool {
-        // A connection that was succeeded may still have old beats.
+        // Ignore outdated heartbeats, which may still arrive on a connection that has been replaced.
         if !self.is_up() || self.process != Some(process) || self.notice.is_some_and(|(last, _)| sequence <= last) {
             return false;
         }
@@ -241,7 +242,8 @@ impl Detector {
         changes
     }
 
-    /// The peer has said that it stops. It still closes its clients and hands over, so it is gone once it falls silent.
+    /// Records that the peer has announced its shutdown. It stays up while it closes its clients and hands over its
+    /// leaders, and counts as gone once it falls silent.
     pub(crate) fn stopping(&mut self) {
         self.stopping = true;
     }
@@ -285,7 +287,7 @@ impl Detector {
     /// does not count.
     pub(crate) fn check_silence(&mut self, now: Instant, suspicion: Suspicion, stalled: Duration) -> Option<Change> {
         let excused = |since: Instant| (since + stalled).min(now);
-        // The silence of a peer that was never heard counts from the first look.
+        // The silence of a peer that was never heard counts from the first check.
         let last_heard = *self.last_heard.insert(self.last_heard.map_or(now, excused));
         self.broken_at = self.broken_at.map(excused);
         if let Outbound::BrokenSince(since) = self.outbound {

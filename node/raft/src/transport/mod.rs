@@ -205,7 +205,7 @@ impl Transport {
         let mut start = [0; 8];
         warren_env::random::fill(&mut start).map_err(|_| TransportError::Config("the system gives no random bytes"))?;
 
-        // A Unix socket is a real file.
+        // A simulated node gets no admin socket, because a Unix socket is a real file.
         #[cfg(feature = "simulation")]
         let config = TransportConfig {
             unix_socket: config.unix_socket.filter(|_| !warren_env::simulation::is_active()),
@@ -285,7 +285,7 @@ impl Transport {
         }
 
         self.inner.removed.write().remove(&node);
-        // Its silence counts from now, even if it is never heard.
+        // Create the peer's failure detector now, so that the peer is suspected even if it never sends a heartbeat.
         self.inner.detector(node);
 
         let mut remotes = self.inner.remotes.write();

@@ -1,4 +1,4 @@
-//! The recent times at which a node stood still: this one, or a peer that was suspected.
+//! Records the recent periods in which this node was stalled, or in which a peer was suspected.
 //!
 //! The clients of such a node can do nothing, so a limit on their inactivity must leave those times out.
 
@@ -47,7 +47,8 @@ impl Pauses {
     }
 
     fn within(&self, period: Duration, now: Instant) -> Duration {
-        // After a stall, the caller's timer may go off before the next check.
+        // Include a stall that is not recorded yet: after a stall, the caller's timer may fire before the next periodic
+        // check.
         let unchecked = self.stalled_since(now).map(|since| since..now);
         let age = |at: Instant| now.saturating_duration_since(at).min(period);
         self.past.iter().chain(&unchecked).map(|pause| age(pause.start).saturating_sub(age(pause.end))).sum()

@@ -81,7 +81,7 @@ impl Inner {
     }
 
     pub(super) fn emit(&self, event: PeerEvent) {
-        // Nobody listening is no error.
+        // The send fails only if there is no subscriber, which is fine.
         let _ = self.events.send(event);
     }
 
@@ -111,7 +111,7 @@ impl Inner {
 
     pub(super) fn control_opened(&self, node: NodeId, process: ProcessId) {
         self.detect(node, |detector| detector.opened(process, Instant::now()));
-        // The peer reaches us, so we may well reach it: no need to sit out the rest of a backoff.
+        // The peer has reached this node, so it is probably reachable too. Redial without waiting for the backoff.
         self.redial(node);
     }
 
@@ -128,8 +128,8 @@ impl Inner {
     fn changed(&self, node: NodeId, change: Change) {
         let name = self.remote(node).map_or_else(|| self.name_of(node), |remote| remote.name.clone());
 
-        // A request that waits for a redial could reach the peer's next process, which cannot tell a resend from a new
-        // publish. Its sender decides whether to repeat it when the peer is up again.
+        // Drop the requests that wait for a redial. They could reach the peer's next process, which cannot tell a
+        // resend from a new publish. Their senders decide whether to repeat them when the peer is up again.
         if matches!(change, Change::Suspected | Change::Gone(_))
             && let Some(remote) = self.remote(node)
         {

@@ -13,7 +13,8 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 use warren_proto::peer::LaneReceipt;
 
-/// In the request for a lane it asks for receipts. In the response it promises them, and holds a [`Position`].
+/// The header by which a dialer asks for receipts when it opens a lane. In the response, the header promises receipts
+/// and holds a [`Position`].
 pub(super) const HEADER: &str = "warren-receipts";
 /// A receipt is sent after this many bytes or this long after a frame, whichever comes first.
 const RECEIPT_BYTES: usize = 1 << 20;

@@ -154,7 +154,8 @@ impl Inner {
         let refused = |status: Status| DialError::Unreachable(format!("relay {}: {}", relay.name, status.message()));
         let grant = request_ticket(&relay, target, visited).await.map_err(refused)?;
 
-        // A refusal here says nothing about the target's process.
+        // Report any failure to reach the relay as `Unreachable`. `Refused` would wrongly suggest that the target's
+        // process has ended.
         let unreachable = |error: DialError| DialError::Unreachable(format!("relay {}: {error}", relay.name));
         let mut stream = self.resolver.connect(&relay.address).await.map_err(unreachable)?;
         let redeeming = async {
@@ -193,7 +194,8 @@ impl Inner {
             return Err(Status::unavailable("the route is too long"));
         }
 
-        // Two nodes that lose the target together would otherwise each take the other's stale route.
+        // Refuse a route through a node that the request has already passed. Two nodes that lose the target at the same
+        // time would otherwise relay through each other.
         let visited: Vec<NodeId> = request.visited.iter().copied().map(NodeId).chain([caller]).collect();
         if visited.iter().any(|node| *node == self.me || route.relays.contains(node)) {
             return Err(Status::unavailable("the route is a loop"));
@@ -227,8 +229,8 @@ impl Inner {
 
         let (from_dialer, to_dialer) = dialer.split();
         let (from_target, to_target) = target.split();
-        // HTTP/2 has no use for a half-closed connection, and the other end may be out of reach: the first to end
-        // closes both.
+        // Close both connections as soon as one direction ends. HTTP/2 does not use half-closed connections, and an
+        // unreachable end would never close its side.
         tokio::select! {
             ended = copy(from_dialer, to_target) => ended,
             ended = copy(from_target, to_dialer) => ended,

@@ -134,7 +134,8 @@ impl Resolver {
         }
 
         if names.len() >= MAX_NAMES {
-            // `keep_fresh` holds the name of each peer.
+            // Evict the names that are not in use. The peers' names stay, because `keep_fresh` holds a reference to
+            // each.
             names.retain(|_, name| Arc::strong_count(name) > 1);
         }
         let name = Arc::new(Name { address: address.to_owned(), state: watch::Sender::default() });

@@ -63,7 +63,8 @@ impl Listeners {
         for runtime in inner.threads.all() {
             let (to, from) = mpsc::channel::<Handoff>(16);
             threads.push(to);
-            // A socket belongs to the runtime in whose task it is opened.
+            // Open the socket in a task of the thread that will serve it, because tokio binds a socket to the current
+            // runtime.
             let establishing = inner.clone();
             let incoming = ReceiverStream::new(from)
                 .map(move |handoff| establish(establishing.clone(), handoff))

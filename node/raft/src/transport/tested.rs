@@ -1,4 +1,4 @@
-//! The consistency tests' service on the peer port, for whoever shows the cluster's secret with each request.
+//! The consistency tests' service on the peer port, where each request has to carry the cluster's secret.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -61,7 +61,7 @@ pub(super) async fn reply(inner: Arc<Inner>, request: http::Request<Body>) -> Re
     if let Some(connection) = request.extensions().get::<Connection>() {
         let mut auth = connection.auth.lock();
         if matches!(*auth, AuthState::Unauthenticated(_)) {
-            // Otherwise it would be closed as one that never proved itself.
+            // Mark the connection as authenticated, or it would be closed for not completing the challenge.
             *auth = AuthState::Client;
         }
     }

@@ -31,7 +31,8 @@ impl DialTls {
             DialTls::Client(tls) => (timeout(limit, tls.connect(socket, host)).await, true),
         };
 
-        // In TLS 1.3 a client learns that its certificate was rejected only when it next reads.
+        // Wait for the server's first bytes. In TLS 1.3 a client learns that its certificate was rejected only when it
+        // next reads.
         match handshake.map_err(|_| DialError::Unreachable("the TLS handshake timed out".into()))? {
             Ok(mut socket) => match timeout(limit, socket.await_greeting()).await {
                 Ok(Ok(())) => Ok(Some(socket)),

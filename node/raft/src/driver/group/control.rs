@@ -28,7 +28,8 @@ impl<M: StateMachine> Group<M> {
 
     pub fn may_campaign(&self, shared: &Shared) -> bool {
         let raft = &self.replica.raw.raft;
-        // A single voter leads without asking anybody, so nothing else makes sure that its log is durable by then.
+        // A sole voter may campaign only once its log is durable. It wins without sending a message, so nothing else
+        // makes it wait for the disk.
         let sole = raft.prs().is_singleton();
         let durable = raft.raft_log.persisted == raft.raft_log.last_index();
         self.replica.stop.is_none()
@@ -36,7 +37,8 @@ impl<M: StateMachine> Group<M> {
             && !self.gap.is_open(&self.replica)
             && !self.receiver.is_installing()
             && !shared.stalled
-            // Raft checks this when an election times out, but not in an explicit campaign.
+            // Check that this member is a voter. Raft does so when an election times out, but not in an explicit
+            // campaign.
             && raft.promotable()
             && (durable || !sole)
     }
@@ -86,7 +88,7 @@ impl<M: StateMachine> Group<M> {
         self.alone = true;
         begin_era(&mut self.replica);
         self.replica.state.membership = next.clone();
-        // No other member is left to supply the lost writes.
+        // Stop waiting for lost writes, because no other member is left to supply them.
         self.verified.give_up_lost_writes(&self.replica, &mut self.writes, shared);
         self.receiver.discard();
 

@@ -1,6 +1,6 @@
 //! One group's local member: a [`Replica`], and the parts that work on it.
 //!
-//! Each part is a type in a module beside this one. Its state is private, and its methods borrow the replica and
+//! Each part is a type in another module of the driver. Its state is private, and its methods borrow the replica and
 //! whatever else they need. The group passes events to the parts in the right order, and decides what depends on
 //! several of them.
 
@@ -75,7 +75,7 @@ pub(crate) struct Group<M: StateMachine> {
 
     /// The last entry that may take long to apply.
     lengthy: u64,
-    /// It was forced to be the only member, and no snapshot records that yet.
+    /// This member was forced to be the only member, and no snapshot records that yet.
     pub alone: bool,
     /// The machine was told that the group stopped.
     stopped: bool,
@@ -144,7 +144,7 @@ impl<M: StateMachine> Group<M> {
             && !self.gap.is_open(&self.replica)
             && self.receiver.is_idle()
             && self.proposals.has_little_queued()
-            // Older entries would be read from disk.
+            // A follower behind the in-memory tail needs entries from disk, and reading those is not brief.
             && !self.replica.has_follower_below(self.replica.raw.store().tail_start() - 1, shared)
     }
 
@@ -272,7 +272,7 @@ impl<M: StateMachine> Group<M> {
     /// The group stops here and keeps its log.
     pub fn fault(&mut self, reason: String, shared: &mut Shared) {
         if self.replica.is_raft_leader() {
-            // Hibernating followers run no election timer, so they would never replace this leader.
+            // Wake the followers. While they hibernate they run no election timer, and would never replace this leader.
             wake_members(&self.replica, shared);
         }
 
@@ -312,7 +312,8 @@ impl<M: StateMachine> Group<M> {
 
     /// Checks what holds after each [run](Self::run).
     pub fn check_invariants(&self, shared: &Shared) {
-        // A panic may have stopped the group halfway through a change. A defect is for other checkers to find.
+        // Skip the checks for a stopped group, which a panic may have left halfway through a change. Also skip them
+        // when a defect is injected, so that the test's own checker has to find it.
         let replica = &self.replica;
         if replica.stop.is_some() || self.stopped || super::defects::is_any_injected() {
             return;

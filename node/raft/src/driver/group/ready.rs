@@ -100,7 +100,8 @@ impl<M: StateMachine> Group<M> {
         }
 
         self.writes.persisted(&mut self.replica, number);
-        // Before a snapshot compacts the log, since Raft reads from its applied index on when it campaigns.
+        // Report the applied index before a snapshot compacts the log. When Raft campaigns it reads the log from that
+        // index on, so those entries must still exist.
         self.replica.report_applied();
 
         self.snapshots.persisted(&mut self.replica, number, shared);

@@ -1,4 +1,4 @@
-//! Messages from other members: checks their senders, and keeps from Raft those that it would mishandle.
+//! Receives messages from other members: checks their senders, and filters out the messages that Raft would mishandle.
 
 use raft::eraftpb::{self, MessageType};
 use warren_proto::ids::{MemberUid, NodeId};
@@ -110,7 +110,8 @@ impl<M: StateMachine> Group<M> {
         if member.is_some_and(|m| m.node != from) {
             return false;
         }
-        // Even a rejection would tell a fenced member the term that it has to beat.
+        // Silently drop messages from a member that a forced recovery has removed. Even a rejection would tell it the
+        // current term, which it could then exceed.
         if member.is_none() && is_of_earlier_era(&self.replica, message.term) {
             return false;
         }
@@ -125,8 +126,8 @@ impl<M: StateMachine> Group<M> {
                     && self.verified.lost_writes().is_none()
                     && !self.gap.is_open(&self.replica)
             }
-            // A candidate may be missing from it too, and may need this vote. But only a known member may send a
-            // context, which marks a leadership transfer and overrides a live leader's lease.
+            // A candidate may be missing from the membership too, and may need this vote. But only a known member may
+            // send a context, which marks a leadership transfer and overrides a live leader's lease.
             RaftMessageKind::RaftVote | RaftMessageKind::RaftPreVote => {
                 let able = message.supported.is_some_and(|range| may_lead(&self.replica, range));
                 let respects_leader = member.is_some() || message.context.is_empty();

@@ -161,7 +161,8 @@ impl<M: StateMachine> Group<M> {
             return true;
         }
 
-        // A node that returns may complete a majority.
+        // If the group has no leader, start an election when a node comes back, because that node may complete a
+        // majority.
         let leader = self.replica.raw.raft.leader_id;
         if leader == raft::INVALID_ID {
             if up {

@@ -185,7 +185,8 @@ impl<M: StateMachine> Group<M> {
         if !self.restore_machine(meta, state, shared) {
             return Err(AdoptError::NotNow);
         }
-        // A snapshot covers only committed entries, and this log is the same up to there.
+        // Advance Raft's commit and applied indexes to the snapshot. That is safe: a snapshot covers only committed
+        // entries, and the local log matches up to its index.
         self.replica.raw.raft.raft_log.commit_to(meta.index);
         self.replica.raw.advance_apply_to(meta.index);
         tracing::info!(group = self.replica.id.0, index = meta.index, "state taken from another replica's snapshot");

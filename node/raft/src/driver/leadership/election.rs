@@ -123,15 +123,16 @@ impl Election {
     pub fn tick(&mut self, replica: &mut Replica<impl StateMachine>, may_campaign: bool, shared: &mut Shared) {
         if replica.raw.raft.state == StateRole::Leader {
             if shared.stalled {
-                // A stalled leader can apply nothing, yet its heartbeats would keep the others from electing a
-                // successor.
+                // Step down. A leader with a stalled disk can apply nothing, yet its heartbeats would keep the others
+                // from electing a successor.
                 let term = replica.raw.raft.term;
                 replica.raw.raft.become_follower(term, raft::INVALID_ID);
             } else {
                 replica.raw.tick();
             }
         } else if !may_campaign {
-            // The leader's lease still has to run out, so that this member can vote for others.
+            // Advance the election clock without campaigning. The leader's lease still has to run out, so that this
+            // member can vote for others.
             replica.raw.raft.election_elapsed += 1;
             if replica.raw.raft.election_elapsed.is_multiple_of(2 * shared.config.election_ticks) {
                 wake_members(replica, shared);

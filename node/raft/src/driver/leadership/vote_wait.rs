@@ -2,8 +2,8 @@
 //!
 //! An election takes two synced writes in a row: the candidate's vote, and then a voter's. Where those outlast the
 //! election timeout, each candidacy would be given up or disturbed before it could win. So a member without a leader
-//! waits for its own vote to be written, and then expects the others to need about as long. A candidate with a quick
-//! disk learns of a voter's slow one from a vote that comes too late, and waits for it next time.
+//! waits for its own vote to be written, and then expects the others to need about as long. If a vote arrives too late,
+//! the candidate concludes that the voter's disk is slow, and waits longer in the next election.
 
 use raft::StateRole;
 

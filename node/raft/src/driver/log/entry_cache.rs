@@ -119,7 +119,8 @@ impl EntryCache {
         part.alive += cost;
         part.unreleased += cost;
 
-        // A backlog that nobody consumes would fill the cache with the entries that are needed last.
+        // Use a smaller limit while a backlog builds up. The cache holds the newest entries, which the consumers of a
+        // backlog need last.
         let backlog_limit = (self.part_limit / 8).max(BACKLOG_BYTES).min(self.part_limit);
         let limit = if part.unreleased > 2 * backlog_limit { backlog_limit } else { self.part_limit };
         part.evict(limit.min(self.part_limit - part.loaded_bytes()));
@@ -241,7 +242,7 @@ impl EntryReader for EntryCache {
     }
 
     fn read_commands(&self, group: GroupId, references: &[Reference]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        // In the order of the log, so that nothing is read twice, and only one entry is in memory at a time.
+        // Read in log order, so that nothing is read twice, and only one entry is in memory at a time.
         let mut sorted = references.to_vec();
         sorted.sort_unstable();
         sorted.dedup();

@@ -1,8 +1,8 @@
-//! A member that cannot read an entry which it has not applied yet.
+//! Handles a *gap*: a damaged entry that the local member has not applied yet and cannot read.
 //!
-//! Its term, its vote and the terms of all its entries are intact, so it goes on voting and appending. It applies
-//! nothing beyond the damaged entry, and does not lead. The *gap* closes in one of three ways: the store gets a copy of
-//! that entry, a leader overwrites it, or the member takes its state from a snapshot beyond it.
+//! The member's term, its vote and the terms of all its entries are intact, so it goes on voting and appending. It
+//! applies nothing beyond the damaged entry, and does not lead. The *gap* closes in one of three ways: the store gets a
+//! copy of that entry, a leader overwrites it, or the member takes its state from a snapshot beyond it.
 
 use raft::eraftpb;
 
@@ -37,7 +37,8 @@ impl Gap {
             self.passed_over = self.passed_over.max(entry.index);
             return true;
         }
-        // It may have been applied before it was durable, or be part of an adopted snapshot.
+        // Skip an entry that is already applied: either from memory before it was durable, or as part of an adopted
+        // snapshot.
         entry.index <= replica.state.applied
     }
 
@@ -81,7 +82,8 @@ impl Gap {
             );
             self.unreadable = Some(index);
         }
-        // Its heartbeats would keep the others from electing a leader that can do without the entry.
+        // Step down. This member's heartbeats would keep the others from electing a leader that is not blocked by the
+        // damaged entry.
         if replica.is_raft_leader() {
             let term = replica.raw.raft.term;
             replica.raw.raft.become_follower(term, raft::INVALID_ID);

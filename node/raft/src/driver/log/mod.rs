@@ -356,7 +356,8 @@ impl Storage for GroupLog {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
 
-        // Only appends can wait. Raft asks again with the follower's next response, to a heartbeat at the latest.
+        // Apply the read quota only to reads for appends, which alone can be postponed. Raft retries at the follower's
+        // next response, at the latest after a heartbeat.
         let quota = context.can_async().then_some(&self.quota);
         if low < self.tail_start() && quota.is_some_and(|quota| !quota.has_room()) {
             return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
@@ -404,7 +405,8 @@ impl Storage for GroupLog {
         if self.backoff.iter().any(|b| b.uid == to && b.until > self.now_tick) {
             return Err(unavailable);
         }
-        // A snapshot from before the member joined does not know it, and would be refused.
+        // Use only a snapshot whose membership includes the recipient, which would refuse any other. If there is none,
+        // ask for a new snapshot.
         let serves = |s: &&Arc<SnapshotMeta>| s.index >= request_index && s.membership.member(MemberUid(to)).is_some();
         let Some(meta) = self.snapshot.as_ref().filter(serves) else {
             self.wanted.set(Some(to));

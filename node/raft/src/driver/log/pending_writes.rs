@@ -1,4 +1,4 @@
-//! What a member has handed to the disk, and the messages that may leave only once that is durable.
+//! Tracks a member's writes that are not durable yet, and holds back the messages that depend on them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -118,8 +118,9 @@ impl PendingWrites {
             | RaftMessageKind::RaftHeartbeat
             | RaftMessageKind::RaftTimeoutNow
             | RaftMessageKind::RaftReadIndexResponse => leads,
-            // A heartbeat response proves the term and no entry. Held behind a slow write, it would make the leader
-            // step down. That is wanted only if a majority has stalled, so that the group is reported as unavailable.
+            // A heartbeat response acknowledges no entry, so it need not wait for entries to be written. Delaying it
+            // could make the leader step down. It does wait if the disk has stalled, so that a group with a stalled
+            // majority is reported as unavailable.
             RaftMessageKind::RaftHeartbeatResponse => !shared.stalled && !message.reject,
             RaftMessageKind::RaftPreVote | RaftMessageKind::RaftPreVoteResponse | RaftMessageKind::RaftReadIndex => {
                 true

@@ -40,7 +40,8 @@ impl TailShare {
     pub fn trim(&mut self, replica: &mut Replica<impl StateMachine>, gap: &Gap, shared: &mut Shared) {
         let others = shared.tails.saturating_sub(self.kept);
         let keep = shared.tail_keep.min(shared.config.tails_bytes.saturating_sub(others));
-        // Entries behind a gap would fill the memory, and can be read from the store again.
+        // Also trim the unapplied entries that follow a damaged entry. They would fill the memory, and can be read from
+        // the store again.
         replica.raw.mut_store().trim(replica.state.applied.max(gap.passed_over()), keep);
         self.kept = replica.raw.store().tail_bytes().min(keep);
         shared.tails = others + self.kept;

@@ -1,12 +1,13 @@
 //! Entries that are applied before the member's own disk has them.
 //!
 //! An entry is committed once a majority has synced it, and this member need not be part of that majority. Applying it
-//! from memory lets the healthy disks set the pace. Raft is not told: it hands the entry out once it is durable here,
-//! and it is then passed over. So no write is reported early, and a leader never counts itself too soon.
+//! from memory lets the healthy disks set the pace. Raft is not told. It returns the entry for applying once the entry
+//! is durable here, and the driver then skips it. So no write is reported early, and a leader counts towards the
+//! majority only after its own sync.
 //!
 //! Until then the store lacks the entry, or has an overwritten one in its place, so readers find it
-//! [pinned](EntryCache::pin) in the cache. At the bound a member waits for its disk, and leaves it if it
-//! [stays slow](crate::driver::leadership::slow_disk).
+//! [pinned](EntryCache::pin) in the cache. When the pinned entries reach their memory limit, the member waits for its
+//! disk. A leader hands over leadership if its disk [stays slow](crate::driver::leadership::slow_disk).
 
 use std::collections::VecDeque;
 
@@ -66,7 +67,8 @@ pub(in crate::driver) fn next_entries(replica: &Replica<impl StateMachine>, shar
         return Vec::new();
     }
 
-    // Followers leave half of the room to the leaders, whom other nodes' clients wait for.
+    // Followers may use only half of the limit. The rest is reserved for leaders, because clients on other nodes wait
+    // for them.
     let limit = shared.config.max_unsynced_bytes / if replica.is_raft_leader() { 1 } else { 2 };
     let room = limit.saturating_sub(shared.unsynced.bytes) as u64;
     if room == 0 {

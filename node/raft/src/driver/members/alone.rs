@@ -2,8 +2,8 @@
 //! committed, and what it lacks is lost.
 //!
 //! The lost members may return, be a majority among themselves and elect a leader. To fence them, a running survivor
-//! moves to the next *era* of terms, and its group ignores strangers from an earlier one. Terms are stored and replicated
-//! anyway, so the fence outlasts restarts and holds for later members too.
+//! moves to the next *era* of terms, and its group ignores non-members whose term is from an earlier era. Terms are
+//! stored and replicated anyway, so the fence outlasts restarts and holds for later members too.
 
 use raft::eraftpb::ConfChangeV2;
 use warren_proto::ids::{MemberUid, NodeId};

@@ -1,4 +1,4 @@
-//! Who belongs to a group: Warren's own encoding of membership changes, and what each makes of a membership.
+//! Encodes membership changes, and computes the membership that results from a change.
 
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
@@ -87,7 +87,7 @@ impl Membership {
             MemberChange::Remove(uid) => {
                 let at = self.members.iter().position(|m| m.uid == uid)?;
                 if joint && self.outgoing.contains(&uid) {
-                    // Votes in the outgoing half until the change ends.
+                    // Keep the member listed: it votes in the outgoing configuration until the joint change ends.
                     self.members[at].role = MemberRole::NonVoter;
                 } else {
                     self.members.remove(at);

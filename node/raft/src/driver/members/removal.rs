@@ -1,7 +1,8 @@
 //! A leader holds the removal of a voter back until the voters that stay have shown that they are a working majority.
 //!
-//! What the leader knew before is not enough: a hibernating group exchanges no messages, and a replica can be stopped on
-//! a node that is up. So each voter has to reply after the removal was asked for, and to have all that was committed then.
+//! What the leader knew before is not enough: a hibernating group exchanges no messages, and a replica can be stopped
+//! on a node that is up. So a voter counts only if it replies after the removal was requested, and has all entries that
+//! were committed by then.
 
 use warren_proto::ids::{MemberUid, NodeId};
 
@@ -61,10 +62,12 @@ impl HeldRemoval {
             return Ok(true);
         };
 
-        // Losing a voter that is down or about to stop makes no later stop worse, so the others need only work now.
+        // If the leaving voter is down or about to stop, remaining voters count even if they are about to stop too.
+        // Removing such a voter cannot make a later stop less safe.
         let needed = self.fitness_at_best(leaving, shared).max(Fitness::Stopping);
 
-        // No reply can make up for a node that is down or drained, so a command for many queues need not wait.
+        // Fail at once if too many nodes are down or drained. No reply could change that, and a command for many queues
+        // would otherwise wait for each of them.
         let at_best = after.voters().map(|voter| (voter.node, self.fitness_at_best(voter, shared)));
         majority::check(at_best, needed).map_err(ChangeError::NoMajority)?;
 

@@ -20,7 +20,7 @@ pub struct DriverStats {
     pub candidates: u64,
     /// Members that stopped: faulted, or blocked on a version.
     pub stopped: u64,
-    /// Members whose log lost what it had acknowledged, and that do not vote until they have it again.
+    /// Members whose log has lost acknowledged entries. They do not vote until they have those entries again.
     pub lost_writes: u64,
     /// Entries appended by leaders and not committed, and their bytes.
     pub uncommitted_entries: u64,

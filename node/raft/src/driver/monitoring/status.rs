@@ -1,4 +1,4 @@
-//! What a group looks like from outside.
+//! The status of a group and of its members, as the driver reports it.
 
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 

@@ -1,4 +1,4 @@
-//! What a leader sets aside for followers that are catching up: its log, and room on their links.
+//! Retains the leader's log, and budgets the links, for followers that are catching up.
 //!
 //! A snapshot truncates the log. If the leader took one while a follower was still reading, that follower would need
 //! another snapshot, and on a busy queue it might never finish. So the leader postpones its snapshots until every
@@ -168,7 +168,8 @@ fn is_catching_up(replica: &Replica<impl StateMachine>, follower: &Follower, sha
 
     let idle_ticks = follower.progress_tick.map_or(u64::MAX, |tick| shared.tick - tick);
     if follower.transferred > 0 {
-        // The follower keeps a partial snapshot while its link is broken, but can resume only that same snapshot.
+        // Keep waiting for a follower with a partial snapshot even while its node is down. It can resume the transfer
+        // only if the leader still has the same snapshot.
         return idle_ticks <= KEPT_TICKS;
     }
     idle_ticks <= PROGRESS_TICKS && replica.node_of(follower.uid).is_some_and(|node| !shared.down.contains(&node))

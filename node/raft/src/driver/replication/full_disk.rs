@@ -1,8 +1,9 @@
-//! A follower whose disk is nearly full stays behind. The disk alarm does not stop a catch-up, and a failed write would
-//! end the process.
+//! A follower whose disk is nearly full stops accepting entries, because a failed write would end the process. The disk
+//! alarm alone is not enough: it blocks publishers, but does not stop a catch-up.
 //!
-//! A catch-up stops earlier, above the limit of that alarm, which would block the publishers of the whole cluster. Only
-//! a member without which its group has no majority goes on: nobody could drain the queue otherwise.
+//! A follower that is catching up stops earlier still, before it triggers the disk alarm and so blocks the publishers
+//! of the whole cluster. It continues only if its group has no majority without it, because otherwise nobody could
+//! drain the queue.
 
 use warren_proto::batch::Batch;
 use warren_proto::peer::{RaftEntry, RaftMessage};

@@ -50,7 +50,8 @@ pub(in crate::driver) fn intercept_probe_ack(replica: &mut Replica<impl StateMac
     let raft = &mut replica.raw.raft;
     let Some(progress) = raft.mut_prs().get_mut(ack.from) else { return false };
 
-    // This response answers an earlier append. Raft would resume from here, and repeat what is still on its way.
+    // This response answers an append from before the probe. Record the progress but hide the response from Raft, which
+    // would resend the entries that are still in flight.
     if ack.index < probed {
         progress.recent_active = true;
         if progress.maybe_update(ack.index) {
@@ -59,7 +60,7 @@ pub(in crate::driver) fn intercept_probe_ack(replica: &mut Replica<impl StateMac
         return true;
     }
 
-    // Raft ignores an acknowledgement of nothing new, and would go on probing for ever.
+    // End the probing here. Raft ignores a response that acknowledges no new entry, and would probe for ever.
     if ack.index == progress.matched {
         progress.become_replicate();
         raft.send_append(ack.from);

@@ -1,7 +1,8 @@
-//! Finds the followers that a leader can send nothing, because their window is full and does not move.
+//! Finds *starved* followers: those to which the leader can send nothing, because their window of unacknowledged
+//! appends stays full.
 //!
-//! Such a follower does not learn what is committed, and so cannot serve its node's clients. It takes a slow disk a
-//! fraction of a second to get there, and the leader then serves them at once.
+//! Such a follower does not learn what is committed, and so cannot serve its node's clients. A slow disk starves a
+//! follower within a fraction of a second, and the leader then takes over serving those clients.
 
 use warren_proto::ids::MemberUid;
 

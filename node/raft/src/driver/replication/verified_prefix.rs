@@ -8,7 +8,7 @@
 //! restart within the leader's term.
 //!
 //! A commit index beyond the end of the log proves that entries are lost: *lost writes*. Until a leader's log or
-//! snapshot has covered the gap, such a member neither votes nor stands, also after another restart.
+//! snapshot has covered the gap, such a member neither votes nor campaigns, even after another restart.
 
 use raft::ProgressState;
 use raft::eraftpb::{self, MessageType};
@@ -164,7 +164,7 @@ pub(in crate::driver) fn reset_progress(replica: &mut Replica<impl StateMachine>
     let end = response.reject_hint.min(replica.last_index());
     let Some(progress) = replica.raw.raft.mut_prs().get_mut(response.from) else { return };
     progress.matched = 0;
-    // A snapshot on its way covers the member better than entries would.
+    // Probe from the end of the member's log, unless a snapshot is already being sent to it.
     if progress.state != ProgressState::Snapshot {
         progress.become_probe();
         progress.next_idx = end + 1;

@@ -1,4 +1,4 @@
-//! Requests on their way into the log: everything that waits becomes as few entries as the limits allow.
+//! Proposes waiting requests to the log, batched into as few entries as the limits allow.
 
 use std::collections::VecDeque;
 
@@ -232,7 +232,8 @@ impl<M: StateMachine> Proposals<M> {
 
     /// Appends one entry; its index and term, or `None` where Raft would not take it.
     fn propose_entry(&mut self, replica: &mut Replica<M>, entry: eraftpb::Entry) -> Option<(u64, u64)> {
-        // The role follows Raft only at the next poll. Until then, Raft would accept the entry for forwarding.
+        // Ask Raft whether this member still leads, because `replica.role` is updated only at the next poll. On a
+        // follower, Raft would accept the entry in order to forward it.
         if !replica.is_raft_leader() {
             return None;
         }
@@ -278,7 +279,7 @@ impl<M: StateMachine> Proposals<M> {
         }
         urgent.clear();
 
-        // A new term or membership concerns every member.
+        // Send the commit index to all members if it is the first of this term, or covers a membership change.
         if self.announced == 0 || self.announced < replica.state.membership.index {
             self.broadcast_commit(replica);
         }

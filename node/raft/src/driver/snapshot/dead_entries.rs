@@ -1,9 +1,10 @@
-//! A follower that is short of disk space drops what the leader's snapshot proves dead, before it receives the rest.
-//! Otherwise it would hold its old backlog beside the new one.
+//! Frees disk space on a follower that has too little to receive a snapshot. The follower first drops the entries that
+//! the leader's snapshot no longer lists as live. Otherwise it would hold its old backlog beside the new one.
 //!
-//! It does so with a snapshot of its own that lists fewer live entries than its state refers to. Its term, its vote and
-//! the end of its log stay. That state is never served: the offered snapshot is committed, so the member wins no
-//! election without the log up to there, and has applied the end of each dropped message before it acts as the leader.
+//! To drop them, the follower takes a snapshot of its own that lists fewer live entries than its state refers to. Its
+//! term, its vote and the end of its log do not change. No client sees that incomplete state. The offered snapshot is
+//! committed, so the member can win an election only with the log up to that index. Before it acts as the leader, it
+//! has therefore applied the removal of each dropped message.
 
 use crate::driver::replica::Replica;
 use crate::log_store::SnapshotMeta;
@@ -38,7 +39,8 @@ impl DeadEntries {
         let dead = std::mem::take(&mut self.indexes);
         self.indexes = ranges::within(&dead, index + 1, u64::MAX).collect();
 
-        // A follower could not be sent an entry that an earlier snapshot has dropped.
+        // Also leave out the entries that an earlier snapshot has dropped. If they were listed as live, sending this
+        // snapshot to a follower would fail.
         ranges::difference(ranges::difference(live, &dead), &dropped(replica))
     }
 }

@@ -138,7 +138,8 @@ impl SnapshotReceiver {
             }
         };
         if meta.index <= replica.commit() {
-            // Raft tells the leader how far this member is.
+            // This member does not need the snapshot. Pass it to Raft anyway, which replies to the leader with the
+            // member's commit index.
             step_snapshot(replica, from, term, &meta);
             self.ack(replica, from, transfer, SnapshotAckStatus::SnapshotDone, shared);
             return false;
@@ -150,7 +151,7 @@ impl SnapshotReceiver {
         }
 
         if (term, transfer) <= self.offered {
-            // The offer came twice, or late: its transfer goes on, or is over.
+            // This offer is a duplicate or is outdated. Acknowledge it again only if its transfer is still running.
             if self.receiving.as_ref().is_some_and(|r| r.transfer == transfer) {
                 self.ack(replica, from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
             }
@@ -172,7 +173,8 @@ impl SnapshotReceiver {
             return true;
         }
 
-        // What this member has applied is committed, so it stays, and the leader sends only the rest.
+        // Keep the entries that this member has applied and written. They are committed, so the leader need only send
+        // the later ones.
         let held =
             replica.state.applied.min(replica.raw.store().written()).min(shared.store.keepable_up_to(replica.id));
         self.receiving = Some(Receiving {
@@ -359,7 +361,8 @@ impl SnapshotReceiver {
                 restored: false,
             });
         } else {
-            // The log reached it meanwhile, or another leader is in charge.
+            // Raft did not take the snapshot: the log has reached its index meanwhile, or the leader has changed. End
+            // the transfer.
             self.installed = Some(transfer);
             self.ack(replica, from, transfer, SnapshotAckStatus::SnapshotDone, shared);
         }

@@ -1,8 +1,9 @@
 //! Sending a snapshot to a follower that is behind the log: metadata, then the state in chunks, then the live entries
 //! that the follower does not have, on the bulk lane, with a window of unacknowledged messages.
 //!
-//! No piece is repeated because of silence, which on a narrow link only means that it is still on its way. The sender
-//! asks with an empty piece instead. The lane is ordered, so the follower can tell from that whether one was lost.
+//! The sender does not resend a piece after a timeout, because on a slow link the piece may still be in flight. It
+//! sends an empty piece as a probe instead. The lane is ordered, so the follower can tell from the probe whether an
+//! earlier piece was lost.
 //!
 //! Each attempt ends in exactly one report to Raft: finished, or failed and retried after a growing pause. The next
 //! attempt with the same snapshot goes on where the follower says that it is.
@@ -100,11 +101,13 @@ impl SnapshotSender {
         };
         self.sending.retain(|s| s.uid != uid);
 
-        // A state that exceeds the limit by itself needs only half of it free.
+        // A transfer needs at most half of the byte limit to be free, so that a state larger than the limit can be sent
+        // too.
         let most = shared.config.max_transfer_bytes;
         let room = most.saturating_sub(shared.sending_bytes);
         let crowded = shared.sending >= shared.config.max_transfers || meta.state_len.min(most / 2) > room;
-        // A transfer to a node that is not reachable would only take a place from the others, and pin the log.
+        // Postpone the transfer if too many are running or the node is down. A transfer to an unreachable node would
+        // only occupy a slot and pin the log.
         if crowded || shared.down.contains(&node) {
             // The delay varies by group and member, so that the retries do not all fall into one tick.
             let pause = CROWDED_PAUSE / 2 + (replica.id.0 ^ uid) % CROWDED_PAUSE;
@@ -165,7 +168,8 @@ impl SnapshotSender {
                 replica.raw.report_snapshot(from, SnapshotStatus::Finish);
                 shared.events.extend(replica.node_of(from).map(|to| Event::SnapshotSent { group: replica.id, to }));
             }
-            // The follower knows of no such transfer: the offer was lost, as when the lane had not connected yet.
+            // Send the offer again. The follower knows of no such transfer: the offer was lost, as when the lane had
+            // not connected yet.
             SnapshotAckStatus::SnapshotFailed if self.sending[at].offer_probed => {
                 self.sending[at].offer_probed = false;
                 let offer = offer_of(&self.sending[at].meta);
@@ -186,7 +190,7 @@ impl SnapshotSender {
                     send.moved_tick = shared.tick;
                 }
 
-                // The reply to the offer says what the follower has.
+                // This is the reply to the offer. It tells which entries the follower already has, and where to resume.
                 if send.state.is_none() && !send.loading {
                     send.loading = true;
                     send.left = missing(&send.meta, ack.applied);
@@ -311,8 +315,8 @@ impl SnapshotSender {
         let send = self.sending.remove(at);
         shared.events.extend(replica.node_of(send.uid).map(|to| Event::SnapshotFailed { group: replica.id, to }));
         if send.has_advanced && !send.window.is_empty() {
-            // The transfer broke off halfway. The pause grows only between attempts that achieve nothing, or are
-            // refused when whole.
+            // The transfer made progress before it broke off, so reset the backoff. The backoff grows only after
+            // attempts that transfer nothing, or whose complete snapshot is refused.
             replica.raw.mut_store().reset_backoff(send.uid);
         }
         replica.raw.mut_store().back_off(send.uid, FIRST_PAUSE, MAX_PAUSE);

@@ -41,7 +41,7 @@ pub(crate) struct Snapshots {
     at: u64,
     /// Bytes of entries applied since: what a restart would replay.
     replayed: u64,
-    /// That of the newest durable snapshot.
+    /// The state size of the newest durable snapshot.
     size: StateSize,
     /// Whether the newest snapshot was encoded on another thread, which may have to sync files for it.
     costly: bool,
@@ -66,9 +66,10 @@ pub(crate) struct StateSize {
 }
 
 impl StateSize {
-    /// That of the snapshot which the store has of this group.
+    /// The state size of the group's stored snapshot, which `meta` describes.
     pub fn of(meta: &SnapshotMeta, group: GroupId, shared: &Shared) -> Self {
-        // The live ranges are copied and written whole, and a backlog can have as many as it has messages.
+        // Subtract the size of the live ranges from the bytes that reuse saves. Every snapshot writes all ranges, and a
+        // backlog can have one for each message.
         let ranges = size_of_val(&meta.live[..]) as u64;
         let saved = shared.store.reused_state_bytes(group).saturating_sub(ranges);
         StateSize { whole: meta.state_len, rewritten: meta.state_len.saturating_sub(saved) }
@@ -177,8 +178,8 @@ impl Snapshots {
         let applied = replica.state.applied;
         let reclaimable = replica.state.machine.reclaimable_bytes();
         let many = applied - self.at >= shared.config.snapshot_max_entries;
-        // With a backlog there may be nothing to reclaim; a restart is not to replay all of it. Costly snapshots
-        // are rarer, so that together they cost a fraction of what the log does.
+        // Also take a snapshot when a restart would have much to replay, even if a backlog leaves nothing to reclaim.
+        // Both thresholds grow with the snapshot's cost, so that snapshots cost only a fraction of what the log does.
         let cost = self.cost(replica, shared);
         let config = &shared.config;
         let long = self.replayed >= config.snapshot_replay_bytes.max(MIN_GAIN * cost);

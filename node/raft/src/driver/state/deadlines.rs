@@ -19,7 +19,7 @@ impl<M: StateMachine> Driver<M> {
         while self.next_deadline_ms().is_some_and(|at| at <= self.shared.now_ms)
             && let Some((at, slot)) = self.deadlines.pop_first()
         {
-            // The slot may belong to another group by now.
+            // Check that the group still has this deadline, because the slot may belong to another group by now.
             let group = self.groups.get_mut(slot).and_then(Option::as_mut);
             if group.and_then(|group| group.schedule.deadline_ms.take_if(|known| *known == at)).is_some() {
                 self.guarded(slot, |group, shared| group.tick_machine(shared));

@@ -111,7 +111,7 @@ impl RocksStore {
 
         let full = writer.unflushed >= writer.segment_limit(&self.config, &self.space);
         if full {
-            // The memtables end between two segments, so that each table file holds one.
+            // Flush the memtables at the segment boundary, so that each table file holds exactly one segment.
             self.flush(&mut writer, false)?;
         }
 
@@ -129,7 +129,8 @@ impl RocksStore {
             }
         };
 
-        // What the batch points to is durable before the batch.
+        // Write the blob files and the parts of split entries first, so that they are durable before the batch that
+        // points to them.
         self.write_shared(&mut writer, appends)?;
         parts.iter().try_for_each(|(key, data)| self.write_parts(&mut writer, key, data))?;
         self.commit(&mut writer, batch)?;
@@ -175,7 +176,8 @@ impl Batch<'_> {
             self.appends = store.shared.begin(self.writer.open, entries.clone());
         }
 
-        // Growing the batch later would hold the entries twice. Each usually comes with a hard state.
+        // Allocate the batch at its full size, because growing it would briefly hold the entries twice. Leave room for
+        // a hard state with each entry.
         if self.batch.is_empty() {
             let is_shared = |entry: &Entry| !self.appends.is_empty() && store.shared.accepts(entry);
             let inline = entries.filter(|entry| !store.splits(entry) && !is_shared(entry));
@@ -246,7 +248,7 @@ impl Batch<'_> {
         *self.writer.open_bytes.entry(group).or_default() += bytes;
 
         if self.value.len() > CHUNK {
-            // Freed before the memtable makes its copy.
+            // Free a large buffer now, before the memtable makes another copy of the value.
             self.value = Vec::new();
         }
         Run { first: entry.index, last: entry.index, term: entry.term, segment, staged }

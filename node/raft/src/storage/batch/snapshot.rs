@@ -35,7 +35,8 @@ impl Batch<'_> {
         }
         check_live(group, meta)?;
 
-        // What was alive and is not any more. An entry that was dead stays dead, whatever the new list says.
+        // Mark the entries that this snapshot no longer needs as dead. An entry that was already dead stays dead, even
+        // if the snapshot lists it.
         let dead = ranges::difference(old.alive_within(1, meta.index), &meta.live);
         for run in &old.runs {
             let part: Vec<_> = ranges::within(&dead, run.first, run.last).collect();
@@ -75,12 +76,12 @@ impl Batch<'_> {
         }
         check_live(group, meta)?;
 
-        // Entries above `held` may never have been committed.
+        // Drop the entries above `held`, which may never have been committed.
         for run in old.truncate(held + 1) {
             self.drop_run(group, &run, old.alive_within(run.first, run.last));
         }
 
-        // Those up to it stay where they are, if the snapshot needs them. An entry that was dead stays dead.
+        // Entries up to `held` stay where they are, if the snapshot needs them. An entry that was dead stays dead.
         let dead_before = ranges::difference([1..=held], &old.alive_within(1, held));
         let live = ranges::difference(meta.live.iter().cloned(), &dead_before);
         let mut runs = old.runs.clone();
@@ -88,7 +89,8 @@ impl Batch<'_> {
             self.mark_dead(group, run, ranges::difference(old.alive_within(run.first, run.last), &live));
         }
 
-        // An earlier attempt may have staged entries that the member has applied since.
+        // Use only the staged entries above `held`. An earlier attempt may have staged entries that the member has
+        // applied since.
         let needed: ranges::Ranges = ranges::within(&live, held + 1, meta.index).collect();
         let staging = self.writer.staging.remove(&group);
         for run in staging.iter().flat_map(|staging| &staging.runs) {
@@ -223,7 +225,7 @@ impl Batch<'_> {
         entries: &[Entry],
     ) -> Result<(), StoreError> {
         let Some(index) = store.index(group) else {
-            // It was deleted while this piece of a transfer waited.
+            // The group was deleted while this piece of the transfer was queued.
             return Ok(());
         };
         if index.has_snapshot && snapshot <= index.floor {
@@ -237,7 +239,7 @@ impl Batch<'_> {
         let mut staging = self.writer.staging.remove(&group).unwrap_or(Staging { snapshot, runs: Vec::new() });
 
         for entry in entries {
-            // A transfer that starts again sends the same committed entries again.
+            // Skip entries that are already staged: a restarted transfer sends the same committed entries again.
             if entry.index <= snapshot && !staging.contains(entry.index) {
                 staging.insert(self.put_entry(store, group, entry, snapshot));
             }

@@ -1,7 +1,8 @@
 //! Tracks which records of the shared blob files are alive, and thereby which files can be deleted.
 //!
-//! A segment's list is stored once, in the batch that closes the segment. Recovery drops from it what has died since.
-//! The list repeats the pointers of `log`, which lets a salvage get past a corrupt block of those.
+//! A segment's list of records is stored once, in the batch that closes the segment. Recovery leaves out the records
+//! that have died since. The list repeats the pointers in the `log` family, so a salvage can still find a record whose
+//! pointer is in a corrupt block.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -127,7 +128,7 @@ impl Catalog {
         self.segments.get(&segment).map(|files| files.alive.as_slice()).unwrap_or_default()
     }
 
-    /// Those of one group.
+    /// The alive records of one group in a segment.
     pub fn alive_of(&self, segment: u32, group: GroupId) -> &[Blob] {
         let alive = self.alive(segment);
         &alive[alive.partition_point(|blob| blob.key.group < group)

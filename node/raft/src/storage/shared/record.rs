@@ -121,7 +121,7 @@ impl Reader {
         self.read(0..self.pointer.length as usize)
     }
 
-    /// The same, [pruned](crate::live_commands::prune) to the commands at strictly ascending positions.
+    /// Reads the batch, [pruned](crate::live_commands::prune) to the commands at strictly ascending positions.
     pub fn batch_of(&mut self, positions: &[u16]) -> Result<Bytes, StoreError> {
         let mut builder = BatchBuilder::new(MachineVersion(0));
         for (position, command) in positions.iter().zip(self.commands(positions)?) {
