@@ -63,7 +63,8 @@ pub enum ImportError {
 
 /// The lines of a tree, without line ends.
 pub fn lines(tree: &Tree, revision: Reference, secrets: Secrets) -> impl Iterator<Item = String> + use<> {
-    // Siblings that are still to come, the next last. A handle per level would borrow from the tree; nodes are shared.
+    // A stack of the nodes that are still to be written. It holds `Arc`s, because an iterator for each level would
+    // borrow from the tree.
     let mut open: Vec<(Path, Arc<Node>)> = beneath(&Path::new(Vec::new()), tree.root());
     let nodes = tree.count() - 1;
     let head = json!({"format": FORMAT, "version": VERSION, "revision": revision.0, "nodes": nodes}).to_string();

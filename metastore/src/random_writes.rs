@@ -267,7 +267,7 @@ impl Log {
                 let bindings = Binding::list(&tree, &old.vhost).unwrap();
                 let mut write = Queue::delete(&old.vhost, &old.name, old.create_revision)
                     .and(self.queue(*vhost, *name).create_or_get());
-                // Some of the bindings come back, equal to those that fell.
+                // Recreate some of the bindings that were deleted with the queue.
                 for binding in bindings.iter().filter(|b| b.destination == old.name).step_by(2) {
                     write = write.and(binding.put());
                 }

@@ -1,5 +1,5 @@
-//! Whether an exchange has a binding for messages of which at most the routing key is known, such as future dead
-//! letters. The caller looks the exchanges up, so they may be those of another broker.
+//! Checks whether an exchange could route messages that do not exist yet, such as future dead letters. At most their
+//! routing key is known. The caller looks the exchanges up, so they may belong to another broker.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
-//! Following the tree's changes from a point on: what changed, in the log's order, kept for a while.
+//! Subscriptions to the tree's changes, served in log order from a bounded history.
 //!
-//! [`History`] is fed with each command's [`Changes`]. A [`Subscription`] is a pattern and a place in the log; it asks
-//! the history for what came after, and is told [`Compacted`] where that is not there any more: then it reads the tree
-//! anew and goes on from there. Nothing here waits: whoever applies commands also wakes those who follow.
+//! [`History`] is fed with each command's [`Changes`]. A [`Subscription`] has a pattern and a position in the log, and
+//! asks the history for the later changes. If the history has dropped them, the subscriber gets [`Compacted`], and has
+//! to read the tree again and continue from there. Nothing here blocks: the code that applies commands has to wake the
+//! subscribers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The tree as rows. There is one per node, whatever it holds, so new kinds of records need no code here.
+//! The tree as rows. There is one row for each tree node, whatever its payload, so new kinds of records need no code
+//! here.
 
 use prost::Message;
 use sha2::{Digest, Sha256};

@@ -1,5 +1,5 @@
-//! Commands and replies from their stored form to memory. `None` where a part is missing, out of bounds, or of a
-//! kind that this binary does not know: then the whole command is unknown.
+//! Decodes commands and replies. A function returns `None` if a part is missing, out of bounds, or of a kind that this
+//! binary does not know. The whole command is then refused as unknown.
 
 use warren_proto::ids::Reference;
 
@@ -197,7 +197,7 @@ fn pattern(stored: wire::Pattern) -> Option<Pattern> {
             wire::StepKind::AnyDepth(_) => steps.push(Step::AnyDepth),
         }
     }
-    // With a second `**` a node could be found twice, and the cost would be that of all pairs.
+    // Allow at most one `**`. With two, a node could match twice and the search would take quadratic time.
     let depth = steps.len();
     Some(Pattern::new(steps)).filter(|pattern| depth <= MAX_DEPTH && pattern.sweeps() <= 1)
 }

@@ -1,4 +1,4 @@
-//! Operations whose paths depend on a node, from their stored form.
+//! Decodes the operations inside a `ForEach`, whose paths depend on the matched node.
 
 use super::{decode, wire};
 use crate::tree::{AbortCode, Component, EachOp, EachWatch, MAX_DEPTH, MAX_WATCHES, Part, Template};
@@ -34,7 +34,7 @@ pub(super) fn op(stored: wire::EachOp) -> Option<EachOp> {
         wire::OpKind::CounterAdd(add) => EachOp::CounterAdd { path, delta: add.delta, initial: add.initial },
         wire::OpKind::Patch(patch) => EachOp::Patch(path, decode::assignments(patch.assignments)?),
         wire::OpKind::Abort(code) => EachOp::Abort(AbortCode::from_number(code)),
-        // An operation for each node may neither contain other operations nor return a result.
+        // An operation inside a `ForEach` may neither contain other operations nor return a result.
         wire::OpKind::Get(_)
         | wire::OpKind::Count(_)
         | wire::OpKind::If(_)

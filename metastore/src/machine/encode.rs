@@ -1,4 +1,4 @@
-//! Commands and replies from memory to their stored form.
+//! Encodes commands and replies into their stored form.
 
 use super::{encode_each, wire};
 use crate::tree::{

@@ -1,4 +1,5 @@
-//! Operations whose paths depend on a node, to their stored form: an ordinary operation without a path, and the path.
+//! Encodes the operations inside a `ForEach`. Each is stored as an ordinary operation without a path, and a path
+//! template.
 
 use super::{encode, wire};
 use crate::tree::{EachOp, EachWatch, Part, Path, Template};

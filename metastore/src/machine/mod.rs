@@ -172,7 +172,8 @@ impl Machine {
             if let Some(remembered) = self.dedups.get(&id) {
                 return Outcome { request, reply: remembered.reply.clone(), changes: Changes::default() };
             }
-            // The remembered reply to so old a request may have been dropped, so applying it could apply it twice.
+            // Refuse a request that is long past its deadline. Its remembered reply may have been dropped, so it could
+            // be applied twice.
             if command.deadline_ms.saturating_add(DEDUP_GRACE_MS) < meta.ts_ms && command.deadline_ms != 0 {
                 return Outcome { request, reply: Err(MetaError::Expired), changes: Changes::default() };
             }
@@ -220,7 +221,7 @@ impl Machine {
         let Some(ops) = decode::ops(write.ops) else {
             return (Err(MetaError::UnknownCommand), Changes::default());
         };
-        // Members whose binaries are older know nothing of this.
+        // Refuse a command that needs a higher machine version than the group has, as members with older binaries do.
         if meta.version < command::min_version(&ops, report.as_ref()) {
             return (Err(MetaError::UnknownCommand), Changes::default());
         }
@@ -289,7 +290,7 @@ fn is_brief(op: &wire::Op) -> bool {
         Some(OpKind::If(branches)) => branches.then.iter().chain(&branches.otherwise).all(is_brief),
         Some(OpKind::Put(_) | OpKind::SetAdd(_) | OpKind::CounterAdd(_) | OpKind::Abort(_) | OpKind::Return(_)) => true,
         Some(OpKind::SetRemove(remove)) => !remove.delete_if_empty,
-        // Unknown: the whole command is refused.
+        // An unknown operation is cheap, because the whole command is refused.
         None => true,
         _ => false,
     }

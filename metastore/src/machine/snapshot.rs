@@ -51,7 +51,8 @@ impl Machine {
     pub fn snapshot(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_slice(MAGIC);
-        // Members with older binaries must be able to read it as long as the group's version says so.
+        // Write the version in use, not the newest that this binary supports, so that members with older binaries can
+        // read the snapshot.
         out.put_u16_le(self.version.0);
         out.put_u64_le(self.applied.0);
         out.put_u64_le(self.tree.count());

@@ -1,5 +1,5 @@
-//! Commands as they lie in the log. Additive only: numbers are never given a new meaning, and what this binary does not
-//! know makes the whole command unknown rather than partly done.
+//! The stored form of commands in the log. Changes are additive: a field number never gets a new meaning. A command
+//! with a part that this binary does not know is refused whole, and never partly applied.
 
 use prost::{Message, Oneof};
 
@@ -98,7 +98,7 @@ pub(crate) enum OpKind {
     If(If),
     #[prost(uint32, tag = "10")]
     Abort(u32),
-    // From here on of machine version 2.
+    // The variants from here on need machine version 2.
     #[prost(message, tag = "11")]
     PutMany(PutMany),
     #[prost(message, tag = "12")]
@@ -187,7 +187,7 @@ pub(crate) struct EachOp {
     pub path: Vec<Part>,
     #[prost(message, optional, tag = "2")]
     pub op: Option<Op>,
-    /// Of a put; its operation says by an empty `keep_while` that there are some.
+    /// The keep-while conditions of a put. They apply if the put has a `keep_while`, which is itself left empty.
     #[prost(message, repeated, tag = "3")]
     pub watches: Vec<EachWatch>,
 }
@@ -415,7 +415,7 @@ pub(crate) enum ConditionKind {
     All(Conditions),
     #[prost(message, tag = "13")]
     Any(Conditions),
-    // From here on of machine version 2.
+    // The variants from here on need machine version 2.
     #[prost(string, tag = "14")]
     NameRegex(String),
     /// Empty: any name.

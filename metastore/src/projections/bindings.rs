@@ -1,4 +1,4 @@
-//! Which bindings lead to a destination. (Which lead from a source, the tree itself says.)
+//! An index of bindings by their destination. The tree itself already lists them by their source.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a view holds, in a form that can be compared, and whether it is what its tree says.
+//! Describes a view in a comparable form, to check that it matches its tree.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What bindings lead to.
+//! The queues and exchanges that bindings lead to.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -73,7 +73,8 @@ impl Destinations {
                 Destinations::Many(Box::new([(one, ()), (destination, ())].into_iter().collect()))
             }
             Destinations::Many(mut many) => {
-                // A map keeps the key that it has: the old target has to go first.
+                // Remove the entry first. Inserting under an equal key would keep the old key, which holds the outdated
+                // destination.
                 many.remove(&destination);
                 many.insert(destination, ());
                 Destinations::Many(many)

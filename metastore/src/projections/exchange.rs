@@ -40,7 +40,7 @@ enum Table {
     Headers(Headers),
     Selectors(Headers<Option<Selector>>),
     Balancer(Box<Balancer>),
-    /// Of a type that this binary does not know.
+    /// The exchange has a type that this binary does not know.
     None,
 }
 

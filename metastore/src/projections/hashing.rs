@@ -72,7 +72,7 @@ fn hash_value(value: ValueRef<'_>) -> u64 {
     if let Some(text) = value.as_long_str() {
         return XxHash64::oneshot(0, text);
     }
-    // Client libraries differ in the width that they give an integer.
+    // Hash all integers at one width, because client libraries encode the same number in different widths.
     if let Some(number) = value.as_int() {
         return XxHash64::oneshot(0, &number.to_be_bytes());
     }

@@ -109,7 +109,8 @@ impl<C> Default for Headers<C> {
 impl<C: Condition> Headers<C> {
     pub(super) fn change(&mut self, destination: Destination, change: &BindingChange) {
         let place = (destination, change.of.key.clone());
-        // A map keeps the key that it has, so the old destination has to go first.
+        // Remove the entry first. Inserting under an equal key would keep the old key, which holds the outdated
+        // destination.
         let mut matchers = self.0.remove(&place).unwrap_or_default();
         if change.is_bound {
             change.removed.iter().for_each(|table| drop(matchers.remove(table)));

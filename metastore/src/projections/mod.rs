@@ -192,7 +192,7 @@ pub struct Projections {
 }
 
 impl Projections {
-    /// Of an empty tree.
+    /// Creates the projections of an empty tree.
     pub fn new() -> Self {
         Self::default()
     }

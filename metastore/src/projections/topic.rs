@@ -221,7 +221,8 @@ impl Topic {
         let words = words(key);
         // Nodes to visit, each with the words already used and the `#` edges on the way to it.
         let mut open: SmallVec<[(&Node, usize, usize); 32]> = SmallVec::new();
-        // From the second `#` on, a node and the words used so far come up again and again.
+        // Remember each visited pair of a node and a word count. After two `#` edges, the same pair can be reached in
+        // many ways.
         let mut seen: HashSet<(*const Node, usize), foldhash::fast::RandomState> = HashSet::default();
         open.push((&self.root, 0, 0));
         while let Some((node, used, hashes)) = open.pop() {

@@ -133,7 +133,7 @@ impl View {
     fn take_vhost(&mut self, delta: Delta<Vhost>, rest: &mut Rest) {
         let removed = delta.removed().map(|old| old.name.clone());
         if let Some(name) = removed {
-            // Everything in it went too, and is not worth removing piece by piece.
+            // Drop the vhost's whole view at once, instead of removing its deleted objects one by one.
             if let Some(gone) = self.vhosts.remove(&name) {
                 gone.queues().for_each(|queue| drop(self.groups.remove(&queue.group)));
             }
@@ -262,7 +262,8 @@ impl View {
         let Some(vhost) = self.vhosts.get_mut(&*of.vhost).map(Arc::make_mut) else {
             return;
         };
-        // One copy of each name serves all bindings.
+        // Use the names in the exchange's and the destination's records, so that all their bindings share one
+        // allocation.
         let source = vhost.exchanges.get(&*of.source).map_or(&of.source, |exchange| &exchange.record().name);
         let origin = (source.clone(), of.key.clone());
         let destination = vhost.destination(of.destination_kind, &of.destination);

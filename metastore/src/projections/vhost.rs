@@ -1,4 +1,4 @@
-//! All that lies in one vhost.
+//! The read model of one virtual host.
 
 use std::sync::Arc;
 

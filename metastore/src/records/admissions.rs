@@ -1,4 +1,4 @@
-//! How often a replicated queue's leaders have set out to add a member: a part of its record.
+//! The part of a replicated queue's record that counts its leaders' attempts to add a member.
 
 use prost::Message;
 

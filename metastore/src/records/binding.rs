@@ -1,8 +1,8 @@
 //! Bindings.
 //!
-//! Those of one source, destination and key share a node, which exists as long as any of them does. A binding's
-//! arguments are in exactly one of two sets: that of the shared node, which each change copies, or that of a *leaf* of
-//! its own beneath it.
+//! Bindings with the same source, destination and key share one tree node, which exists as long as any of them does. A
+//! binding's arguments are stored in exactly one of two places. One is the shared node's set, which each change copies.
+//! The other is a *leaf*: a child node for that binding alone.
 
 use std::sync::Arc;
 
@@ -295,7 +295,7 @@ impl Binding {
         let remove = |path, element| Op::SetRemove { path, kind: KIND, element, delete_if_empty: true };
         let shared = self.path();
         let mut op = remove(shared.clone(), self.arguments.clone());
-        // The command decides where the binding is, because the caller's tree and feature flags may be behind.
+        // Test for the leaf inside the command, because the caller's tree and feature flags may be stale.
         if let Some(leaf) = self.leaf_name().map(|name| shared.child(name)) {
             let was_last = Guard::Test(shared.clone(), Condition::ChildListLength(Comparison::Eq, 0));
             let unmark = Op::If(was_last, vec![remove(shared, HAS_LEAVES.into())], Vec::new());

@@ -1,4 +1,4 @@
-//! Where a classic queue stands between its home node's store and a Raft group: a part of its record.
+//! The part of a classic queue's record that tracks its conversion between its home node's store and a Raft group.
 //!
 //! A classic queue with [members](Queue::members) is mirrored.
 

@@ -178,8 +178,8 @@ pub enum DeleteExchange {
 impl Exchange {
     /// Aborts with `LIMIT_REACHED` if it is new and its vhost has `limit` exchanges.
     pub fn require_room(&self, limit: usize) -> Write {
-        // A topic permission may leave a placeholder among the exchanges, so they are counted once their number may be
-        // reached.
+        // Test the cheap child count first, and count the real exchanges only if that reaches the limit. The child
+        // count can be too high, because a topic permission may leave a placeholder among the exchanges.
         let all = layout::exchanges(&self.vhost);
         let limit = limit as u64;
         let is_full = Guard::All(vec![
@@ -220,8 +220,9 @@ impl Exchange {
 
     pub(super) fn put_if_absent(&self) -> Op {
         let path = layout::exchange(&self.vhost, &self.name);
-        // The node above the bindings exists exactly while there is a binding; watching it costs the same however many
-        // there are. It is beneath the exchange, so it need not exist when the exchange is born.
+        // An auto-delete exchange watches the parent node of its bindings, which exists exactly while there is a
+        // binding. That costs the same for any number of bindings. The watched node is in the exchange's own subtree,
+        // so it need not exist when the exchange is created.
         let keep_while = self.auto_delete.then(|| vec![Watch::exists(layout::bindings(&self.vhost, &self.name))]);
         Op::Put { path, condition: Condition::absent_or_placeholder(), payload: Some(self.encode()), keep_while }
     }

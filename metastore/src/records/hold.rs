@@ -62,7 +62,8 @@ impl Hold {
         if name.len() < MAX_NAME {
             return name;
         }
-        // Padded to a length that no other name has.
+        // Shorten the name and append a digest. Pad the result to the maximum length, so that it cannot equal an
+        // unshortened name.
         let digest = crate::export::hex(&Sha256::digest(exchange));
         let start = &name[..name.floor_char_boundary(MAX_NAME - digest.len() - 1)];
         format!("{start}{digest:.>width$}", width = MAX_NAME - start.len())

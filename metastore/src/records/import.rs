@@ -1,4 +1,4 @@
-//! How much of an import's input a queue has been given.
+//! The record of an import's progress for one queue.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ pub struct ImportProgress {
     /// The messages of the input that are done, with the skipped ones.
     #[prost(uint64, tag = "2")]
     pub messages: u64,
-    /// Of their contents. It tells one input from another.
+    /// The checksum of the messages' contents, which tells one input from another.
     #[prost(fixed32, tag = "3")]
     pub crc32c: u32,
     /// So many at the start were skipped although no record covered them.
@@ -48,7 +48,7 @@ impl Record for ImportProgress {
 }
 
 impl ImportProgress {
-    /// That of the latest import into the queue.
+    /// Reads the progress of the latest import into the queue.
     pub fn get(tree: &Tree, vhost: &str, queue: &str) -> Result<Option<Self>, Invalid> {
         Ok(stored::get::<Self>(tree, &layout::mark(vhost, queue, TOOL))?.map(|stored| stored.record))
     }

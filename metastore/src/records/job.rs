@@ -1,4 +1,4 @@
-//! Which job may take a queue's messages.
+//! The record that says which job may take messages out of a queue.
 
 use prost::Message;
 

@@ -15,7 +15,7 @@ pub enum MaintenanceStatus {
     /// It serves clients. A node without a record is regular too.
     #[default]
     Regular,
-    /// It is giving up its clients and what it leads.
+    /// The node is closing its client connections and handing over its leaders.
     Draining,
     /// The node has given up its clients and leaderships, and takes no new ones.
     Drained,

@@ -135,7 +135,8 @@ type Nodes<'a> = Box<dyn Iterator<Item = &'a Node> + Send + 'a>;
 fn candidates<'a>(directory: &'a Node, depth: usize, pattern: &'a str) -> (Nodes<'a>, Option<&'a str>) {
     let all = || Box::new(directory.children().map(|(_, child)| child));
     if depth == DIRECTORIES {
-        // The names are the whole rest of the keys. `a.#` also matches `a`.
+        // At this depth, each name is the whole remainder of a key. Scan the names with the pattern's literal prefix,
+        // less the dot before a final `#`, because `a.#` also matches `a`.
         let literal = &pattern[..pattern.find(['+', '#']).unwrap_or(pattern.len())];
         let prefix = literal.strip_suffix('.').filter(|_| &pattern[literal.len()..] == "#").unwrap_or(literal);
         let has_prefix = move |name: &Component| name.as_name().is_some_and(|name| name.starts_with(prefix.as_bytes()));

@@ -1,8 +1,8 @@
 //! Takeovers of MQTT client identifiers that a node has missed.
 //!
 //! A node that was stalled or cut off may still have a connection of a client that has since connected elsewhere. The
-//! new connection leaves its epoch for that node, and each write of a connection is conditional on finding no higher
-//! one than its own. The node deletes the record once its older connections have ended.
+//! new connection stores its epoch in a record for that node. A connection's writes succeed only if its node has no
+//! such record with a higher epoch. The node deletes the record once its older connections have ended.
 
 use warren_proto::ids::{NodeId, Reference};
 
@@ -23,7 +23,7 @@ pub struct MqttTakeover(Path);
 impl MqttTakeover {
     /// The place for a takeover of `client_id` that `node` has missed.
     pub fn new(node: NodeId, vhost: &str, client_id: &str) -> Self {
-        // A client identifier cannot contain a zero byte.
+        // The separator is unambiguous, because a client identifier cannot contain a zero byte.
         MqttTakeover(directory(node).child(Component::name(format!("{vhost}\0{client_id}"))))
     }
 

@@ -77,7 +77,7 @@ pub struct Policy {
     pub pattern: String,
     /// What it is meant for.
     pub apply_to: ApplyTo,
-    /// Of those that match, the highest counts.
+    /// Among the policies that match, the one with the highest priority applies.
     pub priority: i64,
     /// What it sets.
     pub definition: Definition,

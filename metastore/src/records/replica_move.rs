@@ -1,4 +1,5 @@
-//! The changes of members that a queue has coming: parts of its record, which need `warren_0.6.0`.
+//! The parts of a queue's record that describe pending changes of its members. They need the feature flag
+//! `warren_0.6.0`.
 
 use prost::Message;
 use warren_proto::ids::NodeId;

@@ -1,4 +1,4 @@
-//! How much of a backup a queue has been given.
+//! The record of a restore's progress for one queue.
 
 use prost::Message;
 

@@ -1,7 +1,7 @@
 //! The state of a cluster that is, or was, a warm standby.
 //!
 //! Beneath the record lie its *claims*: one for each virtual host, user and global parameter that belongs to the
-//! primary. Everything else is the cluster's own, and following leaves it alone.
+//! primary. Everything else is the cluster's own, and replication from the primary does not change it.
 
 use prost::Message;
 use warren_proto::ids::Reference;
@@ -166,7 +166,8 @@ impl Standby {
     pub fn forbids(tree: &Tree, write: &Write) -> bool {
         let Some(standby) = Self::active(tree) else { return false };
 
-        // The clients of a primary that yields save their sessions as they close. That is still copied.
+        // A primary that is yielding in a switchover accepts writes until it is frozen. Its clients save their sessions
+        // as they disconnect, and the standby still copies those writes.
         let is_frozen = standby.switchover.as_ref().is_some_and(|switchover| switchover.is_frozen);
         (standby.role() != StandbyRole::Yielding || is_frozen) && changes_claimed(tree, write.ops(), standby.role())
     }

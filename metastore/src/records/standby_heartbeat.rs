@@ -30,7 +30,7 @@ impl Record for StandbyHeartbeat {
 }
 
 impl StandbyHeartbeat {
-    /// That of the standby with this cluster id.
+    /// Reads the heartbeat of the standby with this cluster id.
     pub fn get(tree: &Tree, standby: u64) -> Result<Option<Stored<Self>>, Invalid> {
         stored::get(tree, &layout::standby_heartbeat(standby))
     }

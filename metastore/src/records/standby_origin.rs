@@ -1,4 +1,4 @@
-//! What a promoted standby remembers of its claims.
+//! A promoted standby's record of which objects came from its primary.
 
 use prost::Message;
 
@@ -6,8 +6,8 @@ use super::stored::{self, Invalid, Record, Unknown};
 use super::{Claim, layout};
 use crate::tree::{Condition, Op, Payload, Tree};
 
-/// Tells what a former standby has from its primary, and what was its own. The latest promotion wrote it, and it needs
-/// `warren_0.5.0`. All names are in order.
+/// Lists which objects a former standby copied from its primary, and which were its own. The latest promotion wrote
+/// this record, which needs `warren_0.5.0`. All lists of names are sorted.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StandbyOrigin {
     /// The id of the primary.

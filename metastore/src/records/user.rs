@@ -187,7 +187,7 @@ impl User {
         let Some(computed) = self.hashing_algorithm.hash(salt, password) else {
             return false;
         };
-        // Takes as long wherever they differ.
+        // Compare in constant time, so that the duration does not reveal where the hashes differ.
         let differing = computed.iter().zip(stored).fold(0, |bits, (a, b)| bits | (a ^ b));
         stored.len() == computed.len() && differing == 0
     }

@@ -1,4 +1,4 @@
-//! Rules of the tree broken on purpose, so that its tests can be shown to see it. Only in tests.
+//! Deliberate defects in the tree, which show that its tests detect a broken rule. Only tests can switch them on.
 
 /// A rule that is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

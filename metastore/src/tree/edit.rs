@@ -264,7 +264,7 @@ impl Edit {
         }
     }
 
-    /// Takes the node away with what lies beneath it, and the placeholders above it that it leaves empty.
+    /// Removes the node with its subtree, and any placeholders above it that become empty.
     fn remove(&mut self, path: &Path, reason: DeleteReason, happened: &mut Vec<Happened>) {
         let Some(parent) = path.parent() else { return };
         let Some(component) = path.last() else { return };

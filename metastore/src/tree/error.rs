@@ -43,7 +43,8 @@ impl MetaError {
 }
 
 impl AbortCode {
-    /// A collection has as many records as it may. Releases that have no name for it pass it on unchanged.
+    /// A collection has reached its limit on records. Older releases, which have no name for this code, pass it on
+    /// unchanged.
     pub const LIMIT_REACHED: AbortCode = AbortCode::Other(7);
 
     pub(crate) fn number(self) -> u32 {

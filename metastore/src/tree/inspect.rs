@@ -1,4 +1,4 @@
-//! What a command's operations contain, without doing them.
+//! Inspects a command's operations without applying them.
 
 use super::condition::Condition;
 use super::each::EachOp;

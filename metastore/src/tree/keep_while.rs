@@ -1,4 +1,5 @@
-//! Conditions that a node attaches to other nodes: it goes when they no longer hold.
+//! Keep-while conditions: a node can watch other nodes, and is deleted as soon as one of its conditions no longer
+//! holds.
 
 use super::Tree;
 use super::condition::Condition;

@@ -52,7 +52,7 @@ pub(crate) enum Keep {
     /// It stays until it is deleted.
     #[default]
     Always,
-    /// It was created on the way to a descendant: it goes with its last child, unless it was given a payload.
+    /// The node was created as the parent of another. It is deleted with its last child, unless it was given a payload.
     Placeholder,
     /// It goes when one of these no longer holds.
     While(Arc<KeepWhile>),

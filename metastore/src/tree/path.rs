@@ -198,7 +198,7 @@ impl fmt::Display for Path {
         if self.0.is_empty() {
             return f.write_str("/");
         }
-        // Otherwise it would look like the root.
+        // Write a lone empty name as `%`, because `/` alone means the root.
         if matches!(&self.0[..], [Component::Name(name)] if name.is_empty()) {
             return f.write_str("/%");
         }

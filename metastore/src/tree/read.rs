@@ -1,4 +1,5 @@
-//! Reads of one version of the tree. A handle never changes, so that these run on any thread, as long as they take.
+//! Reads of one version of the tree. A handle never changes, so a read may run on any thread and for any time without
+//! blocking a writer.
 
 use super::Tree;
 use super::node::{Node, NodeInfo, Payload};

@@ -1,5 +1,5 @@
 //! What a command reports about the nodes that it touched, if asked: the old payload, the new versions, and why a node
-//! went.
+//! was deleted.
 
 use super::change::{Changes, DeleteReason};
 use super::error::MetaError;

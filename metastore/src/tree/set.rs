@@ -63,7 +63,8 @@ pub(crate) fn contains(set: &[u8], element: &[u8]) -> Result<bool, prost::Decode
 /// The canonical set in which `element` is `present` or not. `None` if it is so already.
 pub(crate) fn edit(set: &[u8], element: &[u8], present: bool) -> Result<Option<Arc<[u8]>>, prost::DecodeError> {
     let Some(place) = locate(set, element) else {
-        // A plain put may have stored any encoding.
+        // The payload is not a canonical set, since a plain put may store any encoding. Sort and encode it, and try
+        // again.
         let sorted: BTreeSet<_> = elements(set)?.into_iter().collect();
         return edit(&StoredSet { elements: sorted.into_iter().collect() }.encode_to_vec(), element, present);
     };

@@ -3,7 +3,7 @@
 //! Components are separated by `/`; a symbol begins with `:`; bytes of a name may be percent-encoded, and `/`, `%`, `*`
 //! and a leading `:` must be. `.` is the place itself and `..` what lies above it; above the root there is the root. In
 //! patterns `*` is any name, `a*b` a glob and `**` any depth. What does not begin with `/` is relative. A trailing `/`
-//! ends in the empty name; `%` alone is the empty name, too, where nothing else would say it. Only the command line and
+//! ends in the empty name; `%` alone is the empty name too, which tells `/%` from the root. Only the command line and
 //! logs use this form: nothing is keyed by it.
 
 use std::fmt;
@@ -90,7 +90,7 @@ fn step(text: &str) -> Result<Step, TextError> {
     if let [name] = &parts[..] {
         return Ok(Step::Literal(Component::name(name)));
     }
-    // A star that is meant as such cannot be written in a glob.
+    // A glob cannot match a literal `*`, so use a regular expression for a name that contains one.
     let condition = if parts.iter().any(|part| part.contains(&b'*')) {
         let escaped = |part: &Vec<u8>| part.iter().map(|byte| format!(r"\x{byte:02X}")).collect::<String>();
         let parts: Vec<String> = parts.iter().map(escaped).collect();

@@ -39,7 +39,7 @@ pub enum Op {
     Put {
         /// The node.
         path: Path,
-        /// What it must meet; also decides whether it may be created.
+        /// The condition that the node must meet. It also decides whether a missing node may be created.
         condition: Condition,
         /// The payload; `None` leaves it as it is.
         payload: Option<Payload>,
@@ -102,7 +102,7 @@ pub enum Op {
     /// Does operations for every node that matches when it begins and is still there when its turn comes, in the order
     /// of their paths.
     ForEach(Pattern, Vec<EachOp>),
-    /// Ends the command: what it did so far is done, and the reply is what this says.
+    /// Ends the transaction early and keeps its changes so far. The value selects the results for the reply.
     Return(Answered),
 }
 
@@ -265,7 +265,7 @@ impl Work {
             }
             Op::Patch(pattern, assignments) => self.patch(edit, pattern, assignments)?,
             Op::Abort(code) => return Err(MetaError::Aborted { code: *code }),
-            // Decided by the caller; an operation inside `ForEach` is none of these.
+            // The caller handles control flow itself, and a `ForEach` cannot contain these operations.
             Op::If(..) | Op::Return(_) | Op::ForEach(..) => return Err(MetaError::UnknownCommand),
         })
     }
@@ -296,7 +296,8 @@ impl Work {
         let (head, tail) = pattern.split_tail();
         let mut written = 0;
         for place in self.matching(edit.tree(), &head)? {
-            // What an earlier one took along is not made again.
+            // Skip a match that an earlier put has deleted through a keep-while condition, instead of creating it
+            // again.
             if edit.tree().node(&place).is_some() {
                 let path = place.join(tail.iter().cloned());
                 edit.put(&path, &Condition::always(), payload.cloned(), keep_while)?;
