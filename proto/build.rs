@@ -4,7 +4,8 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::{env, fs};
 
-// Rebuilds this for another clone: see `.cargo/config.toml`.
+// Reading this variable makes cargo rebuild this code for each clone that shares the target directory. See
+// `.cargo/config.toml`.
 const _: Option<&str> = option_env!("WARREN_CLONE");
 
 /// Fields that were added to a message after its struct was released. They would break the struct literals of other
@@ -33,11 +34,11 @@ fn main() -> Result<(), Box<dyn Error>> {
             files.push(path);
         }
     }
-    // The order decides the order of the generated items; a directory has none.
+    // Sort the files, so that the order of the generated items does not depend on the directory listing.
     files.sort();
     let descriptors = protox::compile(&files, ["peer"])?;
 
-    // `peer` has every message, without the later fields.
+    // Generate the module `peer`, which has every message but leaves out `LATER_FIELDS`.
     let mut released = descriptors.clone();
     for message in released.file.iter_mut().flat_map(|file| &mut file.message_type) {
         let name = message.name().to_owned();

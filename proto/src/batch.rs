@@ -124,7 +124,8 @@ impl BatchBuilder {
             out.put_u32_le(*end);
         }
 
-        // A large command that comes alone reserves exactly what it needs. A guess that fell short would be copied.
+        // Guess the next batch's size from this one, unless this one is large. A single large command reserves exactly
+        // what it needs, whereas a large buffer that proved too small would have to be copied.
         let is_large = commands_len >= if self.ends.len() == 1 { IN_PLACE_BYTES } else { HUGE_BYTES };
         self.expected = if is_large { KEPT_BYTES } else { self.bytes.len().next_power_of_two() };
 
@@ -151,7 +152,7 @@ fn prepend(head: Vec<u8>, mut buffer: Vec<u8>) -> Bytes {
     buffer.reserve_exact(head.len().saturating_sub(HEADROOM));
     buffer.splice(start..HEADROOM, head);
 
-    // Caches count an entry's length, not its capacity.
+    // Free the spare capacity, because caches account only for an entry's length.
     buffer.shrink_to_fit();
     Bytes::from(buffer).slice(start..)
 }

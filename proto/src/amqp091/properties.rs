@@ -101,7 +101,8 @@ impl<'a> PropertiesRef<'a> {
         if flags & CONTINUATION != 0 && bytes.u16().ok_or(MalformedArguments::Truncated)? != 0 {
             return Err(MalformedArguments::UnknownProperties);
         }
-        // Those after the last one that is present start at the end.
+        // Default each offset to the end of the block, which is right for the properties after the last one that is
+        // present.
         let mut at = [block.len() as u32; Property::COUNT + 1];
         let up_to_last = u16::BITS - (flags & !CONTINUATION).trailing_zeros();
         for &property in &Property::ALL[..up_to_last as usize] {
@@ -160,12 +161,12 @@ impl<'a> PropertiesRef<'a> {
         }
     }
 
-    /// The same if it is UTF-8. A check that must not be skipped reads [`bytes`](Self::bytes).
+    /// The property's value, if it is UTF-8. A check that must not be skipped reads [`bytes`](Self::bytes).
     pub fn text(&self, property: Property) -> Option<&'a str> {
         std::str::from_utf8(self.bytes(property)?).ok()
     }
 
-    /// The same with U+FFFD for what is not UTF-8.
+    /// The property's value, with U+FFFD for bytes that are not UTF-8.
     pub fn lossy(&self, property: Property) -> Option<Cow<'a, str>> {
         self.bytes(property).map(String::from_utf8_lossy)
     }

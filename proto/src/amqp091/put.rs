@@ -3,8 +3,8 @@
 //!
 //! A *put* is a `basic.publish` to [`PUT_EXCHANGE`] with the queue's name as its routing key. Its body is the
 //! message's, and its properties are an envelope that holds the [`Original`] exchange, routing key and property block.
-//! The exchange marks it, rather than a header, because a header would survive a shovel that runs with more rights than
-//! its author.
+//! A put is recognised by its exchange and not by a header. A shovel would forward such a header, and so carry out the
+//! put with its own permissions instead of the publisher's.
 
 use bytes::{Bytes, BytesMut};
 
@@ -57,7 +57,8 @@ impl<'a> Original<'a> {
         let short = |name| field(name).filter(|bytes| bytes.len() <= ShortStr::MAX);
         let properties = field(PROPERTIES)?;
         PropertiesRef::parse(properties).ok()?;
-        // Forwarded under its own exchange, such a message would be a put.
+        // Refuse `PUT_EXCHANGE` as the original exchange. If the message were later forwarded to that exchange, it
+        // would act as a put.
         let exchange = std::str::from_utf8(short(EXCHANGE)?).ok().filter(|name| *name != PUT_EXCHANGE)?;
         Some(Original { exchange, routing_key: short(ROUTING_KEY)?, properties })
     }

@@ -167,7 +167,7 @@ pub fn write_deliver<'a, P: FnOnce(&mut BytesMut)>(
         put_short(out, consumer_tag);
         put_tag(out, delivery_tag, redelivered);
         put_short(out, exchange.as_bytes());
-        // An MQTT topic can be longer.
+        // Truncate the routing key, because one that comes from an MQTT topic can exceed a short string.
         put_short(out, fitting(routing_key));
     });
     write_content(sink, content);

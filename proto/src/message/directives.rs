@@ -160,7 +160,7 @@ impl<'a> Directives<'a> {
         let named = sections.annotations.named().chain(sections.application_properties.named());
         for (name, value) in named.chain([(GROUP_ID, sections.properties().group_id)]) {
             match value {
-                // As a field it would lose its milliseconds.
+                // Pass a timestamp as an integer, because a field table's timestamp has only whole seconds.
                 Value::Timestamp(ms) => self.note(name, Id::Field(ValueRef::I64(ms))),
                 Value::Ulong(number) => self.note(name, Id::Field(ValueRef::I64(number as i64))),
                 Value::Uuid(id) => self.note(name, Id::Uuid(id)),
@@ -209,7 +209,8 @@ impl<'a> Directives<'a> {
             }
             _ => 0,
         };
-        // So does a move: the source lets go of the message, so the target must keep it whatever keys it knows.
+        // Salt the key with the move's id too. The source deletes a moved message, so the target must not drop it as a
+        // duplicate.
         key.digest(salt.wrapping_add(self.move_id))
     }
 
@@ -261,7 +262,7 @@ impl Message {
         let Some((value, ms)) = self.header(DELAY).and_then(|value| Some((value, exchange_delay_ms(value)?))) else {
             return self;
         };
-        // Java clients cast the header to the type that they sent.
+        // Keep a 32-bit delay at 32 bits, because Java clients cast the header to the type that they sent.
         let negated = if let ValueRef::I32(ms) = value { FieldValue::I32(-ms) } else { FieldValue::I64(-(ms as i64)) };
         if self.sections().is_some_and(|sections| sections.annotations.get(DELAY).is_some()) {
             let mut encoded = BytesMut::new();
@@ -270,7 +271,8 @@ impl Message {
         }
         match self.content() {
             Content::Amqp091(_) if self.annotations().get(DELAY).is_none() => self.with_headers(&[(DELAY, negated)]),
-            // Application properties are immutable, and an annotation takes precedence.
+            // Override the delay with an annotation, which takes precedence, because application properties must not be
+            // changed.
             _ => self.with_annotation(DELAY, negated),
         }
     }

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::MessageError;
 use crate::amqp091::PropertiesRef;
 
-// Formats 1 to 3 have no flags: the format byte stands for one.
+// Formats 1 to 3 have no flags field. The format byte itself says which flag is set, if any.
 const FORMAT_PLAIN: u8 = 1;
 const FORMAT_DEAD: u8 = 2;
 const FORMAT_BCC: u8 = 3;

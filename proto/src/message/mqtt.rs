@@ -179,7 +179,7 @@ impl MqttEnvelope<'_> {
             annotations.push(ATTRIBUTES, self.attributes.encode());
         }
         if self.topic.len() > ShortStr::MAX {
-            // AMQP 0-9-1 consumers get only the beginning of the routing key.
+            // Keep the full topic in an annotation, because AMQP 0-9-1 consumers get a truncated routing key.
             annotations.push(FULL_TOPIC, self.topic);
         }
         let mut forwarded = Vec::new();

@@ -62,7 +62,7 @@ impl<'a> Destination<'a> {
             ("amq", rest) => {
                 name(rest.strip_prefix("queue/").ok_or(DestinationError::Unknown)?).map(Destination::ExistingQueue)
             }
-            // It repeats a `reply-to` as another protocol's client wrote it, so nothing in it is escaped.
+            // Do not unescape this name. It repeats a `reply-to` exactly as another protocol's client wrote it.
             ("reply-queue", queue) => bounded(queue.into()).map(Destination::ExistingQueue),
             ("temp-queue", _) => Err(DestinationError::Temporary),
             _ => Err(DestinationError::Unknown),

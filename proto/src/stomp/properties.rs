@@ -1,4 +1,4 @@
-//! Between headers and AMQP 0-9-1 properties, which is how a message of STOMP is stored.
+//! Converts between STOMP headers and AMQP 0-9-1 properties, the form in which STOMP messages are stored.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -23,7 +23,7 @@ const TEXTS: [(&str, Property); 8] = [
 pub fn from_headers(headers: &Headers<'_>) -> Result<Properties, InvalidHeader> {
     let text = |name| headers.get(name).map(|value| short(name, value)).transpose();
     let mut others: SmallVec<[_; 8]> = headers.iter().filter(|(name, _)| !is_standard(name)).collect();
-    // The sort is stable, so the first of a name stays.
+    // Keep only the first header of each name. This relies on the sort being stable.
     others.sort_by_key(|(name, _)| *name);
     others.dedup_by_key(|(name, _)| *name);
     let field =

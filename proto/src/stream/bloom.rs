@@ -1,4 +1,5 @@
-//! The Bloom filter of a chunk's filter values. Bit 0 says that an entry has no value; an empty filter, that none has.
+//! The Bloom filter of a chunk's filter values. Bit 0 is set if some entry has no filter value. The filter is empty if
+//! no entry has one.
 
 /// The two bits of a value in a filter of `len` bytes. Part of the storage format.
 fn bits(value: &[u8], len: usize) -> [usize; 2] {

@@ -1,4 +1,5 @@
-//! `LIKE` patterns that take little more memory than their text, for bindings: every node holds all of those.
+//! `LIKE` patterns that take little more memory than their text. Bindings use this form, because every node holds all
+//! bindings in memory.
 
 use super::FilterError;
 
@@ -45,7 +46,8 @@ impl Wildcards {
         let [first, floating @ .., last] = &self.0[..] else {
             return self.0.first().and_then(|only| only.strip_start(text)) == Some("");
         };
-        // The earliest match of a segment leaves the most for the next, so nothing is tried again.
+        // Take the earliest match of each segment. That leaves the most text for the later segments, so no backtracking
+        // is needed.
         let middle = first.strip_start(text).and_then(|rest| last.strip_end(rest));
         middle.and_then(|middle| floating.iter().try_fold(middle, |rest, segment| segment.skip_past(rest))).is_some()
     }

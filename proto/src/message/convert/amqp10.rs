@@ -134,7 +134,8 @@ fn string_or_binary(bytes: &[u8]) -> Value<'_> {
 }
 
 fn write_properties(message: &Message, from: &PropertiesRef<'_>, out: &mut BytesMut) {
-    // These have no binary form in AMQP 1.0.
+    // Convert these properties to text even if they are not valid UTF-8, because AMQP 1.0 does not allow binary values
+    // for them.
     let [content_type, content_encoding, app_id, reply_to] =
         [Property::ContentType, Property::ContentEncoding, Property::AppId, Property::ReplyTo].map(|p| from.lossy(p));
     let id = |property| {

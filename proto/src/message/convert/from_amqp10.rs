@@ -89,7 +89,8 @@ fn headers(sections: &Sections<'_>) -> FieldTable {
         "x-exchange" | "x-routing-key" => None,
         _ => (!name.starts_with("x-basic-")).then_some((name, value)),
     });
-    // As headers, these would be routing keys when the message is dead-lettered, without ever having been authorised.
+    // Leave out `CC` and `BCC` lists. As headers, these would be routing keys when the message is dead-lettered,
+    // without ever having been authorised.
     let routes = |name: &str, value| matches!((name, value), ("CC" | "BCC", Value::List(_) | Value::Array(_)));
     let application = sections.application_properties.named().filter(|(name, value)| !routes(name, *value));
     let field = |value| match value {
