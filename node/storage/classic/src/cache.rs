@@ -85,7 +85,7 @@ impl Cache {
             None => self.spilling_bytes -= cached.cost(),
         }
 
-        // A newer body may have taken over the digest.
+        // Remove the digest only if it still points to this body, and not to a newer body with the same digest.
         if let Some(digest) = cached.digest
             && self.by_digest.get(&digest).is_some_and(|id| Key::Body(*id) == key)
         {

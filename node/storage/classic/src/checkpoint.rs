@@ -1,4 +1,5 @@
-//! Files that only make a start quicker or more exact. One that cannot be read counts as absent.
+//! Checkpoint files, which make recovery faster or more exact but are never required. An unreadable one is treated as
+//! absent.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

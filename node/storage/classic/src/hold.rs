@@ -1,7 +1,8 @@
 //! Keeps a queue's messages readable after their removal, for as long as the queue is being copied.
 //!
-//! Such a removal is written like any other, so a crash does not bring the message back. Only the index postpones it:
-//! it waits with the queue's newest hold, and then with the older ones. No hold keeps what was removed before it began.
+//! A *hold* does not delay writing a removal, so a crash does not bring the message back. It only postpones the removal
+//! from the index. The removal is parked with the queue's newest hold, and passes to the next older hold when that one
+//! is released. A hold never keeps a message that was removed before the hold began.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

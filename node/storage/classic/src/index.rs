@@ -241,7 +241,8 @@ impl Index {
         self.cache.written(summary.key());
         self.account(location, 0, location.len.into());
 
-        // The whole frame counts as live now. What follows takes off its old copy, and what died during the write.
+        // The whole frame counts as live now. Subtract the record's old copy, and the messages that were removed during
+        // the write.
         match summary {
             Summary::Body(id) => {
                 let old = self.bodies.get_mut(id).map(|body| std::mem::replace(&mut body.location, location));
@@ -339,14 +340,15 @@ impl Index {
         }
         self.cache.check_invariants(&live);
 
-        // A segment is deleted by its account alone, so one that is too low loses messages.
+        // Check each segment's count of live bytes. That count alone decides when the segment is deleted, so too low a
+        // count loses messages.
         for (id, usage) in &self.segments {
             assert_eq!(usage.live, live_bytes.remove(id).unwrap_or(0), "the account of segment {id} has drifted");
             assert!(usage.live <= usage.total, "segment {id} has more live bytes than bytes");
         }
         assert!(live_bytes.values().all(|bytes| *bytes == 0), "deleted segments have live bytes: {live_bytes:?}");
 
-        // Such a removal would create a file that nothing deletes.
+        // No removal may refer to a deleted segment, because writing it would create a file that is never deleted.
         let originals = self.originals.values().flatten().map(|location| location.segment);
         for id in originals.chain(self.removals.iter().map(|removal| removal.segment)) {
             assert!(self.segments.contains_key(&id), "removals would go to the deleted segment {id}");

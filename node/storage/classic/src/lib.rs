@@ -6,8 +6,8 @@
 //! queues; transient ones only when the cache is full. Only [`Store::open`], [`Store::close`] and [`Reader::read`] wait
 //! for the disk.
 //!
-//! This is not the Raft log's store because that one syncs every write, which its recovery relies on, and has no
-//! entries that groups share. `docs/storage-format.md` describes the files.
+//! Classic queues do not use the Raft log's store, for two reasons. That store has to sync every write, and it cannot
+//! share a body between queues. `docs/storage-format.md` describes the files.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 

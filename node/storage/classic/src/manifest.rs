@@ -19,7 +19,7 @@ pub(crate) fn save(directory: &Directory, segments: &BTreeSet<SegmentId>) -> Res
     let path = directory.manifest();
     let draft = path.with_extension("new");
     if segments.is_empty() {
-        // A store without messages takes no space.
+        // Write an empty file, so that a store without messages takes no space.
         directory::open(&draft, File::options().write(true).create(true).truncate(true)).map_err(at(&draft))?;
     } else {
         checkpoint::save(&draft, segments)?;

@@ -65,7 +65,8 @@ impl<'a> Reader<'a> {
                 Ok(record) => return Ok(Some(Record::Encoded(record))),
                 Err(error) => error,
             };
-            // Compaction may have moved the record and the file may be deleted or reused.
+            // Look the record up again. Compaction may have moved it, and then deleted or reused the file that was just
+            // read.
             location = self.shared.state.lock().index.location(key);
             if location == Some(tried) {
                 if matches!(error, StoreError::Corrupt { .. }) {

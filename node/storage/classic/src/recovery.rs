@@ -55,8 +55,8 @@ pub(crate) fn recover(
         None => (checkpoint::load::<CleanShutdown>(&directory.clean_shutdown()), None),
     };
 
-    // Only a release without a manifest stops without saving counts. After a downgrade to it, a leftover manifest is
-    // out of date and must be ignored.
+    // Skip the manifest after a clean stop that saved no counts. Only an older release stops that way, and it does not
+    // maintain the manifest, so one left from before a downgrade is out of date.
     if clean.is_none() || counts.is_some() {
         for segment in manifest::load(directory) {
             if !warren_files::exists(directory.path(segment, Part::Records)) {
@@ -69,7 +69,7 @@ pub(crate) fn recover(
     }
 
     manifest::save(directory, &found.index.segments.keys().copied().collect())?;
-    // The mark must be gone for good before anything is delivered, or a crash would pass for an orderly stop.
+    // Durably delete the clean-shutdown marker before anything is delivered, or a crash would pass for an orderly stop.
     directory::remove(&directory.clean_shutdown())?;
     directory::remove(&directory.spare())?;
     directory.sync()?;

@@ -51,7 +51,7 @@ pub(crate) fn load(directory: &Directory, segment: SegmentId) -> Result<FxHashMa
     let path = directory.path(segment, Part::Removals);
     let data = INDEX_READS.time(|| directory::read(&path))?;
 
-    // Later appends would be misaligned behind a torn entry.
+    // Cut off a torn last entry, which would misalign later appends.
     let torn = data.len() % ENTRY_BYTES;
     if torn > 0 {
         directory::truncate(&path, data.len() - torn)?;

@@ -89,8 +89,8 @@ impl Salvage {
         let mut blocks = self.blocks.remove(&queue).unwrap_or_default();
         blocks.sort_by_key(|block| block.first);
         for copies in blocks.chunk_by(|a, b| a.first == b.first) {
-            // Compaction leaves copies of a block. Another run of the node may have used its positions for other
-            // messages.
+            // Drop the duplicates that compaction leaves. Compare the content too, because the node may have reused the
+            // positions for other messages after a restart.
             let mut seen = BTreeSet::new();
             for block in copies {
                 for (entry, content) in self.messages(block)? {

@@ -17,7 +17,8 @@ impl Store {
     pub fn sync(&self, before: &Synced) -> Result<Synced> {
         let now = self.shared.state.lock().index.segments.clone();
 
-        // A segment that is gone by now was dead, or compaction has synced its copy.
+        // Sync the segments that have changed. One that was deleted meanwhile needs no sync: it was dead, or compaction
+        // has synced the copies of its records.
         for (segment, _) in now.iter().filter(|(segment, usage)| before.0.get(segment) != Some(usage)) {
             directory::sync(&self.shared.directory.path(*segment, Part::Records))?;
             directory::sync(&self.shared.directory.path(*segment, Part::Removals))?;

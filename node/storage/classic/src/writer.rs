@@ -164,7 +164,8 @@ impl Writer {
         let directory = &self.shared.directory;
         removals::append(directory, garbage.removals, sync)?;
 
-        // A dead segment may hold the only synced copy of what compaction has moved.
+        // Sync the copies that compaction has made before deleting segments, which may hold the only durable version of
+        // those records.
         if !garbage.segments.is_empty() && !self.copies.is_empty() {
             for segment in std::mem::take(&mut self.copies) {
                 directory::sync(&directory.path(segment, Part::Records))?;

@@ -88,7 +88,8 @@ impl Read for File {
         with_handle!(self, file => Read::read(&mut &*file, bytes))
     }
 
-    // The standard library's file sizes the buffer once, by the file's length.
+    // Forward this method too, because the standard library's version allocates the buffer once, from the file's
+    // length.
     fn read_to_end(&mut self, bytes: &mut Vec<u8>) -> io::Result<usize> {
         with_handle!(self, file => Read::read_to_end(&mut &*file, bytes))
     }

@@ -1,4 +1,5 @@
-//! A node's way to the file system. The entry points are [`File`] and functions such as [`read_dir`] and [`rename`].
+//! The layer through which a node accesses the file system. The entry points are [`File`] and functions such as
+//! [`read_dir`] and [`rename`].
 //!
 //! Functions and types mirror their namesakes in [`std::fs`], so a module can import this crate as `fs`. Methods of
 //! `Path` that access the disk have functions here instead: [`exists`], [`is_dir`] and [`metadata()`].
@@ -11,7 +12,7 @@
 //! is in memory and can crash or fill up. Without the feature, each function is the plain call. RocksDB opens its own
 //! files, and is replaced as a whole.
 
-// This is where the calls belong that are forbidden elsewhere.
+// This code wraps the system calls that clippy forbids in the rest of the node.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod directory;

@@ -35,7 +35,7 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let draft = path.with_added_extension("new");
     let mut file = File::create(&draft)?;
     file.write_all(content)?;
-    // Otherwise the new name could reach the disk before the content does.
+    // Sync before renaming. Otherwise the new name could reach the disk before the content does.
     file.sync_all()?;
     rename(&draft, path)?;
     sync_dir(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))

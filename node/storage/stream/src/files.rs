@@ -74,7 +74,7 @@ impl Files {
 
     pub fn link(&self, blob: &Path, link: &Path) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
-        // An existing link of this name is left from chunks that a recovery has cut off.
+        // Remove any old link of this name, which belonged to chunks that a recovery has cut off.
         if_exists(fs::remove_file(link))?;
         fs::hard_link(blob, link)
     }

@@ -56,7 +56,8 @@ impl Store {
                 return Ok(Chunks::none(StreamCursor { position: None, ..segment.end() }));
             }
 
-            // The index may have holes beyond the verified prefix.
+            // In a segment under repair, search only the verified prefix if the cursor lies in it. The rest of the
+            // index may have holes.
             let verified = self.state.lock().marked.get(&segment.first_offset).copied();
             let verified = verified.filter(|v| v.chunks > 0 && !precedes(v.next_offset, v.last_timestamp_ms, cursor));
             let error = match self.files.read(&verified.unwrap_or(segment), cursor, max_bytes.min(READ_BYTES)) {
@@ -138,7 +139,8 @@ impl Files {
         while at < len {
             let header_end = at + MIN_READ_BYTES as usize;
             if bytes.len() < header_end {
-                // Reads grow while there are no stubs, so that little of the hole behind one is read.
+                // Read further ahead the longer no stub has occurred. A stub is followed by a hole in the file, which
+                // is not worth reading.
                 fill(&mut bytes, len.min(header_end + 4 * (at - plain_from)))?;
             }
             let next = bytes.get(at..).unwrap_or_default();
@@ -167,7 +169,7 @@ impl Files {
 
         fill(&mut bytes, at.min(len))?;
         bytes.truncate(at);
-        // Readers are charged the buffer's length.
+        // Free the spare capacity, because readers account only for the buffer's length.
         bytes.shrink_to_fit();
         Ok(bytes.into())
     }

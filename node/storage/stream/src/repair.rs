@@ -114,7 +114,7 @@ impl Store {
             }
         }
 
-        // The repair must be durable before its mark goes.
+        // The repair must be durable before its marker file is deleted.
         self.files.sync(first)?;
         self.files.sync_directory()?;
 

@@ -104,7 +104,7 @@ impl Store {
             let chunks = [chunk];
             let is_new = after.chunks == 0;
             if is_new {
-                // Files of this name may be left from before a restart.
+                // Truncate any files of this name that are left from before a restart.
                 self.files.cut(after)?;
             }
 
@@ -143,7 +143,8 @@ impl Store {
         let link = chunk.first_offset();
         let stub = stub::encode(chunk, blob, link).filter(|_| !links.unsupported)?;
         if let Err(error) = self.files.link(blob.path, &path(link)) {
-            // The log deletes a blob file once it has copied its entries forward.
+            // Stop linking only after a lasting error. `NotFound` is normal: the log deletes a blob file once it has
+            // copied the entries forward.
             if error.kind() != io::ErrorKind::NotFound && !is_transient(&error) {
                 tracing::info!(file = %path(link).display(), %error, "cannot link to the log; copying stream data");
                 links.unsupported = true;
@@ -168,7 +169,7 @@ impl Store {
         segments.into_iter().try_for_each(|segment| self.files.sync(segment))?;
 
         let links = std::mem::take(&mut self.links.lock().unsynced);
-        // The log has synced their data, but not their link counts.
+        // Sync the newly linked blob files. The log has synced their data, but not their link counts.
         for link in &links {
             if_exists(File::open(link).and_then(|file| SYNCS.time(|| file.sync_all())))?;
         }
@@ -238,7 +239,8 @@ impl Store {
     /// The offsets that this replica spans, and the bytes that its repair still lacks.
     pub fn status(&self) -> StreamReplicaStatus {
         let state = self.state.lock();
-        // A marked segment lacks at least one byte, so that the replica looks incomplete until the repair is durable.
+        // Report at least one missing byte for a marked segment, so that the replica looks incomplete until the repair
+        // is durable.
         let missing = |verified: &StreamSegment| {
             Some(state.segment(verified.first_offset)?.bytes.saturating_sub(verified.bytes).max(1))
         };
@@ -263,13 +265,14 @@ impl Store {
             assert_eq!(segment.bytes == 0, segment.chunks == 0, "{segment:?} is partly discarded");
         }
 
-        // No repair would ever remove such a mark.
+        // Each mark must belong to an existing segment, or no repair would ever remove it.
         for (first, verified) in &state.marked {
             assert!(state.segment(*first).is_some(), "segment {first} is gone and still marked");
             assert_eq!(verified.first_offset, *first, "a verified prefix is of another segment");
         }
 
-        // Readers are told that a stalled segment's chunks are lost. Closing drops only the marks.
+        // A stalled segment must be under repair, because readers are told that its chunks are lost. A closed store is
+        // exempt: closing clears `marked` but not `stalled`.
         for first in state.stalled.iter().filter(|_| is_open) {
             assert!(state.marked.contains_key(first), "segment {first} is stalled without a repair");
         }

@@ -104,7 +104,7 @@ impl Stub {
             return Err(io::Error::other("a blob file is truncated"));
         }
 
-        // Closes the gaps, in which the log has sequence numbers and filter values.
+        // Move the entries together, dropping the sequence numbers and filter values that the log has between them.
         let mut end = base;
         for entry in &self.entries {
             let start = base + (entry.start - first.start);

@@ -69,7 +69,7 @@ fn run(shared: &Shared, mut writer: Writer) -> Result<()> {
             }
         }
         let round = writer.take_round(&mut state);
-        // The last round syncs all segments, however long that takes.
+        // Do not time the closing round. It syncs all segments, and may take long on a healthy disk.
         state.round_began = (!state.closing).then(warren_env::time::Instant::now);
         drop(state);
         if writer.step(round)?.is_break() {

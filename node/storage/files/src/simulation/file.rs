@@ -65,7 +65,7 @@ impl File {
     }
 
     pub fn set_modified(&self, time: SystemTime) -> io::Result<()> {
-        // Directories have no time here.
+        // Simulated directories have no modification time.
         if let Ok(mut data) = self.inode()?.data() {
             data.modified = time;
         }
