@@ -73,6 +73,6 @@ async fn read_header(socket: &mut Socket) -> io::Result<Option<[u8; 8]>> {
 async fn refuse(socket: &mut Socket, reply: &[u8]) -> io::Result<()> {
     socket.write_all(reply).await?;
     socket.shutdown().await?;
-    // Unread input would make the kernel send a reset, which can overtake the reply.
+    // Drain the input before closing. Unread input would make the kernel send a reset, which can overtake the reply.
     tokio::io::copy(socket, &mut tokio::io::sink()).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! What the fuzz targets in `node/fuzz` check of private code.
+//! Entry points that let the fuzz targets in `node/fuzz` reach private code.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -25,7 +25,8 @@ fn read_header(input: &mut &[u8]) -> Option<proxy::Addresses> {
 
 /// A private key in PEM.
 pub fn private_key(text: &str) {
-    // A PKCS #8 key says how long its decryption takes.
+    // Give no password for an encrypted key. A PKCS #8 key chooses its own key derivation cost, which could stall the
+    // fuzzer.
     let _ = key::parse(text, Some("p").filter(|_| !text.contains("ENCRYPTED")));
 }
 

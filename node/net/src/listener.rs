@@ -178,7 +178,8 @@ async fn establish(mut socket: Socket, options: Arc<ListenerOptions>, handler: H
         socket = match timeout_at(deadline, tls.accept(socket)).await {
             Ok(Ok(socket)) => socket,
             Ok(Err(HandshakeError::Closed)) => return debug!(%peer, "connection closed without a byte"),
-            // A check's reset can overtake the last message of its handshake.
+            // Log a reset only at debug level. Health checks reset their connections, sometimes before their last
+            // handshake message is read.
             Ok(Err(HandshakeError::Io(error))) if crate::is_reset(&error) => {
                 return debug!(%peer, "connection reset during the TLS handshake");
             }

@@ -35,7 +35,8 @@ pub(crate) async fn read_header(from: &mut (impl AsyncRead + Unpin)) -> io::Resu
         from.read_exact(&mut header[6..]).await?;
         let rest = u16::from_be_bytes([header[V2_FIXED - 2], header[V2_FIXED - 1]]);
         from.take(rest.into()).read_to_end(&mut header).await?;
-        // With LOCAL the receiver must ignore the family. The parser would demand addresses of it.
+        // Clear the address family of a LOCAL header. The protocol says to ignore it, but the parser would expect
+        // addresses of that family.
         if header[V2_COMMAND] == V2_LOCAL {
             header[V2_COMMAND + 1] = 0;
         }

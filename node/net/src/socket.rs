@@ -16,8 +16,8 @@ use crate::tls::{Certificate, HandshakeError, Session, TlsInfo};
 
 /// A TCP connection, with or without TLS.
 ///
-/// It has the readiness methods of [`TcpStream`], which need no buffer while the connection is idle and no flush. It is
-/// also [`AsyncRead`] and [`AsyncWrite`], whose writes must be flushed.
+/// A connected socket, with or without TLS. It has the readiness methods of [`TcpStream`], which need no buffer while
+/// the connection is idle and no flush. It is also [`AsyncRead`] and [`AsyncWrite`], whose writes must be flushed.
 #[derive(Debug)]
 pub struct Socket {
     tcp: TcpStream,

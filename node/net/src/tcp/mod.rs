@@ -1,4 +1,4 @@
-//! The node's one way to TCP: [`listen`], [`connect`] and [`resolve`].
+//! All of a node's TCP goes through this module: [`listen`], [`connect`] and [`resolve`].
 //!
 //! Without the feature `simulation`, [`TcpStream`] and [`TcpListener`] are tokio's. With it they have the same methods,
 //! as far as the node uses them, and a thread that has entered a simulated host gets sockets of a

@@ -1,6 +1,6 @@
 //! The operating system's sockets.
 
-// This is where the calls belong that are forbidden elsewhere.
+// This code wraps the system calls that clippy forbids in the rest of the node.
 #![allow(clippy::disallowed_methods)]
 
 use std::io;

@@ -30,7 +30,8 @@ impl Loaded {
             .with_client_cert_verifier(verifier::of_clients(options, &material)?)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
         config.ignore_client_order = options.honor_cipher_order;
-        // A resumed session would skip the check that the client's certificate is still valid.
+        // Disable session resumption. A resumed session would skip the check that the client's certificate is still
+        // valid.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Loaded { config: Arc::new(config), material, connector: None })

@@ -1,7 +1,7 @@
 //! Divides the authorities of `cacertfile` into trust anchors and intermediates.
 //!
-//! Nothing above an anchor is checked. So a certificate whose issuer is in the file too must not be one, or that issuer
-//! could neither revoke nor constrain it.
+//! Nothing above an anchor is checked. So a certificate whose issuer is in the file too must not be an anchor, or that
+//! issuer could neither revoke nor constrain it.
 
 use rustls::pki_types::{CertificateDer, TrustAnchor};
 use rustls::{CertificateError, Error};

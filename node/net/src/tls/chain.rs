@@ -40,14 +40,15 @@ impl ChainVerifier {
 
     /// Takes a normalized leaf, and the intermediates as the other end sent them.
     pub fn verify(&self, leaf: &CertificateDer<'_>, sent: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
-        // One that cannot be parsed may hide a restriction. It is left out and not refused, because a chain may carry
-        // certificates that its path does not need.
+        // Leave out any intermediate that cannot be parsed, because it may hide a restriction. Do not refuse the whole
+        // chain, which may carry certificates that its path does not need.
         let sent: Vec<_> = sent.iter().filter_map(|der| Authority::new(Certificate::parse(der).ok()?)).collect();
         let unlisted = sent.iter().filter(|authority| !self.is_listed(&authority.original));
         let pool: Vec<&Authority> = self.trusted.intermediates.iter().chain(unlisted).collect();
         let encoded: Vec<_> = pool.iter().map(|authority| CertificateDer::from(&authority.normalized[..])).collect();
 
-        // The fault of a path that was otherwise valid says more than those of the dead ends.
+        // Remember the first error of `check_path`. It concerns a path that webpki accepted, so it is more useful than
+        // webpki's errors about the other candidates.
         let first_fault = OnceCell::new();
         let check = |path: &VerifiedPath<'_>| {
             self.check_path(path, &pool, now).map_err(|fault| {
@@ -72,7 +73,7 @@ impl ChainVerifier {
     }
 
     fn check_path(&self, path: &VerifiedPath<'_>, pool: &[&Authority], now: UnixTime) -> Result<(), Error> {
-        // From the leaf's issuer upwards.
+        // Collect the original intermediates, from the leaf's issuer upwards.
         let mut intermediates = Vec::new();
         for link in path.intermediate_certificates() {
             let authority = pool.iter().find(|authority| authority.normalized == link.der());
@@ -86,7 +87,8 @@ impl ChainVerifier {
             return Err(issuer_may_not_sign());
         }
 
-        // An anchor has no dates, and expired roots are often left in the file.
+        // Check the root's validity period here. webpki's trust anchors have no dates, and expired roots are often left
+        // in the file.
         let root = self.trusted.root(path.anchor());
         if root.is_some_and(|root| !root.is_valid_at(UNIX_EPOCH + Duration::from_secs(now.as_secs()))) {
             return Err(CertificateError::Expired.into());
@@ -100,15 +102,16 @@ impl ChainVerifier {
 
         let leaf = Certificate::parse(&path.end_entity().der()).ok();
         for (height, issuer) in intermediates.iter().copied().chain(root).enumerate() {
-            // An authority's certificate for its own next key is exempt (RFC 5280, 6.1.3).
+            // A self-issued certificate, as for an authority's next key, is exempt from name constraints (RFC 5280,
+            // 6.1.3).
             let below = intermediates[..height].iter().copied().filter(|ca| !ca.is_issued_by(ca)).map(Some);
             if !below.chain([leaf.as_ref()]).all(|subject| constraints::permits(issuer, subject)) {
                 return Err(refused(webpki::Error::NameConstraintViolation));
             }
         }
 
-        // A list that is dated ahead revokes at once, since its issuer's clock may be fast. But it must not lift what
-        // the list in force revokes, so both are checked.
+        // Honour a revocation list with a future date at once, since its issuer's clock may be fast. Check the current
+        // list too, so that the future one cannot lift a revocation early.
         let today = Duration::from_secs(now.as_secs());
         if self.lists.has_any_after(today) {
             self.check_revocation(path, unlisted, now, Duration::MAX).map_err(refused)?;

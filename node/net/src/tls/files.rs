@@ -64,14 +64,15 @@ pub(super) fn read(path: &Path) -> Result<String, TlsError> {
     if read.map_err(|error| TlsError::file(path, error))? as u64 > MAX_FILE {
         return Err(TlsError::file(path, format!("it is larger than {MAX_FILE} bytes")));
     }
-    // PEM is ASCII, so this undoes UTF-16 and byte order marks, also in files that were joined from several.
+    // Keep only non-zero ASCII bytes. PEM is ASCII, so this undoes UTF-16 and byte order marks, also in files that were
+    // joined from several.
     bytes.retain(|byte| (1..0x80).contains(byte));
     Ok(String::from_utf8_lossy(&bytes).split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect())
 }
 
-/// At least one.
+/// Reads all PEM objects of type `T` from a file, and fails if there is none.
 fn pem_objects<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, TlsError> {
-    // The reader rejects the headers of an encrypted key, which may be in the same file.
+    // Drop header lines. The PEM reader rejects those of an encrypted key, which may be in the same file.
     let pem: String = read(path)?.split_inclusive('\n').filter(|line| !line.contains(':')).collect();
     match T::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(objects) if objects.is_empty() => Err(TlsError::file(path, format!("it holds no {what} in PEM format"))),

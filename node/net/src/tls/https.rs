@@ -1,5 +1,5 @@
-//! Runs the HTTP client over Warren's TLS, which covers more than its own: encrypted keys, revocation lists, versions,
-//! ciphers, and the certificates that RabbitMQ accepts.
+//! Runs the HTTP client over Warren's TLS, which supports more than the client's built-in TLS: encrypted keys,
+//! revocation lists, versions, ciphers, and the certificates that RabbitMQ accepts.
 
 use std::io::{self, Read, Write};
 

@@ -22,7 +22,7 @@ pub(crate) enum KeyError {
 
 /// The first private key of a PEM file.
 pub(crate) fn parse(pem: &str, password: Option<&str>) -> Result<PrivateKeyDer<'static>, KeyError> {
-    // The PEM readers of rustls and pkcs8 reject the headers of OpenSSL's traditional encryption.
+    // Parse the PEM here. The PEM readers of rustls and pkcs8 reject the headers of OpenSSL's traditional encryption.
     let mut lines = pem.lines().map(str::trim);
     let begin = lines.find(|line| line.starts_with("-----BEGIN") && line.ends_with("PRIVATE KEY-----"));
     let begin = begin.ok_or(KeyError::Malformed)?;

@@ -50,7 +50,8 @@ pub(super) enum Role {
 pub(super) fn normalized<'a>(der: &'a CertificateDer<'_>, role: Role) -> Result<CertificateDer<'a>, Error> {
     let unchanged = CertificateDer::from(der.as_ref());
     let Ok(mut certificate) = CertificateInner::<AnySerialNumber>::from_der(der) else { return Ok(unchanged) };
-    // A client that rewrote its own certificate would get an alternative name to log in with.
+    // Refuse a certificate that already has the extension of a rewritten one. A client could otherwise rewrite its own
+    // certificate, and so gain an alternative name to log in with.
     if extension(&certificate.tbs_certificate, ORIGINAL).is_some() {
         return Err(CertificateError::BadEncoding.into());
     }
@@ -71,7 +72,8 @@ fn extension(fields: &Fields, id: ObjectIdentifier) -> Option<&Extension> {
 fn rewrite(original: &[u8], role: Role) -> Option<Fields> {
     let mut fields = Fields::from_der(original).ok()?;
     let mut changed = fields.version != Version::V3;
-    // Only version 3 has extensions. Those of an older one must not come into force.
+    // Do not rewrite an older certificate that has extensions. Only version 3 allows them, and the rewrite would make
+    // them valid.
     if changed && fields.extensions.is_some() {
         return None;
     }

@@ -17,7 +17,7 @@ use super::{TlsError, normalize, suites};
 pub enum Applied {
     /// It takes effect.
     Yes,
-    /// It has no effect and TLS is no weaker for that. The reason is for a warning.
+    /// The key has no effect, which does not weaken TLS. Holds the reason, for a warning.
     NoEffect(&'static str),
 }
 

@@ -31,7 +31,7 @@ pub(super) fn refused(error: webpki::Error) -> Error {
     explained(reason.into())
 }
 
-/// The same error, with a sentence if it has none.
+/// Adds an explanation to a certificate error for which rustls has none.
 pub(super) fn explained(error: Error) -> Error {
     let Error::InvalidCertificate(reason) = &error else { return error };
     let sentence = match reason {

@@ -48,8 +48,8 @@ impl RevocationLists {
         let mut chosen = Vec::new();
         for (name, key) in intermediates.chain([anchor]) {
             let mut named: Vec<&List> = self.0.iter().filter(|list| list.parsed.issuer() == name).collect();
-            // A renewed authority has a list for each of its keys. The others stay, behind: if none verifies, webpki
-            // refuses the path.
+            // A renewed authority has a list for each of its keys, so put the lists signed by this key first. Keep the
+            // others, so that webpki refuses the path if no list's signature is valid.
             if named.len() > 1 {
                 named.sort_by_cached_key(|list| (list.is_signed_by(&key) != Ok(true), list.is_after(as_of)));
             }

@@ -136,7 +136,7 @@ impl Session {
             while !ciphertext.is_empty() && !self.eof {
                 self.connection.read_tls(&mut ciphertext)?;
                 let state = self.connection.process_new_packets().map_err(|error| {
-                    // The alert tells the other end why.
+                    // Try to send the TLS alert, which tells the other end why the connection failed.
                     let _ = self.flush(tcp);
                     io::Error::new(io::ErrorKind::InvalidData, error)
                 })?;

@@ -104,8 +104,8 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.chain.verify(&normalized(leaf, self.role)?, intermediates, now)?;
-        // Logins and client identifiers come from the parsed certificate. One without it would count as absent, and
-        // escape the rules that bind a client to its certificate.
+        // Refuse a certificate that Warren cannot parse. Logins and client identifiers come from its fields, so the
+        // client would seem to have no certificate, and escape the rules that bind it to one.
         Certificate::parse(leaf).map_err(|_| CertificateError::BadEncoding)?;
         Ok(ClientCertVerified::assertion())
     }

@@ -113,7 +113,8 @@ impl Network {
         let mut state = self.0.lock();
         let result = change(&mut state);
         let woken = std::mem::take(&mut state.woken);
-        // Waking can drop a task, and with it a socket, which takes the lock.
+        // Release the lock before waking. A wake-up can drop a task and its socket, and dropping a socket takes the
+        // lock.
         drop(state);
         woken.into_iter().for_each(Waker::wake);
         result
@@ -140,7 +141,7 @@ impl Default for Interface {
 }
 
 impl Interface {
-    /// That of the host that this thread has entered.
+    /// The interface of the host that this thread has entered.
     pub fn current() -> Option<Self> {
         Host::current().map(|host| host.device::<Mutex<Interface>>().lock().clone())
     }

@@ -58,7 +58,7 @@ impl Listener {
                 register(&mut queue.wakers, cx);
                 return Poll::Pending;
             };
-            // A SYN may have waited for this room.
+            // The accept has made room in the backlog, so deliver any SYN that was waiting for it.
             state.deliver_all();
             Poll::Ready(id)
         });

@@ -210,14 +210,15 @@ impl State {
     /// The socket of an end is dropped.
     pub fn close(&mut self, id: EndId) {
         let peer = self.end(id.peer());
-        // A server's end that was never established has no socket.
+        // Forget the connection if the other end has no socket: it has closed, or it is a server's end that was never
+        // established.
         if peer.closed || (id.side == CLIENT && !peer.established) {
             self.connections.remove(&id.connection);
             return;
         }
         let end = self.end(id);
         end.closed = true;
-        // As in the kernel, input that will never be read makes it a reset, which discards unsent output.
+        // As in the kernel, closing with unread input resets the connection and discards unsent output.
         if end.reset_on_close || !end.received.is_empty() {
             self.abort(id);
             self.deliver(id.connection);
