@@ -1,4 +1,4 @@
-//! The node's way to the outside world: [`time`], [`random`] numbers, [`blocking`] work and threads.
+//! A node's access to the operating system: [`time`], [`random`] numbers, [`blocking`] work and threads.
 //!
 //! No other code of a node asks the operating system for these, and `clippy.toml` keeps it so. Files go through
 //! `warren-files` and sockets through `warren-net` in the same way.
@@ -6,7 +6,7 @@
 //! With the feature `simulation`, a thread that enters a `simulation::Host` gets that host's clock and seeded random
 //! numbers, and runs blocking work in turn with its other tasks. Without the feature, each function is the plain call.
 
-// This is where the calls belong that are forbidden elsewhere.
+// This code wraps the system calls that clippy forbids in the rest of the node.
 #![allow(clippy::disallowed_methods)]
 
 pub mod blocking;

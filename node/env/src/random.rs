@@ -17,7 +17,8 @@ pub fn id() -> u64 {
     let mut bytes = [0; 8];
     match fill(&mut bytes).map(|()| u64::from_le_bytes(bytes)) {
         Ok(id @ 1..) => id,
-        // That generator's seed comes from the time and the thread, which is the best that is left.
+        // Fall back on `fastrand`, which is seeded from the time and the thread, if the system gives no random bytes or
+        // the id is 0.
         _ => fastrand::u64(1..),
     }
 }

@@ -20,7 +20,7 @@ pub fn since_epoch() -> Duration {
     wall().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The same in milliseconds.
+/// The wall clock, in milliseconds since 1970.
 pub fn wall_ms() -> u64 {
     since_epoch().as_millis() as u64
 }

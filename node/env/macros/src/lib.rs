@@ -9,7 +9,8 @@ use quote::{ToTokens, quote};
 use syn::visit_mut::{self, VisitMut};
 use syn::{FnArg, ItemFn, Lifetime, Pat, ReceiverKind, ReturnType, parse_macro_input, parse_quote};
 
-// Rebuilds this for another clone: see `.cargo/config.toml`.
+// Reading this variable makes cargo rebuild this code for each clone that shares the target directory. See
+// `.cargo/config.toml`.
 const _: Option<&str> = option_env!("WARREN_CLONE");
 
 /// Makes an `async fn` return a boxed future, so that its own crate compiles it, once.
