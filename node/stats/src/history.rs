@@ -35,7 +35,7 @@ impl Series {
             return;
         }
         if last_at != previous {
-            // The wall clock may have been set back.
+            // Drop samples that are not older than `previous`, which exist if the wall clock was set back.
             self.0.retain(|(at, _)| *at < previous);
             self.0.push((previous, last));
         }

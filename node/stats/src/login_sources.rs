@@ -1,6 +1,7 @@
 //! Authentication attempts by address, user and protocol.
 //!
-//! Clients that have not logged in choose the keys, so the table has a fixed size and forgets the least recently seen.
+//! Unauthenticated clients determine the table's keys, so the table has a fixed size and evicts the least recently seen
+//! entry.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

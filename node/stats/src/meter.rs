@@ -12,7 +12,7 @@ use super::history::{Retention, Series};
 pub enum Metric {
     /// Messages from publishers; for a queue, those routed to it.
     Publish,
-    /// Those whose publisher wants an outcome.
+    /// Publishes for which the publisher expects a confirm.
     PublishWithConfirm,
     /// Copies sent to queues.
     Routed,

@@ -7,7 +7,7 @@ use super::INTERVAL_S;
 pub enum RatesMode {
     /// None.
     None,
-    /// Those of each object.
+    /// The statistics of each object.
     Basic,
     /// Also those between channels, exchanges and queues.
     Detailed,

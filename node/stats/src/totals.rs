@@ -1,4 +1,4 @@
-//! Counters that only one frontend has, and so defines itself.
+//! Counters that are specific to one frontend, which defines them itself.
 
 use std::any::Any;
 use std::sync::OnceLock;
