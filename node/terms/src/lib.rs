@@ -6,7 +6,8 @@ mod print;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-// Rebuilds this for another clone: see `.cargo/config.toml`.
+// Reading this variable makes cargo rebuild this code for each clone that shares the target directory. See
+// `.cargo/config.toml`.
 const _: Option<&str> = option_env!("WARREN_CLONE");
 
 /// Bounds the recursion of the parser and of everything that walks a term. A static shovel's arguments lie at depth 16.
@@ -179,7 +180,8 @@ impl<'t> Parser<'t> {
             }
             Some('<') if self.eat("<<") => {
                 let segments = self.sequence(">>", "`,` or `>>`", Self::segment)?;
-                // Binary data, such as a certificate in DER, is valid Erlang and may belong to an ignored setting.
+                // Accept a binary that is not UTF-8 as opaque. Binary data, such as a certificate in DER, is valid
+                // Erlang and may belong to an ignored setting.
                 String::from_utf8(segments.concat()).map_or(Value::Opaque, Value::Text)
             }
             Some('"') => Value::Text(self.string().and_then(|bytes| self.utf8(bytes))?),
@@ -268,7 +270,7 @@ impl<'t> Parser<'t> {
             radix.and_then(|radix| i128::from_str_radix(&number, radix).ok()).map(|n| Value::Integer(sign * n))
         } else if has_fraction {
             let rest = self.take_while(|c| c.is_ascii_digit() || "._eE+-".contains(c));
-            // A full stop may follow at once.
+            // Leave out a trailing full stop, which ends the term and is not part of the number.
             let number = format!("{whole}{}", rest.trim_end_matches('.').replace('_', "")).parse::<f64>().ok();
             number.filter(|number| number.is_finite()).map(|number| Value::Float(sign as f64 * number))
         } else {
@@ -281,7 +283,8 @@ impl<'t> Parser<'t> {
     fn string(&mut self) -> Result<Vec<u8>, SyntaxError> {
         let mut bytes = Vec::new();
         while self.peek() == Some('"') {
-            // Read as three adjacent strings, it would keep its indentation and line ends.
+            // Refuse a triple-quoted string. It would be misread as three adjacent strings, and keep its indentation
+            // and line ends.
             if self.rest.starts_with("\"\"\"") {
                 return Err(self.expected("a string in one pair of quotes, not three"));
             }
