@@ -48,7 +48,7 @@ pub fn decrypt(assignments: &mut Vec<Assignment>, problems: &mut Vec<Problem>) {
                 Ok(value) => assignment.value = value,
                 Err(why) => problems.push(wrong(&format!("the value cannot be decrypted: {why}"))),
             },
-            // Said already.
+            // The error in the `config_entry_decoder` settings was reported above.
             Err(_) => {}
         }
     }

@@ -88,8 +88,8 @@ impl Files {
                        keep one or the other";
             problems.push(Problem::new(Origin::File(classic), why));
         }
-        // A list that `warren plugins` wrote while an image was built must not hide the one that is mounted where
-        // RabbitMQ reads it.
+        // Search RabbitMQ's directory first. A plugin list that is mounted there must win over one that `warren
+        // plugins` wrote while the image was built.
         let beside_main = main.as_deref().and_then(Path::parent).map(Path::to_owned);
         files.home = beside_main.clone().unwrap_or_else(|| etc.join("warren"));
         let [warren, _] = system;
@@ -171,7 +171,8 @@ pub fn locate(etc: &Path, overrides: &Overrides, environment: &Environment<'_>) 
     let main = given(overrides, environment)
         .map(with_extension)
         .or_else(|| defaults.iter().find(|path| may_exist(path)).cloned());
-    // The system's directories must not leak into a node that was started with its own file.
+    // Ignore RabbitMQ's system directory if the node has a Warren configuration file, so that unrelated settings are
+    // not mixed in.
     let is_own = overrides.config.is_some()
         || environment.raw("WARREN_CONFIG_FILE").is_some_and(|path| !path.is_empty())
         || main.as_ref() == defaults.first();

@@ -60,12 +60,13 @@ impl fmt::Display for Problem {
     }
 }
 
-/// What is wrong with a configuration, by what follows from it.
+/// The problems of a configuration, grouped by their consequence.
 #[derive(Debug, Default)]
 pub struct Findings {
     /// These stop every boot.
     pub problems: Vec<Problem>,
-    /// These stop a first boot. A node that has data has run with them, so for it they are warnings.
+    /// Problems that stop a node's first boot. They are only warnings for a node with data, which has already run with
+    /// them.
     pub first_boot: Vec<Problem>,
     /// These are logged.
     pub warnings: Vec<Problem>,

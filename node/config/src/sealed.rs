@@ -1,6 +1,6 @@
 //! Values of configuration files in Warren's own form: `v2:` and `base64(salt[16] ++ nonce[12] ++ AES-256-GCM(value))`,
 //! the key from the passphrase and the salt by PBKDF2 with SHA-512 in 600,000 rounds. Unlike values in [RabbitMQ's
-//! form](crate::secrets) they say how they are read, and a corrupted one is noticed.
+//! form](crate::secrets) these need no cipher settings to be decrypted, and corruption is detected.
 
 use aes_gcm::aead::Aead;
 use aes_gcm::{Aes256Gcm, KeyInit, Nonce};
@@ -42,7 +42,7 @@ pub fn is_sealed(value: &str) -> bool {
 pub fn seal(value: &str, passphrase: &str, random: [u8; SALT + NONCE]) -> String {
     let salt = &random[..SALT];
     let nonce = Nonce::from_fn(|at| random[SALT + at]);
-    // It fails for values of many gigabytes only.
+    // Encryption fails only for values of many gigabytes.
     let sealed = cipher(passphrase, salt).encrypt(&nonce, value.as_bytes()).unwrap_or_default();
     format!("{TAG}{}", STANDARD.encode([&random[..], &sealed].concat()))
 }

@@ -116,7 +116,7 @@ impl Scheme {
         let key = self.key(passphrase, salt);
         let payload = value.encode();
         fn run<C: KeyIvInit + BlockModeEncrypt>(key: &[u8], iv: &[u8], payload: &[u8]) -> Vec<u8> {
-            // Key and vector have the cipher's lengths.
+            // This cannot fail, because the key and the IV have the lengths that the cipher needs.
             C::new_from_slices(key, iv).map(|cipher| cipher.encrypt_padded_vec::<Pkcs7>(payload)).unwrap_or_default()
         }
         let encrypted = match self.cipher {
@@ -177,7 +177,7 @@ impl Term {
         }
     }
 
-    /// What it says, whatever it is.
+    /// The term's content as text, whatever its type.
     pub fn text(&self) -> String {
         match self {
             Term::Binary(bytes) | Term::String(bytes) => String::from_utf8_lossy(bytes).into_owned(),
@@ -192,7 +192,7 @@ impl Term {
         };
         let short = |tag: u8, bytes: &[u8]| match u16::try_from(bytes.len()) {
             Ok(len) => [&[131, tag][..], &len.to_be_bytes(), bytes].concat(),
-            // Longer ones have no form of their own.
+            // Encode a longer value as a binary, because this tag has only a 16-bit length.
             Err(_) => long(BINARY, bytes),
         };
         match self {

@@ -156,7 +156,7 @@ pub fn milliseconds(text: &str) -> Result<Duration, ValueError> {
     duration(text, Duration::from_millis(1))
 }
 
-/// The same, or `infinity`.
+/// Parses a number of milliseconds, or `infinity`.
 pub fn milliseconds_or_infinity(text: &str) -> Result<Duration, ValueError> {
     if text == "infinity" { Ok(LONGEST) } else { milliseconds(text) }
 }

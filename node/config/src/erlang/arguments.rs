@@ -30,7 +30,8 @@ pub fn parse(
         match all.last_mut() {
             _ if is_flag => all.push(Flag { name: word.to_owned(), values: Vec::new() }),
             Some(flag) => flag.values.push(word.to_owned()),
-            // As when quotes around the whole value were passed on, which would hide every setting in it.
+            // A first word with spaces suggests that the whole value was quoted by mistake. Record that, because it
+            // hides every setting inside.
             None if word.contains(char::is_whitespace) => {
                 all.push(Flag { name: QUOTED.to_owned(), values: Vec::new() });
             }
@@ -46,7 +47,7 @@ pub fn parse(
         };
         for pair in flag.values.chunks(2) {
             let [key, value] = pair else { return Err(wrong(format!("expected `-{app} key value`"))) };
-            // Whether a value that is no term matters depends on its key.
+            // Keep an unparsable value as opaque. The code that knows the key decides whether that is an error.
             let term = warren_terms::parse(value).ok().flatten().unwrap_or(Term { line: 1, value: Value::Opaque });
             let key = key.trim_matches('\'').to_owned();
             settings.push(Setting { app: app.to_owned(), key, term, source: origin.clone() });

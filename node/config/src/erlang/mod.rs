@@ -56,7 +56,8 @@ pub fn parse_file(file: &Path, text: &str) -> Result<Vec<Setting>, Problem> {
     let mut apps = std::collections::BTreeSet::new();
     for section in top.list().ok_or_else(|| wrong(top.line, shape))? {
         let (app, entries) = section.pair().ok_or_else(|| wrong(section.line, shape))?;
-        // Whether its author relies on the first section or on its being dropped, the file does not tell.
+        // Refuse a second section for one application. RabbitMQ ignores the first, but the file's author may expect it
+        // to apply.
         if apps.contains(app) {
             let text = format!("`{app}` has two sections, of which RabbitMQ reads only the last: merge them");
             return Err(wrong(section.line, &text));
