@@ -12,7 +12,7 @@ pub type Key = [u8; 32];
 /// Bytes that an entry takes besides its reply.
 const ENTRY_OVERHEAD: usize = 128;
 const NODE_CACHE_BYTES: usize = 16 << 20;
-/// A connection remembers what it was allowed, or it would ask for every message.
+/// The size of a connection's cache of granted permissions, which saves asking the backend for every message.
 pub const SESSION_CACHE_BYTES: usize = 32 << 10;
 const SESSION_CACHE_TTL: Duration = Duration::from_secs(60);
 

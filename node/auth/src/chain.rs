@@ -164,7 +164,7 @@ impl Backend {
         client: &Client,
         users: InternalUsers<'_>,
     ) -> Result<Login, AuthError> {
-        // As in RabbitMQ, the directory checks the password too. A token is no password, and stays on the node.
+        // Pass the password on only to LDAP, which checks it again, as in RabbitMQ. Never send a token there.
         let password = password.filter(|_| matches!(self, Backend::Ldap(_)) && login.token.is_none());
         let own = self.login(&login.name, password, client, users).await?;
         login.tags.retain(|tag| !own.tags.contains(tag));

@@ -52,7 +52,7 @@ impl Fetcher {
             None => self.0.get(url.as_str()).call(),
         };
         let response = match send() {
-            // The server may have closed a pooled connection just now.
+            // Retry once, because the server may just have closed a pooled connection.
             Err(ureq::Error::Io(_)) => send(),
             response => response,
         };
@@ -82,7 +82,8 @@ fn read(url: &Url, mut body: ureq::Body) -> Result<String, AuthError> {
 }
 
 pub fn unavailable(url: &Url, reason: impl ToString) -> AuthError {
-    // An unescaped delimiter in a password makes its parts look like the host and the path.
+    // Hide a URL that may leak a password. An unescaped delimiter in a password makes its parts look like the host and
+    // the path.
     let may_be_password =
         url[Position::BeforePath..].contains('@') && url[Position::BeforeUsername..Position::BeforePath].contains(':');
     let url = if may_be_password {

@@ -1,4 +1,4 @@
-//! What the fuzz targets in `node/fuzz` check of private code.
+//! Entry points that let the fuzz targets in `node/fuzz` reach private code.
 
 use warren_metastore::projections::Access;
 
@@ -17,7 +17,7 @@ pub fn ldap_query(data: &[u8]) {
     }
     let variables = Variables::of_user(&text);
     Template::new(&text).fill(&variables, Syntax::Dn);
-    // No name adds a component to a DN, and each is still there.
+    // Escaping must keep any user name within one component of the DN, and must be reversible.
     let dn = Template::new("cn=${username}").fill(&variables, Syntax::Dn);
     let value = dn.strip_prefix("cn=").unwrap();
     assert!(!value.contains([',', '+', '=', ';', '"', '\0']));

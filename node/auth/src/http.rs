@@ -86,7 +86,7 @@ impl HttpBackend {
         password: Option<&[u8]>,
         client: &Client,
     ) -> Result<Vec<String>, AuthError> {
-        // Many servers cannot tell an empty password from none.
+        // Refuse an empty password here, because many servers cannot tell it from a login that needs no password.
         if password.is_some_and(<[u8]>::is_empty) {
             return Err(AuthError::Credentials);
         }

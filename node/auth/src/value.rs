@@ -1,4 +1,4 @@
-//! Values of the backends' keys.
+//! Parses the values of the backends' configuration keys.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

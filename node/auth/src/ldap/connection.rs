@@ -71,7 +71,7 @@ impl Search<'_> {
 #[derive(Debug)]
 pub struct Entry {
     pub dn: String,
-    /// Of the attribute that was asked for.
+    /// The values of the requested attribute.
     pub values: Vec<String>,
 }
 
@@ -118,8 +118,8 @@ impl Connection {
             Identity::Account(account) => self.ldap.simple_bind(&account.dn, &account.password).await?,
         })?;
         Ok(match (result.rc, identity) {
-            // A server may refuse anonymous binds and yet serve anonymous searches. A failed bind drops the identity
-            // too.
+            // Treat a refused anonymous bind as a success, because the server may still serve anonymous searches. Even
+            // a failed bind clears the connection's previous identity.
             (code::SUCCESS, _) | (code::INAPPROPRIATE_AUTHENTICATION, Identity::Anonymous) => Ok(()),
             (code, _) => Err(LdapError::Bind { dn: identity.dn().to_owned(), code, result: result.to_string() }),
         })

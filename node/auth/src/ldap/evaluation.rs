@@ -107,8 +107,8 @@ impl Evaluation<'_> {
             }
         }
 
-        // The user is outside the group only if the walk could have found it. A misspelt group, or one that the
-        // searches do not cover, is unknown. The server's spelling of its name may differ from the query's.
+        // Answer "not a member" only if the group exists and the searches above covered it. Otherwise the answer is
+        // unknown. Compare the group's name as the server spells it, which may differ from the query.
         let base_of_group = &group.fill(self.variables, Syntax::Dn);
         let found =
             self.search(Search { base: base_of_group, scope: Scope::Base, having: None, attribute: None }).await?;
@@ -179,7 +179,8 @@ fn any_matches(texts: &[String], patterns: &[String]) -> Result<bool, LdapError>
         let compiled = ResourcePattern::new(pattern);
         let unusable = || LdapError::Pattern { pattern: pattern.clone() };
         for text in texts {
-            // `ResourcePattern::matches` reports a failure as a mismatch, which `not` would grant.
+            // Return an error if the pattern cannot be evaluated. `ResourcePattern::matches` would report a mismatch,
+            // which a `not` query would turn into access.
             let matches = match &compiled {
                 ResourcePattern::Nothing if pattern.is_empty() => true,
                 ResourcePattern::Nothing => return Err(unusable()),

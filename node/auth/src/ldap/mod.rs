@@ -67,8 +67,8 @@ impl LdapBackend {
         let permit = self.directory.pool.admit_login().await?;
         let directory = Arc::clone(&self.directory);
         let password = password.map(str::to_owned);
-        // In a task of its own, a silent server is found out even if every client gives up first. It also confines the
-        // panics of ldap3 on malformed replies.
+        // Run the login in its own task, so that an unresponsive server is detected even if every client gives up
+        // first. The task also contains the panics of ldap3 on malformed replies.
         let login = tokio::spawn(async move {
             let _permit = permit;
             directory.login(variables, password.as_deref()).await

@@ -114,7 +114,8 @@ impl Pool {
                 all.lock().retain(|idle| idle.since > since);
             }
         };
-        // Locked before the timer starts, or a short one could miss its entry.
+        // Take the lock before starting the timer. Otherwise a short timer could fire before the connection is in the
+        // list.
         let mut idle = self.idle.lock();
         let mut expiry = JoinSet::new();
         expiry.spawn_on(expire, &runtime);
@@ -148,7 +149,8 @@ impl Pool {
                 *unanswered.lock() = Probe::Unanswered;
             }
         });
-        // Apart, so that a panic of ldap3 does not leave the server skipped for good.
+        // Reset the probe's state in a separate task, so that a panic of ldap3 does not leave the server skipped for
+        // ever.
         tokio::spawn(async move {
             let _ = probing.await;
             *state.lock() = Probe::Idle;
@@ -161,7 +163,7 @@ impl Pool {
         if earlier.is_none_or(|at| at.elapsed() >= DEMOTION) {
             tracing::warn!(server, reason, "LDAP server failed");
         }
-        // Each of its other connections could cost another client a timeout.
+        // Close the failed server's idle connections, each of which could cost another client a timeout.
         self.idle.lock().retain(|idle| idle.link.server != index);
         LdapError::Unreachable { server, reason }
     }
@@ -253,7 +255,8 @@ impl Lease<'_> {
             (Ok(()), Some(search)) => connection.search(search).await?,
             (bound, _) => bound.map(|()| Vec::new()),
         };
-        // The rest of an oversized result is still on its way.
+        // Keep the connection unless the result was too large. In that case the rest of the result is still arriving on
+        // it.
         if !matches!(answer, Err(LdapError::TooLarge { .. })) {
             self.link = Some(Link { server, connection });
         }

@@ -68,7 +68,8 @@ impl LdapSession {
             return allowed;
         }
         let variables = self.variables(client, vhost, question);
-        // The key has only what the query reads. Otherwise every new routing key would cost a round trip.
+        // Build the cache key from only the variables that the query reads. Otherwise every new routing key would cost
+        // a round trip.
         let values: Vec<_> = query.needs.variables.iter().map(|name| variables.get(name)).collect();
         if values.iter().flatten().any(|value| value.len() > MAX_VALUE_BYTES) {
             return false;

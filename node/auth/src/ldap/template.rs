@@ -65,7 +65,8 @@ impl Template {
             filled.push_str(literal);
             filled.push_str(&match syntax {
                 Syntax::Dn if in_value => ldap3::dn_escape(value),
-                // Elsewhere it is a whole DN, or one of Active Directory's logon names, which have no escapes.
+                // Outside an attribute's value, the variable is a whole DN or an Active Directory logon name, and must
+                // not be escaped.
                 Syntax::Dn | Syntax::Text => value,
                 Syntax::Regex => regex::escape(&value).into(),
             });

@@ -70,7 +70,7 @@ impl ClaimRules {
             let aliased = self.aliases.values().filter(|(alias, _)| given.contains(&alias.as_str()));
             let all = aliased.flat_map(|(_, scopes)| scopes.split_whitespace()).chain(given.iter().copied());
             scopes.extend(all.filter_map(|scope| scope.strip_prefix(&prefix)).map(str::to_owned));
-            // In a map by resource server, scopes need no prefix.
+            // If the claim maps resource servers to scopes, take this server's scopes, which need no prefix.
             scopes.extend(words(&value[&self.id]).into_iter().map(str::to_owned));
         }
         scopes

@@ -37,7 +37,8 @@ impl SigningKey {
         if jwk["use"] == "enc" || ENCRYPTION.iter().any(|name| algorithm.starts_with(name)) {
             return Err(Unusable::Encryption);
         }
-        // A name outside the standard, such as UAA's `SHA256withRSA`, leaves the algorithms of the key's type.
+        // Ignore a non-standard algorithm name, such as UAA's `SHA256withRSA`. The key then serves all algorithms of
+        // its type.
         Ok(SigningKey {
             id: jwk["kid"].as_str().map(str::to_owned),
             key: material(jwk)?,
@@ -67,7 +68,7 @@ fn material(jwk: &Value) -> Result<DecodingKey, Unusable> {
     };
     match (jwk["kty"].as_str().unwrap_or_default(), jwk["crv"].as_str().unwrap_or_default()) {
         ("RSA", _) => match jwk["value"].as_str().filter(|_| jwk["n"].is_null()) {
-            // UAA's form.
+            // UAA publishes the key as PEM in `value`.
             Some(pem) => DecodingKey::from_rsa_pem(pem.as_bytes()).map_err(|_| Unusable::Member("value")),
             None => Ok(DecodingKey::from_rsa_raw_components(&integer(jwk, "n")?, &integer(jwk, "e")?)),
         },
@@ -80,7 +81,8 @@ fn material(jwk: &Value) -> Result<DecodingKey, Unusable> {
     }
 }
 
-/// At least one byte, in either alphabet of base64, with or without padding and line breaks.
+/// Decodes a member of a JWK, which must not be empty. Accepts either alphabet of base64, with or without padding and
+/// line breaks.
 fn bytes(jwk: &Value, member: &'static str) -> Result<Vec<u8>, Unusable> {
     let text = jwk[member].as_str().unwrap_or_default().replace(['=', '\r', '\n'], "");
     let decoded = URL_SAFE_NO_PAD.decode(text.replace('+', "-").replace('/', "_"));

@@ -57,7 +57,7 @@ impl KeySet {
 
     /// Of several keys with this id, the one for `algorithm` is preferred (RFC 7517, 4.5).
     pub fn key(&self, id: Option<&str>, algorithm: Algorithm) -> Result<Arc<SigningKey>, AuthError> {
-        // While one login waits for the provider, the others use what there is.
+        // While another login is downloading the keys, accept an older cached key instead of waiting.
         let max_age = if self.last_download.is_locked() { MAX_AGE } else { REFRESH_AFTER };
         if let Some(key) = self.cached(id, algorithm, max_age) {
             return Ok(key);
@@ -76,7 +76,8 @@ impl KeySet {
     fn refresh(&self) -> Result<(), AuthError> {
         let mut last = match self.last_download.try_lock() {
             Some(last) => last,
-            // Waiting for a provider that hangs would fill the login pool, and hold up tokens whose key is known.
+            // Do not wait for another download while the provider is failing. The waiting logins would fill the pool,
+            // and hold up tokens whose key is known.
             None if self.failing.load(Ordering::Relaxed) => return Err(UNKNOWN_KEY),
             None => self.last_download.lock(),
         };
@@ -121,7 +122,7 @@ impl KeySet {
             let kid: String = jwk["kid"].as_str().unwrap_or_default().chars().take(MAX_LOGGED_ID).collect();
             match reason {
                 _ if logged.contains(&kid) => {}
-                // Many providers publish one beside their signing keys.
+                // This is no cause for a warning: many providers publish an encryption key beside their signing keys.
                 Unusable::Encryption => tracing::info!(kid, %reason, "published key skipped"),
                 _ => tracing::warn!(kid, %reason, "published key skipped"),
             }

@@ -121,7 +121,7 @@ const MAX_ADDED_KEYS: usize = 256;
 pub struct Provider {
     /// Keys that an operator has added. As in RabbitMQ, only the root provider takes any.
     added: Option<parking_lot::RwLock<BTreeMap<String, Arc<SigningKey>>>>,
-    /// That of its keys.
+    /// The prefix of this provider's configuration keys.
     pub(super) prefix: String,
     pub(super) settings: ProviderSettings,
     published: Option<KeySet>,

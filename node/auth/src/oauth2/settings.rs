@@ -48,7 +48,7 @@ impl ProviderLines {
 /// Whether a provider's key limits the tokens or the servers that are trusted.
 fn is_restriction(key: &[&str]) -> bool {
     match key {
-        // Servers are verified whatever these say.
+        // These keys restrict nothing, because the server's certificate is always verified.
         ["https", "verify" | "peer_verification"] => false,
         _ => matches!(key, ["verify_issuer" | "algorithms" | "https", ..]),
     }
@@ -142,7 +142,8 @@ impl OAuth2Settings {
         if self.root.rules.id.is_empty() && (self.servers.is_empty() || fallback.is_some()) {
             return Err(SettingError::Missing("auth_oauth2.resource_server_id".to_owned()));
         }
-        // A restriction under a misspelt name would leave the provider that was meant without it.
+        // Refuse a provider that has restrictions but no source of keys. Its name is probably misspelt, which would
+        // leave the intended provider unrestricted.
         for (name, provider) in &self.providers {
             if !provider.settings.has_keys() && provider.lines().any(|(key, _)| is_restriction(&key)) {
                 let keys = format!("auth_oauth2.oauth_providers.{name}.issuer, jwks_uri or signing_keys");

@@ -19,7 +19,8 @@ pub(super) fn verified_claims(token: &[u8], key: &DecodingKey, algorithm: Algori
 }
 
 fn is_valid(signature: &str, message: &[u8], key: &DecodingKey, algorithm: Algorithm) -> bool {
-    // jsonwebtoken wants RSA keys of 2,048 bits, but providers with shorter ones are in use.
+    // Verify RS256 and RS512 directly, because jsonwebtoken requires RSA keys of 2,048 bits and some providers use
+    // shorter ones.
     let parameters = match algorithm {
         Algorithm::RS256 => &RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY,
         Algorithm::RS512 => &RSA_PKCS1_1024_8192_SHA512_FOR_LEGACY_USE_ONLY,

@@ -75,7 +75,8 @@ impl Discovery {
         let document: Value = serde_json::from_str(text).map_err(|_| unavailable(&self.url, "the body is not JSON"))?;
         let endpoint = |name: &str| match self.configured.get(name) {
             Some(url) => value::secure_url(url).ok(),
-            // A remote document must not direct the node to a plain port on its own loopback.
+            // Require the same scheme as the discovery URL, so that a remote document cannot direct the node to an
+            // unencrypted port on the node's loopback.
             None => value::secure_url(document[name].as_str()?).ok().filter(|url| url.scheme() == self.url.scheme()),
         };
         let required = |name: &str| {
@@ -85,7 +86,8 @@ impl Discovery {
         Ok(Metadata {
             issuer: document["issuer"].as_str().map(str::to_owned),
             sends_issuer: document["authorization_response_iss_parameter_supported"] == true,
-            // RabbitMQ's UI uses the form, so clients are registered for that.
+            // Prefer sending the client secret in the form body. RabbitMQ's UI does so, and existing clients are
+            // registered for that method.
             takes_secret_in_form: methods.is_none_or(|all| all.iter().any(|method| method == "client_secret_post")),
             authorization: required("authorization_endpoint")?,
             token: required("token_endpoint")?,

@@ -1,7 +1,7 @@
 //! Sign-in to the web UI with OpenID Connect, in which the node is the provider's client.
 //!
-//! [`SignInSettings`] builds a [`SignIn`], with a [`RelyingParty`] for each resource server. That only obtains access
-//! tokens. The `oauth2` backend verifies them like any other, and alone decides who the user is.
+//! [`SignInSettings`] builds a [`SignIn`], with a [`RelyingParty`] for each resource server. A relying party only
+//! obtains access tokens. The `oauth2` backend verifies them like any other, and alone decides who the user is.
 
 mod discovery;
 mod relying_party;
@@ -19,7 +19,7 @@ pub use settings::{SignInSettings, SignInWarning};
 /// What the login page offers.
 #[derive(Debug)]
 pub struct SignIn {
-    /// At least one, in the order in which they are shown.
+    /// The resource servers that users can sign in to, in the order in which they are shown. Never empty.
     pub resources: Vec<SignInResource>,
     /// Whether the page has no form for passwords.
     pub disable_basic_auth: bool,

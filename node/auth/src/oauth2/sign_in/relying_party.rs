@@ -104,14 +104,15 @@ impl RelyingParty {
     /// Redeems the code in `query`, with which the provider has sent the browser back.
     pub fn redeem(&self, attempt: &Attempt, query: &str) -> Result<Grant, SignInError> {
         let reply: Parameters = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
-        // First, so that a forged link cannot even put its error text on the login page.
+        // Check `state` first, so that a forged link cannot even put its error text on the login page.
         ensure("state", reply.get("state") == Some(&attempt.derive("state")))?;
         if let Some(code) = reply.get("error") {
             return Err(self.refusal(code, reply.get("error_description").map_or("", String::as_str), &[]));
         }
         let code = reply.get("code").ok_or(SignInError::Mismatch { parameter: "code" })?;
         let grant = self.step(&self.steps, |provider| {
-            // All providers share the redirect, and one must not be sent another's code.
+            // Check the issuer. All providers share one redirect URI, and a code from one provider must not be sent to
+            // another.
             let is_own = |issuer: &String| self.is_issuer(issuer, provider.issuer.as_deref());
             ensure("iss", reply.get("iss").map_or(!provider.sends_issuer, is_own))?;
             let redirect_uri = attempt.redirect_uri();
@@ -124,8 +125,8 @@ impl RelyingParty {
             ];
             self.request_tokens(provider, &attempt.home, &form)
         })?;
-        // This exposes a stolen code where the provider ignores PKCE. The ID token came straight from the provider and
-        // grants nothing, so its signature adds nothing.
+        // Check the nonce, which detects a stolen code even if the provider ignores PKCE. The ID token's signature
+        // needs no check, because the token came straight from the provider and grants no access.
         if let (Some(token), Some(nonce)) = (&grant.id_token, self.nonce(attempt)) {
             let claims: Value = jsonwebtoken::dangerous::insecure_decode_claims(token.as_bytes()).unwrap_or_default();
             ensure("nonce", claims["nonce"] == nonce)?;
@@ -143,12 +144,13 @@ impl RelyingParty {
         let request = |form: &[(&str, &str)]| {
             self.step(&self.session_steps, |provider| self.request_tokens(provider, home, form))
         };
-        // A parameter must not be sent twice.
+        // Leave `scope` out of the form if the configured parameters already have it.
         if self.token_params.contains_key("scope") {
             return request(&form[..2]);
         }
         match request(&form) {
-            // The provider has granted less than it said. Without the parameter it renews just that.
+            // The provider granted fewer scopes than it reported. Retry without `scope`, which renews the scopes that
+            // it did grant.
             Err(SignInError::Refused { code, .. }) if code == "invalid_scope" => request(&form[..2]),
             outcome => outcome,
         }
@@ -170,7 +172,8 @@ impl RelyingParty {
             None => self.step(&self.session_steps, |provider| Ok(provider.end_session.clone()))?,
         };
         let Some(mut url) = page else { return Ok(None) };
-        // For providers with a logout of their own, operators write the whole query into `end_session_endpoint`.
+        // Add `client_id` only if it is missing. For providers with a non-standard logout, operators write the whole
+        // query into `end_session_endpoint`.
         let has_client_id = url.query_pairs().any(|(name, _)| name == "client_id");
         url.query_pairs_mut()
             .extend_pairs((!has_client_id).then_some(("client_id", &self.client_id)))
@@ -227,8 +230,8 @@ impl RelyingParty {
                 let pair = format!("{}:{}", encode(&self.client_id), encode(secret));
                 headers.push(("authorization", format!("Basic {}", BASE64_STANDARD.encode(pair))));
             }
-            // RabbitMQ's UI is registered as a single-page application, whose codes Entra ID redeems only with an
-            // origin.
+            // Send `Origin` if there is no client secret. RabbitMQ's UI is registered as a single-page application,
+            // whose codes Entra ID redeems only with that header.
             None => headers.push(("origin", home.origin().ascii_serialization())),
         }
         let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(&form).finish();
@@ -246,7 +249,8 @@ impl RelyingParty {
     /// Some providers quote what they refuse, and the text goes to the browser and the log.
     pub(super) fn refusal(&self, code: &str, description: &str, sent: &[(&str, &str)]) -> SignInError {
         let tokens = sent.iter().filter(|(name, _)| matches!(*name, "code_verifier" | "refresh_token" | "token"));
-        // The browser's own text is left as it is, or it could test guesses of the secret.
+        // Mask the client secret only in the provider's replies. If it were masked in text from the browser, an
+        // attacker could test guesses by seeing which are masked.
         let secret = self.secret.as_deref().filter(|_| !sent.is_empty());
         let secrets: Vec<&str> = tokens.map(|(_, value)| *value).chain(secret).collect();
         let clean = |text: &str| {

@@ -84,7 +84,7 @@ impl ClientSettings {
         };
         match (key, text) {
             (["oauth_client_id"], _) => self.client_id = given,
-            // An empty one keeps a public client from inheriting the secret at the root.
+            // Keep an empty secret too: it stops a public client from inheriting the top-level secret.
             (["oauth_client_secret"], _) => self.secret = Some(text.to_owned()),
             (["oauth_scopes"], _) => self.scopes = given,
             (["oauth_provider_url"], _) => self.provider_url = given,
@@ -105,7 +105,7 @@ impl ClientSettings {
         Ok(Applied::Yes)
     }
 
-    /// Those of its keys that a resource server with this initiator and issuer does not read.
+    /// The configured keys that a resource server with this initiator and issuer does not read.
     fn unread_keys(&self, initiator: Option<Initiator>, issuer: Option<&str>) -> Vec<&'static str> {
         if initiator != Some(Initiator::Provider) {
             let differs = |(url, issuer): (&str, &str)| url.trim_end_matches('/') != issuer.trim_end_matches('/');
@@ -157,7 +157,7 @@ impl ResourceSettings {
         let address = self.client.provider_url.as_ref().or(provider.settings.issuer.as_ref());
         let address = address.ok_or_else(|| self.missing("oauth_provider_url", "it, or the provider's issuer,"))?;
         let mut provider_url = value::url(address).map_err(|cause| self.unusable("oauth_provider_url", cause))?;
-        // These fail only for a URL without a host.
+        // Strip credentials from the URL. That fails only for a URL without a host.
         let _ = (provider_url.set_username(""), provider_url.set_password(None));
         let relying_party = match self.client.initiator {
             Some(Initiator::Provider) => None,
@@ -290,7 +290,8 @@ impl SignInSettings {
                 continue;
             };
             let merged = settings.client.clone().or(self.root.clone());
-            // Among several resource servers, the keys at the root may be meant for another one.
+            // Warn about unused top-level keys only if there is one resource server. With several, those keys may be
+            // meant for another server.
             let own = if servers.len() == 1 { &merged } else { &settings.client };
             let unread = own.unread_keys(merged.initiator, server.provider.settings.issuer.as_deref());
             warnings.extend(unread.into_iter().map(|key| SignInWarning::NoEffect { id: settings.id.clone(), key }));
