@@ -8,21 +8,21 @@
 //! A group's *floor* is the index of its newest snapshot. An entry is *alive* if it is above the floor or the snapshot
 //! still needs it, and *dead* otherwise. A *row* in `meta` lists what one closed segment holds of one group.
 //!
-//! - [`index`]: where each entry of a group is, in memory.
-//! - [`batch`]: one write of the driver as one RocksDB batch.
-//! - [`split`]: an entry as many values.
-//! - [`pages`]: the form of a batch from which one command can be read.
-//! - [`blobs`]: large entries of one stream in a plain file, which the stream links to.
-//! - [`shared`]: large entries of all other groups in plain files.
-//! - [`state_blocks`]: the parts of a state that successive snapshots share.
-//! - [`recovery`]: from the disk to the index.
-//! - [`upkeep`]: closing segments and dropping dead ones.
-//! - [`copy_forward`]: emptying segments that are mostly dead.
-//! - [`space`]: staying within the free space of the disk.
-//! - [`sparse`]: what a copy can leave out of an entry.
-//! - [`damage`]: finding and replacing entries that cannot be read.
-//! - [`quarantine`]: setting a group's data aside.
-//! - [`legacy`]: staying readable for Warren 0.3.
+//! - `index`: where each entry of a group is, in memory.
+//! - `batch`: one write of the driver as one RocksDB batch.
+//! - `split`: an entry as many values.
+//! - `pages`: the form of a batch from which one command can be read.
+//! - `blobs`: large entries of one stream in a plain file, which the stream links to.
+//! - `shared`: large entries of all other groups in plain files.
+//! - `state_blocks`: the parts of a state that successive snapshots share.
+//! - `recovery`: from the disk to the index.
+//! - `upkeep`: closing segments and dropping dead ones.
+//! - `copy_forward`: emptying segments that are mostly dead.
+//! - `space`: staying within the free space of the disk.
+//! - `sparse`: what a copy can leave out of an entry.
+//! - `damage`: finding and replacing entries that cannot be read.
+//! - `quarantine`: setting a group's data aside.
+//! - `legacy`: staying readable for Warren 0.3.
 
 mod batch;
 mod blobs;
