@@ -1,7 +1,7 @@
 //! Reads copies of a queue's waiting messages through any node, a page at a time.
 //!
 //! The queue's node keeps nothing between pages: the reader has a [`Bookmark`]. So a slow or lost reader costs nothing,
-//! and a page that it has no room for can be dropped and read again.
+//! and a page that the reader has no room for can be dropped and read again.
 
 use std::sync::Arc;
 

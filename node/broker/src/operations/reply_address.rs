@@ -1,4 +1,5 @@
-//! Resolves direct reply-to addresses, and finds out whether their requester is still there. Only its own node knows.
+//! Resolves direct reply-to addresses, and finds out whether their requester is still there. Only the requester's node
+//! knows that.
 
 mod legacy;
 

@@ -31,7 +31,8 @@ impl Broker {
         self.parameters.uri_cipher().encrypt(value)
     }
 
-    /// Chooses nodes of this cluster for a copy of another cluster's queue. Only the placement of the result is of use.
+    /// Chooses nodes of this cluster for a copy of another cluster's queue. Only the placement fields of the returned
+    /// record are meaningful.
     pub fn place_copy(&self, original: &Queue) -> Queue {
         let drained = self.maintenance.nodes_in_maintenance();
         let mut nodes = self.metadata.nodes();

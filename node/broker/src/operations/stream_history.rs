@@ -2,7 +2,7 @@
 //!
 //! A Raft snapshot lists a stream's segments without their bytes, so a replica that is new or was away votes while it
 //! still copies them. That is safe for the entries that it acknowledges, but a majority of voters says nothing about
-//! how many copies of the history there are. Whatever removes a replica has to count those.
+//! how many copies of the history there are. So the complete copies are counted before a replica is removed.
 
 use std::time::Duration;
 

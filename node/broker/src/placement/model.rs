@@ -94,7 +94,7 @@ impl Replicas {
         if node == self.me { self.queues.disk_is_slow() } else { self.queues.disk().outlying_peers().contains(&node) }
     }
 
-    /// A queue as a group without bytes.
+    /// Describes a queue for the planner, leaving its size in bytes unset.
     pub(crate) fn model_group(&self, queue: &Queue) -> Group {
         let (arguments, policies) = self.settings_of(queue);
         let members = hosts(queue);

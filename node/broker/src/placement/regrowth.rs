@@ -1,7 +1,8 @@
 //! Gives queues the members that they lack. Each node looks after the queues that it leads.
 //!
-//! Continuous reconciliation does so for all quorum queues and streams. Without it, only two kinds grow: Warren's
-//! internal queues, since no user knows that they need it, and those that were declared in an incomplete cluster.
+//! Continuous reconciliation does so for all quorum queues and streams. Without it, only two kinds of queues grow:
+//! Warren's internal queues, which no user would think of growing, and queues that were declared in an incomplete
+//! cluster.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Finds the queues that would survive less than their settings ask for, even with all nodes running.
+//! Finds the queues that would survive fewer failures than their settings ask for, even with all nodes running.
 
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::NodeId;

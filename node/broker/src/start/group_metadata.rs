@@ -38,8 +38,8 @@ impl GroupMetadata for NodeMetadata {
     }
 
     fn has_disconnected_timeout(&self, group: GroupId) -> bool {
-        // Until `warren_0.4.0` is enabled, every queue counts as having the timeout: a node of Warren 0.3 could not be
-        // told that its consumer was removed.
+        // Until `warren_0.4.0` is enabled, treat the timeout as set explicitly, so that no eviction cuts it short. A
+        // node of Warren 0.3 could not be told that its consumer was removed.
         self.has_timeout_key
             || !self.flags.has_warren_0_4()
             || self.metadata.has_own_disconnected_timeout(group).unwrap_or(true)

@@ -2,7 +2,7 @@
 //! Raft group, and failpoints. Only in a node that was built to be tested.
 //!
 //! A caller must be able to tell what certainly did not happen: `FAILED_PRECONDITION`, `ABORTED` and `INVALID_ARGUMENT`
-//! say that. After `UNAVAILABLE` and `DEADLINE_EXCEEDED` nobody knows.
+//! say that. After `UNAVAILABLE` and `DEADLINE_EXCEEDED` the outcome is unknown.
 
 mod groups;
 mod registers;

@@ -1,7 +1,7 @@
 //! Declaring a queue that exists.
 //!
-//! An auto-delete, exclusive or expired queue decides to be deleted some time before its record goes. A declare in
-//! between must not succeed against it: the delete would take what is published afterwards.
+//! The deletion of an auto-delete, exclusive or expired queue is decided some time before its record is removed. A
+//! declare in between must not succeed on the old queue, or the deletion would discard what the client publishes next.
 
 use std::borrow::Cow;
 use std::time::Duration;
