@@ -109,7 +109,8 @@ impl PublishCache {
         self.misses.is_power_of_two() || self.misses.is_multiple_of(SAMPLE_INTERVAL)
     }
 
-    /// Caches a publish beside those with the same method and route, or in place of those with another route.
+    /// Caches a publish. If its method frame is cached with the same route, it becomes another variant of that entry;
+    /// with another route, it replaces the entry.
     pub fn insert(&mut self, mut publish: CachedPublish) {
         // Empty the cache after a long run of misses. These publishes do not repeat, so more entries would only make
         // each search slower.

@@ -1,5 +1,5 @@
-//! What a client is told if it publishes during an alarm, or at the quota of its virtual host. Its socket is then not
-//! read until that has ended. Clients that only consume are not blocked, so queues can drain.
+//! The notifications for a client that publishes during an alarm, or while its virtual host is at its quota. Its socket
+//! is not read until that condition ends. Clients that only consume are not blocked, so queues can drain.
 
 use warren_broker::alarms::Resource;
 use warren_broker::quota::{self, Blockers};
