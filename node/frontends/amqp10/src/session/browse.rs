@@ -1,4 +1,5 @@
-//! Links with the distribution mode `copy` (section 3.5.2). They are no consumers: they read pages of their queue.
+//! Links with the distribution mode `copy` (section 3.5.2). Such a link does not consume, but reads copies of its
+//! queue's messages a page at a time.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -151,8 +151,8 @@ impl Session {
         self.queues.submit(&prepared.route, message, options).map_err(|error| self.cx.fault(error))
     }
 
-    /// A routing error on an anonymous link concerns one message, and leaves the link alone if an outcome can report
-    /// it.
+    /// A routing error on an anonymous link fails only that message and keeps the link attached, provided that an
+    /// outcome can report the error.
     fn refuse(
         &mut self,
         handle: u32,
