@@ -22,7 +22,7 @@ pub fn token(headers: &HeaderMap) -> Option<&str> {
         .find(|value| value.starts_with(TOKEN_PREFIX))
 }
 
-/// A token that does not fit clears the cookie, so that the previous user's does not stay.
+/// Sets the cookie. A token that is too long clears it instead, so that the previous user's token does not stay.
 pub fn set(response: Response, call: &Call, token: &str, lifetime: Duration) -> Response {
     if token.len() > MAX_TOKEN {
         return clear(response, call);
