@@ -1,4 +1,4 @@
-//! Tells an election, which is worth waiting for, from a lasting loss of the metadata's majority.
+//! Distinguishes a metadata election, which is worth waiting for, from a lasting loss of the majority.
 
 use std::time::Duration;
 

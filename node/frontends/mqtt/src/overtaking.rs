@@ -47,8 +47,8 @@ impl QueuedReplays {
         }
     }
 
-    /// Takes a retained message that the queue has delivered, and returns whether the client has had a newer one.
-    /// `is_current` tells whether it is still the retained one, which decides where the order is not known.
+    /// Takes a retained message that the queue has delivered, and returns whether the client has had a newer one. Where
+    /// the order is unknown, `is_current` decides: it tells whether the message is still its topic's retained message.
     pub fn is_outdated(&mut self, topic: &str, payload: &[u8], is_current: impl FnOnce() -> bool) -> bool {
         let topic = hash(topic.as_bytes());
         let Some(queued) = self.topics.get_mut(&topic).filter(|queued| queued.payload == hash(payload)) else {

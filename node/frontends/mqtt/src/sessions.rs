@@ -1,7 +1,8 @@
 //! Creates, changes and ends sessions in the metadata.
 //!
-//! A session is its two queues, their bindings and a record. One that ends with its connection has no record, unless it
-//! has shared subscriptions that someone must leave if its node dies.
+//! A session is its two queues, their bindings and a record. A session that ends with its connection has no record,
+//! unless it has shared subscriptions. Another node then needs the record to leave those groups if the session's node
+//! dies.
 
 use std::sync::Arc;
 

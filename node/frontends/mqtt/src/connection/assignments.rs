@@ -148,8 +148,8 @@ impl Connection {
         SendStatus::InFlight
     }
 
-    /// The writes for the requests, to precede the session's record. Their deliveries go back to the front of the
-    /// backlog.
+    /// Returns the writes for the requested assignments, which must precede the write of the session's record. The
+    /// deliveries that waited for them go back to the front of the backlog.
     pub(super) fn take_requests(&mut self) -> Vec<Write> {
         let Some(own) = self.record.as_ref().filter(|_| self.requested() > 0) else { return Vec::new() };
         // Make the writes conditional on the session's record being unchanged and connected. While this node was

@@ -94,7 +94,7 @@ impl Connection {
     }
 
     /// Retains the will if it asks for that, and fails if the client has connected elsewhere without this node knowing.
-    /// Without a majority nobody can tell, and the will is published all the same.
+    /// Without a majority that cannot be checked, and the will is published all the same.
     async fn confirm_will(&mut self, will: &Message, stopping: bool) -> Result<(), Fault> {
         let mqtt = Arc::clone(&self.mqtt);
         // Catch up with the metadata to learn of a takeover, and wait briefly even without a majority. A node that

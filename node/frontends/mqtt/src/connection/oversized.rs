@@ -1,8 +1,8 @@
 //! Passes a shared subscription's message on to another member if it exceeds this client's Maximum Packet Size.
 //!
-//! Members declare their limits as consumer arguments, so the queue can tell whether anyone could take a message. It
-//! hands the message straight back while those members are busy, so messages are returned once a tick rather than at
-//! once.
+//! Members declare their limits as consumer arguments, so the queue can tell whether anyone could take a message. While
+//! those members are busy, the queue redelivers a requeued message to this client at once. So oversized messages are
+//! requeued only once a tick.
 
 use std::sync::Arc;
 use std::time::Duration;

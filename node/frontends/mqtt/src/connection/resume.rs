@@ -121,7 +121,8 @@ impl Connection {
         Ok(limit.filter(|_| is_new).map(|limit| record.require_room(limit)))
     }
 
-    /// Writes what a clean start had to leave for later. That must precede any other change of the session.
+    /// Makes the writes that a clean start deferred for lack of a majority. They must precede any other change of the
+    /// session.
     pub(super) async fn write_deferred(&mut self) -> Result<(), Fault> {
         let Some(writes) = self.deferred.clone() else { return Ok(()) };
         match self.write(writes).await {
