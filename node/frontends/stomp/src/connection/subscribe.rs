@@ -143,8 +143,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the queue, but not for long once the client has left or the node closes the connection: the other
-    /// subscriptions hold messages meanwhile. What a client sent behind the SUBSCRIBE before it left still counts.
+    /// Starts a consumer and waits for its queue. The wait is cut short once the client has left or the node closes the
+    /// connection, because the other subscriptions hold messages meanwhile. Frames that the client sent after the
+    /// SUBSCRIBE still take effect.
     async fn attach(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<(), Fault> {
         // The session cannot handle events while it attaches, so they are postponed. Deliveries stay in the event
         // channel, where the memory budget counts their bodies.
