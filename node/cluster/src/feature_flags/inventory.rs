@@ -178,7 +178,7 @@ pub fn merged(name: &str, inventories: &[Inventory]) -> Option<Properties> {
     all
 }
 
-/// Whether a flag is hard-required somewhere and provided by a plugin.
+/// Whether a flag is hard-required on any node and provided by a plugin.
 pub(super) fn is_hard_of_plugin(flag: &Properties) -> bool {
     flag.stability == Stability::Required && flag.require_level == RequireLevel::Hard && !flag.is_core()
 }

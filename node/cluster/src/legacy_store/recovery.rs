@@ -43,8 +43,8 @@ impl LegacyStore {
         Some(())
     }
 
-    /// Whether this node may start first although absent nodes may have outlived it. Under `pause_minority` a majority
-    /// has each acknowledged write, so the newest tables of any majority have them all.
+    /// Whether this node may start first although absent nodes may have run for longer. Under `pause_minority` a
+    /// majority has each acknowledged write, so the newest tables of any majority have them all.
     async fn is_newest_of_majority(self: &Arc<Self>, locked: &Locked) -> bool {
         let voters = self.voters().await;
         let header_of = |node: &str| locked.get(node).map(|peer| &peer.header).filter(|it| !it.view.nodes.is_empty());

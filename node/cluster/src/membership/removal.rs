@@ -137,8 +137,8 @@ impl LocalMember {
         Ok(MembershipStatus { belongs, nodes: self.peers() })
     }
 
-    /// The other nodes to ask: configured peers, initial members, the nodes in the local metadata, and any others that
-    /// the transport knows.
+    /// The nodes to ask whether this one was removed: configured peers, initial members, the nodes in the local
+    /// metadata, and any others that the transport knows.
     fn peers_to_ask(&self) -> Vec<Peer> {
         let configured = self.configured.iter().cloned();
         let initial_members =

@@ -39,7 +39,8 @@ pub struct QuorumSettings {
 }
 
 impl QuorumSettings {
-    /// The settings of a quorum queue or a mirrored queue. What neither arguments nor policies say is as in `default`.
+    /// The settings of a quorum queue or a mirrored queue. Settings that neither arguments nor policies give come from
+    /// `default`.
     pub fn new(queue: &Queue, applied: &Applied, default: &Config) -> Self {
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = super::merged(applied);
