@@ -1,5 +1,5 @@
-//! The times that a replicated queue's state lacks: when its oldest message arrived, and when some deliveries were
-//! made.
+//! Works out two times that a replicated queue's state does not record: when its oldest message arrived, and when
+//! undated deliveries were made.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ struct Wait {
 
 #[derive(Default)]
 pub(super) struct AgeCache {
-    /// The messages of each queue that were last read.
+    /// For each queue, the waiting times that were last read from its log.
     waits: Mutex<FxHashMap<GroupId, Vec<Wait>>>,
     /// The offset and time of each stream's chunk that was last read.
     chunks: Mutex<FxHashMap<GroupId, (u64, u64)>>,
@@ -58,7 +58,7 @@ impl QueueHosts {
         warren_env::blocking::spawn(read).await.unwrap_or_default()
     }
 
-    /// `messages` are in the order of the log.
+    /// The earliest time since which one of `messages` has waited. They must be in log order.
     fn earliest_wait(&self, group: GroupId, messages: &[Reference], deadline: Instant) -> Option<u64> {
         let cache = &self.heads.ages.waits;
         let known = cache.lock().get(&group).cloned().unwrap_or_default();
@@ -68,7 +68,8 @@ impl QueueHosts {
             let cached = known.iter().find(|wait| wait.reference == reference).copied();
             let Some(wait) = cached.or_else(|| self.read_wait(group, reference, deadline)) else { break };
             waits.push(wait);
-            // The others arrived later, so they cannot have waited longer.
+            // Stop at the first message without a delay. The remaining ones arrived later, so they cannot have waited
+            // longer.
             if !wait.was_delayed {
                 break;
             }
@@ -116,7 +117,8 @@ impl QueueHosts {
         Some(from_wall(reader.pop()?.timestamp_ms()))
     }
 
-    /// Dates the deliveries that have no time by when they were first seen here. The sampler looks every few seconds.
+    /// Gives each delivery without a recorded time the time at which this function first saw it. The statistics sampler
+    /// calls it every few seconds.
     pub(super) fn date_deliveries(&self, queues: &mut [(GroupId, QueueStats)]) {
         let view = self.metadata.projections().load();
         let mut all = self.heads.ages.deliveries.lock();

@@ -1,7 +1,8 @@
 //! Walks through the messages that wait in a queue of this node, in the order of publishing, and deletes some of them.
 //!
-//! A cursor is only a range of ids, and each page shows the queue as it is then. So however slow its owner is, it holds
-//! no memory or disk, and leaves out what was published since it was opened, and what this node knows to be gone.
+//! A cursor is only a range of ids, and each page shows the queue as it is then. It therefore holds no memory or disk
+//! space, however slowly it is read. It skips messages that were published after it was opened, and messages that this
+//! node knows have left the queue.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::queue_rpc::router::{QUEUE_TIMEOUT, QueueRouter};
 
 /// Messages that are read at once. Each may have headers of unknown size.
 const READ_MESSAGES: usize = 32;
-/// Interval between tries to compare this node's member with a leader.
+/// Interval between attempts to get the commit index from the queue's leader.
 const LEADER_POLL: Duration = Duration::from_millis(50);
 
 /// Why a cursor cannot go on.
@@ -46,7 +47,8 @@ pub struct Cursor {
     queue: Arc<QueueTarget>,
     /// `None` if the queue is a Raft group. Its member here need not stay the leader.
     classic: Option<ClassicSource>,
-    /// A queue that is mirrored anew has other members, and uses the same references for other messages.
+    /// This node's member when the cursor was opened. If that changes, the queue may have been mirrored anew, and the
+    /// same references may name other messages.
     member: Option<MemberUid>,
     ahead: Range<u64>,
     total: u64,
@@ -93,12 +95,12 @@ impl Cursor {
         Cursor { hosts, router, queue, classic, member, ahead: next..u64::MAX, total: 0 }
     }
 
-    /// The member whose log its ids refer to; `None` if they are positions in the classic store.
+    /// The member whose log the cursor's ids refer to; `None` if they are positions in the classic store.
     pub fn member(&self) -> Option<MemberUid> {
         self.member.filter(|_| self.classic.is_none())
     }
 
-    /// How many messages waited when it was opened.
+    /// How many messages waited when the cursor was opened.
     pub fn total(&self) -> u64 {
         self.total
     }
@@ -108,7 +110,8 @@ impl Cursor {
         self.ahead.start = id + 1;
     }
 
-    /// The ids and containers of up to `limit` next messages, with about `bytes` or else only one. Empty at the end.
+    /// The ids and containers of the next messages: at most `limit` of them and about `bytes` in total, but at least
+    /// one. Empty at the end.
     #[warren_env::boxed]
     pub async fn page(&mut self, limit: usize, bytes: usize) -> Result<Vec<(u64, Bytes)>, CursorError> {
         loop {
@@ -121,7 +124,7 @@ impl Cursor {
             if !page.is_empty() {
                 return Ok(page);
             }
-            // All were consumed while they were being read.
+            // All messages of this page were consumed while they were being read, so go on to the next page.
             self.pass(last);
         }
     }
@@ -141,8 +144,8 @@ impl Cursor {
         }
     }
 
-    /// Waits until this node's member has applied all that is committed. It may have been deposed without knowing, and
-    /// would show messages that have long been consumed or moved.
+    /// Waits until this node's member has applied all that is committed. The member may have lost its leadership
+    /// without knowing, and would otherwise show messages that have long been consumed or moved.
     #[warren_env::boxed]
     pub async fn catch_up(&self) -> Result<(), CursorError> {
         if self.classic.is_some() || Defect::StaleCursor.is_injected() {

@@ -12,7 +12,7 @@ impl Host for QueueHosts {
     /// Whether a deprecated feature is in use, where that can be told.
     fn uses(&self, feature: &str) -> bool {
         match feature {
-            // The broker itself declares the queues of shared subscriptions.
+            // Ignore the queues of MQTT shared subscriptions, which the broker itself declares.
             features::TRANSIENT_NONEXCL_QUEUES => self.metadata.queues().iter().any(|queue| {
                 !queue.durable && queue.exclusive_owner.is_none() && !queue.name.starts_with(MqttShare::QUEUE_PREFIX)
             }),

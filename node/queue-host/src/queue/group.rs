@@ -1,8 +1,8 @@
 //! A quorum queue's member on this node.
 //!
-//! Every member has a `Replica`: the replicated queue, which it snapshots, and from which it delivers to the sessions of
-//! its own node. From its election to the end of its term, one member also has a `Leader`. That turns requests and
-//! timers into log commands, and replies once they are applied.
+//! Every member has a `Replica`: the replicated queue, which it snapshots, and from which it delivers to the sessions
+//! of its own node. From its election to the end of its term, one member also has a `Leader`. The `Leader` turns
+//! requests and timers into log commands, and replies once they are applied.
 
 mod apply;
 mod checkpoint;
@@ -53,7 +53,8 @@ pub(crate) use requests::command;
 pub(super) use requests::refusal;
 pub use requests::refuse;
 
-/// In a longer queue even one command can take long: a purge, or the snapshot that it triggers.
+/// The longest queue whose entries count as quick to apply. In a longer queue even one command can take long, such as a
+/// purge or the snapshot that it triggers.
 const BRIEF_BACKLOG: u64 = 20_000;
 /// The least that a message takes in the log beside its body.
 const MIN_MESSAGE_OVERHEAD: u64 = 16;
@@ -81,7 +82,7 @@ pub enum GroupRequest {
 /// A quorum queue's member, as the Raft host drives it.
 pub struct QuorumMachine {
     replica: Replica,
-    /// Boxed, since most members of a node follow.
+    /// The state that only a leader has. Boxed, since most members on a node are followers.
     leader: Option<Box<Leader>>,
     checks: CheckBudget,
 }
@@ -92,8 +93,8 @@ impl QuorumMachine {
         QuorumMachine { replica: Replica::new(context, arguments), leader: None, checks: CheckBudget::default() }
     }
 
-    /// The replica, and the leader if it may act in this call. A group that faults, or becomes a standby's copy, is
-    /// called as a follower before it is told of the change.
+    /// The replica, and the leader if it may act in this call. The role in `cx` decides: after a fault, or on becoming
+    /// a standby's copy, a member is called as a follower before `role_changed` has dropped its `Leader`.
     fn parts(&mut self, cx: &GroupCx<'_>) -> (&mut Replica, Option<&mut Leader>) {
         (&mut self.replica, self.leader.as_deref_mut().filter(|_| cx.role == Role::Leader))
     }
@@ -120,8 +121,8 @@ impl StateMachine for QuorumMachine {
 
     fn drain_for_upgrade(&mut self) -> bool {
         let replica = &mut self.replica;
-        // Mirroring begins with one member, and a policy may ask for more at any time. A version never falls, so the
-        // queue waits for every node that could become a mirror.
+        // Upgrade a mirrored queue only once all nodes support the new version, not just its members. A policy may add
+        // a mirror on any node at any time, and a machine version cannot be lowered.
         if replica.kind() == QueueKind::Classic
             && !replica.context.metadata.all_nodes_support(*replica.context.supported.end())
         {
@@ -252,7 +253,8 @@ impl StateMachine for QuorumMachine {
         replica.charge_keys(cx);
 
         replica.fx.clear();
-        // This member has skipped the entries up to the snapshot, so its node's sessions may lack their deliveries.
+        // Send this node's sessions their unsettled deliveries again, because this member skipped the entries up to the
+        // snapshot and never sent the deliveries in them.
         replica.queue.redeliver(replica.context.me, &mut replica.fx);
         replica.perform(leader, None, cx);
         Ok(())

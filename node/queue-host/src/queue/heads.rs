@@ -1,4 +1,4 @@
-//! What each queue's first ready message tells about the queue.
+//! Reads a few properties of each queue's first ready message, and caches them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::protocol::{Body, Delivery, load_bodies};
 /// Time after which a call reads no further message from disk. Later calls go on with the rest.
 pub(super) const READ_BUDGET: Duration = Duration::from_millis(250);
 
-/// What a queue's first ready message tells.
+/// The properties of a queue's first ready message.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Head {
     /// Its `timestamp` property.

@@ -27,7 +27,7 @@ pub struct QueueHosts {
     pub incarnation: u64,
     /// Holds the queues' records.
     pub metadata: Metadata,
-    /// The way to sessions and to other nodes' queues.
+    /// Carries events to sessions, and requests to other nodes' queues.
     pub queue_transport: Arc<QueueTransport>,
     /// The classic queues.
     pub classic: Arc<ClassicHost>,
@@ -61,16 +61,17 @@ impl QueueHosts {
             return;
         }
         if me.node_incarnation != Incarnation(self.incarnation) {
-            // This node's data was wiped since: a member that starts empty under the old uid could vote for a log that
-            // it has lost.
+            // Do not start the member: this node's data was wiped after the member was added. A member that starts
+            // empty under the old uid could vote for a log that it has lost.
             tracing::debug!(queue = %queue.name, vhost = %queue.vhost, "skipping replica: it belongs to a previous incarnation of this node");
             return;
         }
         let joined = me.joined;
         let me = me.uid;
 
-        // Initial members begin with the same list, whenever they start. A member that joins knows that it has no vote
-        // yet; for the rest, the log and the leader's snapshot correct what it believes.
+        // Founding members all start with the founding membership, however late they start. A member that joined later
+        // starts with the current list, and with no vote of its own. The log or the leader's snapshot corrects any
+        // errors in that list.
         let begin = if joined { queue.members.clone() } else { queue.founding_members() };
         let role =
             |uid| if joined && uid == me { MemberRole::Promotable { target: u64::MAX } } else { MemberRole::Voter };
@@ -98,7 +99,8 @@ impl QueueHosts {
         }
     }
 
-    /// Logs the messages in this node's member of a deleted queue. Every member does, since there may be no leader.
+    /// Reports the number of messages in this node's member of a deleted queue. Every member does, since there may be
+    /// no leader.
     #[warren_env::boxed]
     pub async fn report_deleted_member(&self, queue: &Queue) {
         for (_, messages) in self.quorum.inspect(&[queue.group], |machine| machine.stats().messages()).await {
@@ -144,7 +146,8 @@ impl QueueHosts {
         self.tell_mirrored_queues(node);
     }
 
-    /// A peer is evicted: its consumers lose their messages and their turns, and keep no queue alive.
+    /// Handles a peer's eviction. Its consumers lose their messages and their place as single active consumer, and no
+    /// longer keep any queue from being deleted.
     pub fn peer_evicted(&self, node: NodeId) {
         self.classic.drop_evicted_consumers();
         self.broadcast(|| GroupRequest::NodeDown(node));
@@ -177,12 +180,14 @@ impl QueueHosts {
         self.metadata.projections().peek().nodes().any(|node| node.id != self.me && self.queue_transport.is_up(node.id))
     }
 
-    /// Whether a request has publishes that a deleted queue might confirm. Their session retries until it knows better.
+    /// Whether to refuse a request's publishes because the queue is deleted, or may have been deleted while this
+    /// process was paused. The session retries until the queue accepts them or it learns of the deletion.
     fn holds_back(&self, to: &ToQueue) -> bool {
         if !to.items.iter().any(|item| matches!(item, QueueItem::Publishes { .. })) {
             return false;
         }
-        // The members of a replicated queue stop a moment after its record is gone.
+        // Check the metadata, because a replicated queue's members keep running for a moment after its record is
+        // deleted.
         self.metadata.is_queue_deleted(to.group)
             || (self.pauses.is_catching_up(Instant::now())
                 && self.metadata.queue_of_group(to.group).is_some_and(|queue| queue.members.len() <= 1)
@@ -202,8 +207,8 @@ impl QueueHosts {
         }
         let votes = |s: GroupStatus| s.membership.member(s.me).is_some_and(|m| m.role == MemberRole::Voter);
         if self.quorum.status(target.group).is_some_and(votes) {
-            // A voter of this node would know a leader if there were one that this node can reach. One that has just
-            // joined may not have heard of it yet.
+            // Do not ask other members: a voter on this node would know the leader if one were reachable. That is not
+            // true of a member that has just joined and has no vote yet.
             return None;
         }
 
@@ -291,8 +296,9 @@ impl QueueLocator for QueueHosts {
     }
 
     fn home_is_lost(&self, target: &QueueTarget) -> bool {
-        // Publishes wait for an exclusive queue's deletion, and then go on without it. Refusing them would have their
-        // publishers repeat what all other queues have.
+        // An exclusive queue that is about to be deleted by an eviction does not count as lost. Publishes wait for the
+        // deletion and then complete without that queue. A refusal would make publishers resend messages that all other
+        // queues already have.
         target.sole_node().is_some_and(|home| self.queue_transport.is_gone(home))
             && !self.queue_transport.is_being_evicted(target)
     }

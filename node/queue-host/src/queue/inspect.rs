@@ -36,7 +36,7 @@ impl QueueHosts {
         self.quorum.inspect(&self.quorum.groups(), read).await.into_iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// The message that each of the first `count` consumers with any has held the longest.
+    /// The oldest unacknowledged message of each consumer that has one, for at most `count` consumers.
     pub async fn peek_held(&self, group: GroupId, count: usize) -> Vec<(ConsumerKey, Delivery)> {
         let read = move |machine: &GroupMachine| match machine {
             GroupMachine::Quorum(machine) => machine.peek_held(count),

@@ -1,7 +1,7 @@
 //! Keeps deduplication keys within the node's [budget](crate::key_budget).
 //!
-//! Replicas must agree on which keys they know, so none evicts by itself. It asks its leader, which evicts through the
-//! log.
+//! Replicas must agree on which keys they know, so none evicts by itself. A node over its budget asks the queue's
+//! leader, which evicts through the log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::group::GroupRequest;
 use super::hosts::QueueHosts;
 use crate::key_budget::Eviction;
 
-/// Needs `warren_0.4.0`.
+/// The peer call that asks a leader to evict keys. It needs `warren_0.4.0`.
 const EVICT: &str = "deduplication/evict";
 /// Time for an eviction to be committed. A request that is repeated too early does no harm.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -72,7 +72,7 @@ pub async fn run(hosts: Arc<QueueHosts>, transport: Transport, flags: Arc<Featur
     }
 }
 
-/// The outcome shows in the budget, so a failure needs no handling.
+/// Asks `leader` to evict keys. Failures are ignored, because [`run`] asks again while the budget is exceeded.
 async fn ask(transport: Transport, leader: NodeId, requests: Vec<Request>) {
     for request in requests {
         let payload = Bytes::from(request.encode_to_vec());

@@ -1,4 +1,5 @@
-//! The machines of the queue host. They share one host, and so one log and one sync.
+//! The Raft state machines of quorum queues and streams, as one type. Both kinds thus share one Raft host, with one log
+//! and one disk sync.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub enum MemberRequest {
     Group(GroupRequest),
     /// From the conversion of a classic queue.
     Handover(Box<HandoverRequest>),
-    /// About what a queue owes to others.
+    /// For the queue's outbox.
     Outbox(Box<OutboxRequest>),
     /// For a standby's copy, or a group that becomes one.
     Standby(Box<AppendRecords>),
@@ -46,7 +47,8 @@ impl From<GroupRequest> for MemberRequest {
 }
 
 impl GroupMachine {
-    /// The initial state for a queue's arguments, which always name the type of a stream.
+    /// Creates the initial state from a queue's arguments. A stream is recognised by `x-queue-type`, which its
+    /// arguments always have.
     pub fn new(context: &Arc<GroupContext>, streams: &Arc<Streams>, arguments: &[u8]) -> Self {
         let table = FieldTable::decode_bare(arguments).unwrap_or_default();
         if table.get("x-queue-type").and_then(FieldValue::as_str) == Some(QueueKind::Stream.name()) {
@@ -76,7 +78,7 @@ impl GroupMachine {
         }
     }
 
-    /// The index of the last entry, as references to messages count.
+    /// The index of the last applied entry, in the numbering that references to messages use.
     pub(super) fn applied_index(&self) -> u64 {
         forward!(self.applied_index())
     }

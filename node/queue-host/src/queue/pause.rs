@@ -41,7 +41,8 @@ impl PauseDetector {
     pub async fn run(self: Arc<Self>, metadata: Metadata, has_peers: impl Fn() -> bool) {
         loop {
             let mut now = Instant::now();
-            // Not `has_majority`: a metadata leader that was paused knows no leader for a moment.
+            // Test for reachable peers rather than `has_majority`, which is briefly false when a paused metadata leader
+            // resumes.
             if self.is_catching_up(now) && has_peers() {
                 let _ = metadata.fence(FENCE_TIMEOUT).await;
                 now = Instant::now();

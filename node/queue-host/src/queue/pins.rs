@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-/// Entries that this member's snapshots must not let go yet.
+/// The log entries that this member's snapshots must keep although the queue may no longer need them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Pins(Arc<Mutex<Kept>>);
 
@@ -26,7 +26,7 @@ pub(crate) struct PinnedRanges {
 }
 
 impl PinnedRanges {
-    /// Whether a snapshot was taken meanwhile.
+    /// Whether a snapshot was taken while these ranges were pinned.
     pub fn is_in_snapshot(&self) -> bool {
         self.in_snapshot.load(Ordering::Relaxed)
     }
@@ -81,7 +81,7 @@ impl Pins {
 /// The union of ranges in any order, as a snapshot takes it: ascending ranges that neither overlap nor touch.
 pub(super) fn union(mut all: Vec<RangeInclusive<u64>>, more: &[RangeInclusive<u64>]) -> Vec<RangeInclusive<u64>> {
     all.extend_from_slice(more);
-    // The stable sort is linear for a few lists that ascend.
+    // Use the stable sort, which takes linear time on a few concatenated sorted lists.
     all.sort_by_key(|range| *range.start());
 
     let mut joined: Vec<RangeInclusive<u64>> = Vec::with_capacity(all.len());

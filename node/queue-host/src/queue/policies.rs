@@ -1,9 +1,9 @@
 //! Tells queues that their policies changed.
 //!
 //! A [leader](super::group::QuorumMachine) compares its queue's configuration with the metadata when it is elected, and
-//! periodically while it is awake. Most queues hibernate, so those that a change affects are notified. Every member is,
-//! since the leader may change meanwhile. That happens in batches, so that a policy for ten thousand queues does not
-//! starve the node's other work.
+//! periodically while it is awake. Most queues hibernate, so those that a change affects are notified. Every member is
+//! notified, since the leader may change meanwhile. That happens in batches, so that a policy for ten thousand queues
+//! does not starve the node's other work.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -74,7 +74,7 @@ fn find_candidates(view: &View, known: &mut Known) -> Vec<Candidate> {
 }
 
 impl QueueHosts {
-    /// Each queue's event comes from the node that leads it.
+    /// Emits the policy events of the queues that this node leads, so that only one node reports each queue.
     fn report_policies(&self, candidates: &[Candidate]) {
         for (queue, before, now) in candidates {
             let leads = match queue.is_replicated() {

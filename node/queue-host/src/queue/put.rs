@@ -12,7 +12,8 @@ const MARK_OF_0_3: u8 = 0xf0;
 pub struct Mark {
     /// The cluster time at which the message is due, whatever delay its headers ask for; 0 for at once.
     pub due_at_ms: u64,
-    /// Needs `warren_0.4.0`. Without it the message is not deduplicated, but meets the length limits as a publish.
+    /// The kind of put, which needs `warren_0.4.0`. With `None` the message skips deduplication, but length limits
+    /// apply as for an ordinary publish.
     pub put: Option<Put>,
 }
 
@@ -29,7 +30,7 @@ impl Mark {
         }
     }
 
-    /// The head to publish.
+    /// Returns `head` with this mark in front of it.
     pub fn prefix(self, head: &[u8]) -> Bytes {
         let due = self.due_at_ms.to_be_bytes();
         match self.put {
@@ -51,7 +52,8 @@ impl Mark {
     }
 }
 
-/// Whether a published head is that of a put on which its queue decides.
+/// Whether a head has a mark with a [`Put`]. The queue, not the session, decides whether its length limit applies to
+/// such a message.
 #[inline]
 pub fn is_put(head: &[u8]) -> bool {
     head.first() == Some(&MARK)

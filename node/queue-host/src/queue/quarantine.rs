@@ -11,8 +11,8 @@ use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 use warren_raft::storage::Database;
 
-/// How long the metadata must have known no queue of a group before the group's data is set aside: deletions that were
-/// applied a moment ago are on their way.
+/// How long a Raft group must have had no queue in the metadata before its data is quarantined. The wait lets the
+/// normal cleanup remove the groups of recently deleted queues.
 const UNKNOWN_FOR: Duration = Duration::from_secs(10);
 
 /// The groups whose data is to be set aside, and the directory that takes it.
@@ -27,7 +27,7 @@ pub struct Quarantine {
     pub unknown: Mutex<BTreeMap<GroupId, Instant>>,
     /// Groups that are to be moved to the quarantine.
     pub due: Mutex<Vec<GroupId>>,
-    /// Groups whose data here is of a member that was replaced while this node was away.
+    /// Groups whose data here belongs to a member that was replaced while this node was away.
     pub foreign: Mutex<BTreeSet<GroupId>>,
     /// When there was last too little disk space to set something aside.
     pub full: Mutex<Option<Instant>>,
@@ -57,7 +57,7 @@ impl Quarantine {
         self.corrupted.lock().contains(&group)
     }
 
-    /// A group's data here is of a member that was replaced.
+    /// Records that a group's data here belongs to a member that was replaced.
     pub fn note_foreign(&self, group: GroupId) {
         self.foreign.lock().insert(group);
     }

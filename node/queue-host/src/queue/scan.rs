@@ -16,9 +16,10 @@ use super::machine::GroupMachine;
 use super::pins::PinnedRanges;
 use super::protocol::{Body, BodySource, Delivery, load_bodies};
 
-/// Log entries whose messages are read at a time. That bounds their headers, whose size is not known before.
+/// The most log entries that are read at a time. This bounds the memory for message headers, whose size is unknown
+/// until they are read.
 const ENTRIES: usize = 8;
-/// What a message counts besides its content, so that a read of empty ones is bounded too.
+/// The bytes that are counted for each message beside its content, so that a read of empty messages is bounded too.
 const OVERHEAD: usize = 128;
 
 /// The queue was deleted or moved, or its data is corrupt.
@@ -31,7 +32,7 @@ pub(super) enum Content {
     Store { _hold: warren_classic_store::ReadHold, queue: Arc<dyn BodySource> },
 }
 
-/// The messages of one moment. Dropping it may block.
+/// The messages that a queue had when the scan was opened. Dropping a scan may block.
 pub struct Scan {
     group: GroupId,
     inventory: Inventory,
@@ -60,8 +61,8 @@ impl QueueHosts {
         Some(Scan { group, inventory, content, entries: self.entry_reader() })
     }
 
-    /// An [id](Listed::id) above those of all confirmed messages, and not above that of any later publish.
-    /// Also whether it is one of a Raft log.
+    /// An [id](Listed::id) above those of all confirmed messages, and not above that of any later publish. The flag is
+    /// true if the id is a reference into a Raft log, rather than a position in the classic store.
     #[warren_env::boxed]
     pub async fn upcoming_id(&self, group: GroupId) -> Option<(u64, bool)> {
         match self.classic.upcoming_position(group) {
@@ -102,7 +103,8 @@ impl Scan {
         }
 
         match &self.content {
-            // The member is gone. A successor may have other messages under the same references.
+            // Fail if the member that held the pin is gone. A new member may have other messages under the same
+            // references.
             Content::Log { pinned: Some(pinned), .. } if Arc::weak_count(pinned) == 0 => Err(Unreadable),
             Content::Log { .. } | Content::Store { .. } => Ok(messages),
         }

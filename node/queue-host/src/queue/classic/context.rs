@@ -19,23 +19,23 @@ use crate::queue_rpc::registry::Sessions;
 pub struct Context {
     /// This node.
     pub me: NodeId,
-    /// Holds the messages of all of them.
+    /// Holds the messages of all classic queues.
     pub store: Store,
-    /// Records in the store which of those are dead letters.
+    /// Records in the store which messages are dead letters.
     pub journal: JournalWriter,
     /// This node's sessions.
     pub sessions: Arc<Sessions>,
-    /// The way to sessions.
+    /// Carries events to sessions.
     pub queue_transport: Arc<QueueTransport>,
-    /// Holds their records and policies.
+    /// Holds the queues' records and policies.
     pub metadata: Metadata,
-    /// Say which formats may be written.
+    /// The feature flags, which tell which formats may be written.
     pub flags: Arc<FeatureFlags>,
-    /// Publishes what dies in them.
+    /// The node's shared state and counters for dead letters.
     pub dead_letters: Arc<DeadLetters>,
-    /// Counts their duplicates and evicted keys.
+    /// Counts the queues' dropped duplicates and evicted deduplication keys.
     pub totals: Arc<GateTotals>,
-    /// Runs their timers and reads, also for calls from the store's thread.
+    /// Runs the queues' timers and reads, also for calls from the store's thread.
     pub runtime: Handle,
     /// Takes the queues whose records are to be deleted: they expired, or lost their last consumer.
     pub abandoned: mpsc::UnboundedSender<GroupId>,

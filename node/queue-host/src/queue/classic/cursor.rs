@@ -10,21 +10,23 @@ use super::ClassicHost;
 use super::queue::{ClassicQueue, Phase};
 use crate::queue::protocol::{Body, Delivery};
 
-/// One run of a queue, within which positions are unique. Its methods return `None` once the run has ended.
+/// A handle to one running instance of a queue. Message positions are unique only within an instance, so the methods
+/// return `None` once it has stopped.
 pub(in crate::queue) struct ClassicSource(Weak<ClassicQueue>);
 
 impl ClassicSource {
-    /// The source with its machine's extent, if the queue runs here.
+    /// Opens the queue if it runs on this node. Also returns the number of waiting messages and the position at which
+    /// they end.
     pub fn open(host: &ClassicHost, group: GroupId) -> Option<(Self, (u64, u64))> {
         let queue = host.get(group)?;
         let machine = &mut queue.state.lock().machine;
-        // Deletes nothing, and arranges the requeued messages for paging.
+        // Delete an empty selection for its side effect: it arranges the requeued messages for paging.
         machine.delete(&Selection::default());
         let extent = machine.extent();
         Some((ClassicSource(Arc::downgrade(&queue)), extent))
     }
 
-    /// Unread messages with their sizes.
+    /// Up to `limit` messages within `positions`, with their sizes. Their bodies are not read yet.
     pub fn page(&self, positions: Range<u64>, limit: usize) -> Option<Vec<(Delivery, u32)>> {
         let queue = self.0.upgrade()?;
         let state = Some(queue.state.lock()).filter(|state| state.phase == Phase::Running)?;
@@ -35,7 +37,8 @@ impl ClassicSource {
         Some(page.collect())
     }
 
-    /// Returns how many were ready, once a crash cannot bring them back.
+    /// Deletes the selected messages, and returns how many of them were ready. For a durable queue, waits until the
+    /// removal is on disk.
     #[warren_env::boxed]
     pub async fn delete(&self, selection: &Selection) -> Option<u64> {
         let queue = self.0.upgrade()?;

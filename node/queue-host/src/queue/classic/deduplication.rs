@@ -14,10 +14,11 @@ use warren_queues::quorum::Handling;
 use super::queue::{ClassicQueue, Phase, State};
 use crate::queue::protocol::Room;
 
-/// Messages and bytes that are read between two looks at the queue.
+/// The most messages and bytes that are read for their keys before the queue is locked again.
 const PAGE_MESSAGES: usize = 1024;
 const PAGE_BYTES: usize = 4 << 20;
-/// How long a queue that starts makes clients wait for its keys. After that, duplicates of unread messages pass.
+/// How long a starting queue refuses requests while it loads its deduplication keys. After that it accepts publishes,
+/// and misses duplicates of the messages that it has not read yet.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// The key of a message. As with RabbitMQ's plugin, its header `x-cache-ttl` means nothing to a classic queue.
@@ -27,8 +28,9 @@ pub(super) fn handling(head: &[u8]) -> Handling {
 }
 
 impl State {
-    /// Whether requests are to be sent again later. Publishers resend right after a restart, when keys matter most.
-    /// A queue that has sessions must not miss their end, and so never waits.
+    /// Whether the queue refuses requests because it is still loading its keys. Duplicates are most likely right after
+    /// a restart, when publishers resend. A queue that already has sessions never refuses for this reason, because it
+    /// could miss the end of a session.
     pub fn awaits_keys(&self) -> bool {
         self.loading_keys_since.is_some_and(|since| since.elapsed() < MAX_WAIT && self.sessions.is_empty())
     }
@@ -69,7 +71,7 @@ impl ClassicQueue {
         let page = state.machine.page(positions.clone(), PAGE_MESSAGES);
         drop(state);
 
-        // A message that cannot be read is reported when it is delivered.
+        // Skip a message that cannot be read. The error is reported when the message is delivered.
         let mut reader = self.cx.store.reader(self.record.group);
         let mut key_at = |position| handling(&reader.read(position).ok()??).key;
         let mut room = Room::new(PAGE_BYTES);
@@ -77,7 +79,8 @@ impl ClassicQueue {
         let keys: Vec<_> = page.map(|entry| (entry.position, key_at(entry.position))).collect();
         let end = keys.last()?.0 + 1;
 
-        // The key of a message that has left meanwhile would never be freed.
+        // Restore keys only for messages that are still ready. The key of a message that has left meanwhile would never
+        // be freed.
         self.update(|state, _| {
             for entry in state.machine.page(positions.start..end, PAGE_MESSAGES) {
                 let found = keys.binary_search_by_key(&entry.position, |(position, _)| *position);

@@ -13,10 +13,11 @@ use crate::queue::protocol::{Body, BodySource, DELIVERY_BYTES, Delivery, QueueEv
 
 /// Bytes that one operation takes from the cache. The rest is read as fast as its receivers take it.
 const EAGER_BYTES: usize = 2 << 20;
-/// Pause after a failed read: the session asks again at once.
+/// Pause after a failed read. Without it the session, which asks again at once, would retry in a tight loop.
 const READ_BACKOFF: Duration = Duration::from_millis(500);
 
-/// Attaches content to messages where that is cheap, and otherwise says where it is.
+/// Builds deliveries. A cached body is attached at once; any other delivery gets its position in the store, to be read
+/// later.
 pub(super) struct Bodies<'a> {
     queue: &'a Arc<ClassicQueue>,
     reader: Reader<'a>,
@@ -27,7 +28,7 @@ impl Bodies<'_> {
     pub fn delivery(&mut self, Assigned { msg_id, entry }: Assigned) -> Delivery {
         let size = entry.size() as usize;
         let cached = if size <= self.budget { self.reader.cached(entry.position) } else { None };
-        // The neighbours of a message that is not cached are not either, as a rule.
+        // Stop looking in the cache after the first miss, because the following messages are usually not cached either.
         self.budget = if cached.is_some() { self.budget - size } else { 0 };
         let body = cached.map_or_else(|| Body::InStore(self.queue.clone(), entry.position), Body::Here);
         Delivery { msg_id, acquired_count: entry.redelivered.into(), delivery_count: entry.delivery_count, body }
@@ -40,7 +41,7 @@ impl ClassicQueue {
     }
 
     pub(super) fn deliver(&self, deliver: Deliver<Assigned>, bodies: &mut Bodies<'_>) {
-        // Bodies for a receiver that is behind stay in the store until their turn.
+        // If the receiver is behind, leave the bodies in the store until it is ready for them.
         if self.cx.queue_transport.is_crowded(deliver.session.node) || self.cx.sessions.is_crowded(deliver.session) {
             bodies.budget = 0;
         }

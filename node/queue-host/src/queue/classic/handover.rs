@@ -63,7 +63,7 @@ impl ClassicHost {
         });
     }
 
-    /// A frozen queue as a mirrored one.
+    /// Converts a frozen queue's state into the state of a mirrored queue. `None` if the queue is not frozen.
     pub fn export(&self, group: GroupId, copies: &mut Copies) -> Option<Result<quorum::Queue, NotCopied>> {
         let queue = self.get(group)?;
         let state = Some(queue.state.lock()).filter(|state| state.phase == Phase::Frozen)?;
@@ -73,7 +73,8 @@ impl ClassicHost {
         Some(mirrored.map(|mirrored| mirrored.with_drops(drops)))
     }
 
-    /// Keeps the successor of a mirrored queue as if the store had recovered it, until it is resumed or discarded.
+    /// Keeps the unreplicated queue that is to replace a mirrored one, as if the store had recovered it, until it is
+    /// resumed or discarded.
     pub fn stage(&self, group: GroupId, machine: Machine, purges: RecentPurges) {
         let mut queues = self.queues.write();
         queues.recovered.insert(group, machine);
@@ -90,7 +91,8 @@ impl ClassicHost {
             }
 
             state.sessions = state.machine.sessions().collect();
-            // The end of a session or of its node may have been reported to the other side, or refused.
+            // Check each session again. During the handover, the end of a session or of its node may have been refused,
+            // or reported only to the Raft group.
             for session in &state.sessions {
                 if self.cx.queue_transport.is_gone(session.node) {
                     state.machine.node_down(now_ms, session.node, &mut state.events);
@@ -103,7 +105,8 @@ impl ClassicHost {
         });
     }
 
-    /// Deletes all that is here of a queue whose Raft group has its messages. Its sessions are not told.
+    /// Deletes the classic host's state and stored messages for a queue that a Raft group has taken over. Its sessions
+    /// are not told.
     pub fn discard(&self, group: GroupId) {
         let mut queues = self.queues.write();
         let running = queues.running.remove(&group);

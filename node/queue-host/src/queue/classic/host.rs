@@ -23,7 +23,7 @@ use super::queue::{ClassicQueue, State};
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Delivery, QueueEvent, QueueStats, Room, ToQueue};
 
-/// Queues as the store has them.
+/// The queues that were recovered from the store.
 #[derive(Default)]
 pub struct Machines {
     by_group: FxHashMap<GroupId, Machine>,
@@ -94,7 +94,7 @@ impl ClassicHost {
         ClassicHost { cx: Arc::new(cx), queues, gone: Mutex::default(), draining: Meter::new(usize::MAX) }
     }
 
-    /// Lets queues start. The metadata has to be current: they act on their policies at once. `retired`: transient
+    /// Lets queues start. The metadata has to be current: queues act on their policies at once. `retired`: transient
     /// queues of the last process whose records could not be deleted yet.
     pub fn serve(&self, retired: impl Iterator<Item = GroupId>) {
         self.queues.write().serving = true;
@@ -107,9 +107,11 @@ impl ClassicHost {
         }
     }
 
-    /// Starts a queue with the messages that the store has of it. One that is running checks its policies.
+    /// Starts a queue with its messages from the store. If the queue is already running, applies its current policies
+    /// instead.
     pub fn start(&self, group: GroupId) {
-        // While a queue has a member, only that member's log says who has its messages.
+        // Do not start a queue that has Raft members. Only their log tells whether the group or the classic store has
+        // its messages.
         self.start_if(group, |queue| queue.members.is_empty());
     }
 
@@ -127,7 +129,8 @@ impl ClassicHost {
         };
 
         let mut machine = queues.recovered.remove(&group).unwrap_or_else(new_machine);
-        // A recovered queue was loaded while the node's time was provisional.
+        // Restart the queue's expiry, because a recovered queue was loaded while the node's clock was still
+        // provisional.
         machine.renew(now_ms());
         machine.configure(now_ms(), self.config_of(&record));
         machine.set_pause(PauseEpoch(record.pause().epoch));
@@ -141,7 +144,7 @@ impl ClassicHost {
         queues.running.insert(group, Arc::clone(&queue));
         drop(queues);
 
-        // Expires what is overdue, and sets the timer.
+        // An empty update expires overdue messages and sets the timer.
         queue.update(|_, _| {});
     }
 
@@ -167,7 +170,7 @@ impl ClassicHost {
         });
     }
 
-    /// What a queue's arguments and policies make together now.
+    /// The configuration that results from a queue's arguments and current policies.
     pub fn config_of(&self, queue: &Queue) -> Config {
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = self.cx.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind);
@@ -177,7 +180,8 @@ impl ClassicHost {
     /// The queue was deleted: tells its sessions and deletes its messages. Its dead letters are still passed on.
     pub(crate) fn stop(&self, group: GroupId) {
         let mut queues = self.queues.write();
-        // Passing on needs current metadata, so during boot the letters wait for `quarantine_unknown`.
+        // During boot, delete only the ready messages. Routing the dead letters needs current metadata, so
+        // `quarantine_unknown` starts that later.
         if !queues.serving
             && queues.journals.contains_key(&group)
             && let Some(machine) = queues.recovered.get_mut(&group)
@@ -186,7 +190,8 @@ impl ClassicHost {
             return self.cx.store.remove(group, &machine.take_removed());
         }
 
-        // Under the lock, so that `has_draining_queues` sees either the journal or the count.
+        // Count the queue as draining before releasing the lock, so that `has_draining_queues` sees either its journal
+        // or this count.
         let draining = self.draining.charge(1);
         let running = queues.running.remove(&group);
         let recovered = queues.recovered.remove(&group);
@@ -201,7 +206,7 @@ impl ClassicHost {
         }
     }
 
-    /// Whether a deleted queue still has dead letters here. A node that boots or stops cannot tell.
+    /// Whether a deleted queue still has dead letters here. `None` while the node boots or stops.
     pub(crate) fn has_draining_queues(&self) -> Option<bool> {
         let queues = self.queues.read();
         let is_deleted = |group: &GroupId| !self.cx.metadata.has_queue(*group);
@@ -227,7 +232,7 @@ impl ClassicHost {
         }
     }
 
-    /// Whether all that is recovered of a queue is dead letters that can be passed on.
+    /// Whether a recovered queue has only dead letters left, and their virtual host still exists.
     fn only_drains(&self, group: GroupId) -> bool {
         let queues = self.queues.read();
         queues.journals.get(&group).and_then(Journal::header).is_some_and(|header| self.has_vhost(header))
@@ -239,8 +244,9 @@ impl ClassicHost {
         self.cx.store.quarantine_path()
     }
 
-    /// Until its record is deleted, the queue takes no consumers, and a transient one keeps nothing. Publishes are
-    /// confirmed: no successor can be declared while the record exists.
+    /// Marks a queue whose metadata record is about to be deleted. It takes no new consumers, and drops its messages if
+    /// it is transient. Publishes are still confirmed, because no new queue of that name, which should get them
+    /// instead, can be declared while the record exists.
     pub fn retire(&self, group: GroupId) {
         if let Some(queue) = self.get(group) {
             queue.update(|state, _| state.retire());
@@ -281,7 +287,7 @@ impl ClassicHost {
         Some(entries.map(|entry| bodies.delivery(Assigned { msg_id: 0, entry })).collect())
     }
 
-    /// The message that each of the first `count` consumers with any has held the longest.
+    /// The oldest unacknowledged message of each consumer that has one, for at most `count` consumers.
     pub fn peek_held(&self, group: GroupId, count: usize) -> Option<Vec<(ConsumerKey, Delivery)>> {
         let queue = self.get(group)?;
         let state = queue.state.lock();
@@ -293,7 +299,7 @@ impl ClassicHost {
         Some(held.map(|(key, message)| (key, bodies.delivery(message))).collect())
     }
 
-    /// The messages that a queue has moved to and from the disk; without one, those of all classic queues.
+    /// The messages that a queue has moved to and from the disk. With `None`, the total for all classic queues.
     pub fn disk_traffic(&self, queue: Option<GroupId>) -> warren_classic_store::DiskTraffic {
         self.cx.store.traffic(queue)
     }
@@ -317,8 +323,9 @@ impl ClassicHost {
         });
     }
 
-    /// Removes the consumers of evicted nodes from queues that would otherwise stay for their sake. Other queues keep
-    /// them, so that they go on if their node returns. Repeatable, as a policy may give a queue an expiry later.
+    /// Removes the consumers of evicted nodes from auto-delete and expiring queues, which those consumers would
+    /// otherwise keep alive. Other queues keep such consumers, which resume if their node returns. Call this
+    /// repeatedly, as a policy may give a queue an expiry later.
     pub fn drop_evicted_consumers(&self) {
         let transport = &self.cx.queue_transport;
         let gone = self.gone.lock().clone();

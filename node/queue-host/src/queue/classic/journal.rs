@@ -1,8 +1,8 @@
 //! Records which stored messages are dead letters, so that an outbox outlasts its process.
 //!
 //! A death is recorded when it happens, and not when its queue is deleted: a node may learn of a deletion only after a
-//! crash. The records of all queues are messages of the store's queue [`JOURNAL`]. So they share the writes of the
-//! messages that they name, and never reach a file before those do.
+//! crash. The records of all queues are messages of the store's queue [`JOURNAL`]. They are therefore written in order
+//! with ordinary messages, and never reach a file before the messages that they refer to.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use crate::dead_letter::REASONS;
 pub(super) struct Header {
     #[prost(string, tag = "1")]
     pub vhost: String,
-    /// Tells the virtual host from a later one of its name.
+    /// The virtual host's creation revision, which distinguishes it from a later virtual host of the same name.
     #[prost(uint64, tag = "2")]
     pub vhost_revision: u64,
     #[prost(string, tag = "3")]
@@ -48,7 +48,7 @@ struct Record {
     group: u64,
     #[prost(message, optional, tag = "2")]
     header: Option<Header>,
-    /// As `x-death` names it.
+    /// The reason for the deaths, as `x-death` names it.
     #[prost(string, tag = "3")]
     reason: String,
     #[prost(uint64, tag = "4")]
@@ -82,7 +82,7 @@ pub struct JournalWriter {
 }
 
 impl JournalWriter {
-    /// Returns the position of the first record. The others follow it.
+    /// Appends records at consecutive positions, and returns the position of the first.
     fn append(&self, store: &Store, records: impl Iterator<Item = Record>) -> u64 {
         let encoded: Vec<Vec<u8>> = records.map(|record| record.encode_to_vec()).collect();
         let mut next_position = self.next_position.lock();
@@ -101,7 +101,7 @@ impl JournalWriter {
 }
 
 struct RecordedRun {
-    /// The position behind its last message.
+    /// The position after the run's last message.
     end: u64,
     /// How many of its messages are still stored. Above 0.
     stored: u64,
@@ -114,7 +114,8 @@ struct RecordedRun {
 pub(super) struct Journal {
     /// The newest header. There is one exactly while there are runs.
     header: Option<Header>,
-    /// Replaced headers stay too, since a power loss could keep their removal and lose their successor.
+    /// The positions of all header records. Replaced headers are not removed, because a power loss could persist the
+    /// removal but lose the new header.
     header_records: MsgIds,
     /// By the position of their first message.
     runs: BTreeMap<u64, RecordedRun>,
@@ -150,7 +151,8 @@ impl Journal {
         debug_assert!(self.header.is_some() && !self.runs.is_empty());
     }
 
-    /// Removes the records that only these letters needed. Transient letters have none.
+    /// Accounts for letters that have left the store, and removes the record of each run that has no letters left.
+    /// Transient letters have no records.
     pub fn release(&mut self, store: &Store, letters: &[Letter]) {
         let mut finished = MsgIds::new();
         for letter in letters {
@@ -183,7 +185,7 @@ impl Journal {
     }
 }
 
-/// The records that a start has found for one queue.
+/// The journal records that were found for one queue when the node started.
 #[derive(Default)]
 pub(super) struct Replay {
     journal: Journal,
@@ -216,7 +218,8 @@ impl Replay {
         Ok(replays)
     }
 
-    /// `None` for a useless record. A run without a header is left over from a removal that a crash has interrupted.
+    /// Adds a record, or returns `None` if it is unusable and should be removed. A run without a header is left over
+    /// from a removal that a crash interrupted.
     fn add(&mut self, position: u64, record: Record) -> Option<()> {
         if record.header.is_some() {
             self.journal.header = record.header;

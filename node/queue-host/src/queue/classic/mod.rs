@@ -1,9 +1,9 @@
 //! The classic queues whose home is this node.
 //!
-//! Each is a [`Machine`](warren_queues::classic::Machine) behind a lock, run by whoever brings a request; none of that
-//! waits for the disk. Content is in the node's [`Store`](warren_classic_store::Store), whose thread sends the confirms
-//! of what it has written. A message that is not in the store's cache is read by the receiving side, when its turn
-//! comes.
+//! Each queue is a [`Machine`](warren_queues::classic::Machine) behind a lock. It runs on the thread that brings a
+//! request, and never waits for the disk. Content is in the node's [`Store`](warren_classic_store::Store), whose thread
+//! sends the confirms of what it has written. A message that is not in the store's cache is read later by the receiver
+//! of the delivery, once that has room for it.
 
 mod context;
 mod corruption;

@@ -23,21 +23,22 @@ use super::queue::{ClassicQueue, Phase, State};
 use crate::outbox::{Call, Source, SourceConfig, Strategy, WorkerHandle, WorkerSpec};
 use crate::queue::protocol::{Body, QueueEvent};
 
-/// Letters that an outbox takes although the node's account for outboxes is spent. The others wait in the machine, as
-/// cheaply as ready messages, so a slow target loses none.
+/// The number of letters that an outbox may hold even when the node's budget for outboxes is spent. Further dead
+/// letters wait in the machine, where they cost no more than ready messages, so none is dropped because of a slow
+/// target.
 const RESERVED_LETTERS: usize = 1024;
 /// The memory of a letter together with its envelope.
 const ROUTED_LETTER_BYTES: usize = 2 * Outbox::LETTER_BYTES as usize;
-/// How long after the start of a [`Handoff`] replies wait for it. A slow target must not slow down the source's
-/// clients.
+/// The longest time, from the start of a [`Handoff`], for which replies to gets are held back. It keeps a slow target
+/// from slowing down this queue's clients.
 const HANDOFF_WAIT: Duration = Duration::from_millis(100);
 
-/// What a queue has from its first dead letter on.
+/// A queue's dead-lettering state, which is created when it is first needed.
 #[derive(Default)]
 pub(super) struct Outbound {
     pub outbox: Outbox,
     journal: Journal,
-    /// The outbox in the node's account, as of the worker's last call.
+    /// Charges the outbox's memory to the node's budget. Updated at each call from the worker.
     charge: Option<Charge>,
     worker: WorkerHandle,
     handoff: Option<Handoff>,
@@ -46,7 +47,7 @@ pub(super) struct Outbound {
 /// A time during which dead letters have left the queue, and are not yet sent to their targets.
 struct Handoff {
     deadline: Instant,
-    /// Dropping them releases the replies that wait.
+    /// One sender for each reply that is held back. Dropping the sender releases the reply.
     replies: Vec<oneshot::Sender<()>>,
 }
 
@@ -81,7 +82,7 @@ impl State {
 }
 
 impl ClassicHost {
-    /// The way to a running queue's outbox.
+    /// A handle for calling a running queue's outbox.
     pub(crate) fn outbox_source(&self, group: GroupId) -> Option<Arc<dyn Source>> {
         let queue: Arc<dyn Source> = self.get(group)?;
         Some(queue)
@@ -118,11 +119,13 @@ impl ClassicHost {
 }
 
 impl ClassicQueue {
-    /// Enters new dead letters in the journal, and a new address of those that wait.
+    /// Records new dead letters in the journal. Also records a changed dead-letter exchange or routing key while
+    /// earlier letters are waiting.
     pub(super) fn record_deaths(self: &Arc<Self>, state: &mut State) {
         let runs = state.machine.new_dead_letters();
         let has_records = state.outbound.as_ref().is_some_and(|outbound| outbound.journal.header().is_some());
-        // Until the flag is enabled the node may be rolled back to a release that takes the records for messages.
+        // Start no journal before `warren_0.4.0` is enabled. Until then the node may be rolled back to a release that
+        // would treat the records as messages.
         if !has_records && (runs.is_empty() || !self.cx.flags.has_warren_0_4()) {
             return;
         }
@@ -159,7 +162,8 @@ impl ClassicQueue {
         self.cx.store.after_writes(move || queue.send(session, event));
     }
 
-    /// Starts or wakes the worker for whatever is owed. The worker keeps a deleted queue, and so its content, alive.
+    /// Starts or wakes the worker if dead letters are waiting. The worker keeps a deleted queue, and so its content,
+    /// alive.
     pub(super) fn ensure_worker(self: &Arc<Self>, state: &mut State) {
         let (waiting, _) = state.machine.dead_letters();
         if waiting > 0 {
@@ -185,7 +189,8 @@ impl ClassicQueue {
         });
     }
 
-    /// The queue is deleted or stops. What a backup has retained must not come back with a restart.
+    /// Ends the outbox's leases when the queue is deleted or stops. Letters that were retained only for a backup are
+    /// removed from the store, or a restart would bring them back.
     pub(super) fn close_outbox(&self, state: &mut State) {
         let Some(outbound) = &mut state.outbound else { return };
         let retained = outbound.outbox.end_leases();
@@ -201,7 +206,7 @@ impl ClassicQueue {
         session: SessionRef,
         event: QueueEvent,
     ) {
-        // The request itself may have expired some.
+        // The request itself may have expired messages, so start their handoff first.
         self.ensure_worker(state);
         let handoff = state.outbound.as_mut().and_then(|outbound| outbound.handoff.as_mut());
         let Some(handoff) = handoff.filter(|handoff| Instant::now() < handoff.deadline) else {

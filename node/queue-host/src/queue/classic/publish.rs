@@ -36,9 +36,11 @@ impl ClassicQueue {
         messages: &[QueuedMessage],
         may_repeat: bool,
     ) {
-        // Until the flag is enabled the node may be rolled back to a release that does not read the store.
+        // Store messages durably only once `warren_0.2.0` is enabled. Until then the node may be rolled back to a
+        // release that does not read the store.
         let durable_queue = self.is_durable() && self.cx.flags.has_warren_0_2();
-        // Older nodes do not mark the messages that they restore, which would be dropped as duplicates.
+        // Deduplicate only once `warren_0.4.0` is enabled. Older nodes do not mark the messages that they restore, so
+        // those would be dropped as duplicates.
         let deduplicates = state.machine.deduplication().is_some() && self.cx.flags.has_warren_0_4();
         let counts_before = state.machine.gate_counts();
 
@@ -81,12 +83,14 @@ impl ClassicQueue {
                 _ => outcomes.push((seq, seq, outcome)),
             }
 
-            // A message that a consumer takes at once leaves room for the next one.
+            // Deliver after each publish, so that a message that a consumer takes at once does not count against the
+            // length limit for the next one.
             state.advance(now_ms);
         }
         self.cx.totals.add(&counts_before, &state.machine.gate_counts());
 
-        // A confirm waits for its own write, and behind any confirm that still waits for one.
+        // Confirm at once only if neither these messages nor an earlier confirm must wait for a write. That keeps
+        // confirms in order.
         let must_wait = self.cx.store.append(self.record.group, &content);
         if !must_wait && self.awaiting_writes.load(Ordering::Acquire) == 0 {
             return self.confirm(first.session, outcomes);

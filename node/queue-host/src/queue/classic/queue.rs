@@ -22,7 +22,8 @@ use crate::queue::check_budget::CheckBudget;
 use crate::queue::protocol::{NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::sequencer::Sequencer;
 
-/// A deleted queue with more messages is emptied on another thread than the metadata's.
+/// A deleted queue with more messages than this is emptied on a blocking thread, so that it does not hold up the
+/// metadata's thread.
 const LONG_QUEUE: u64 = 10_000;
 /// Interval of the timer while a pause of some node postpones the queue's expiry.
 const EXPIRY_RECHECK_MS: u64 = 200;
@@ -50,15 +51,15 @@ pub(super) struct State {
     pub sessions: BTreeSet<SessionRef>,
     pub sequencer: Sequencer,
     pub purges: RecentPurges,
-    /// Set while it reads the keys of the messages that it has started with.
+    /// Set while the queue reads the deduplication keys of the messages that it already holds.
     pub loading_keys_since: Option<Instant>,
     pub outbound: Option<Box<Outbound>>,
-    /// Counts a deleted queue at its host until it has no dead letters left.
+    /// Keeps a deleted queue in the host's count of draining queues until it has no dead letters left.
     pub draining: Option<Charge>,
-    /// Messages that were dropped ahead of the deletion of its record.
+    /// The number of messages that the queue dropped after it was retired. The report of its deletion includes them.
     discarded: u64,
     timer: Option<Timer>,
-    /// Set from its first deduplication key on.
+    /// Charges the deduplication keys to the node's budget. `None` until the queue has its first key.
     keys: Option<KeyCharge>,
     checks: CheckBudget,
 }
@@ -110,7 +111,8 @@ impl ClassicQueue {
         })
     }
 
-    /// Changes the state at the current time, and does what follows.
+    /// Calls `change` with the locked state and the current time, and then runs [`follow_up`](Self::follow_up). Does
+    /// nothing if the queue is closed.
     pub fn update(self: &Arc<Self>, change: impl FnOnce(&mut State, u64)) {
         let state = &mut *self.state.lock();
         if state.phase != Phase::Closed {
@@ -122,7 +124,8 @@ impl ClassicQueue {
 
     /// Advances the machine and carries out what it asks for.
     pub fn follow_up(self: &Arc<Self>, state: &mut State, now_ms: u64) {
-        // A durable queue outlives its retirement if the node restarts before the record is deleted.
+        // Drop the ready messages of a deleted or retired queue. A retired durable queue keeps them, because it comes
+        // back if the node restarts before its record is deleted.
         if state.phase == Phase::Deleted || state.phase == Phase::Retired && !self.is_durable() {
             state.discarded += state.machine.purge();
         }
@@ -179,7 +182,8 @@ impl ClassicQueue {
         })
     }
 
-    /// No client can use a queue of a warm standby, so its expiry counts from the promotion.
+    /// Postpones the expiry of a warm standby's queue. No client can use such a queue, so its `x-expires` counts from
+    /// the standby's promotion.
     fn renew_for_standby(&self, state: &mut State, now_ms: u64) {
         if let Some(due_ms) = state.machine.expires_at().filter(|due_ms| *due_ms <= now_ms)
             && let Some(expires_ms) = state.machine.config().expires_ms
@@ -208,7 +212,8 @@ impl ClassicQueue {
         }
     }
 
-    /// A timer that goes off early does no harm, so it is set again only when something is due sooner.
+    /// Sets the timer for the machine's next deadline. An earlier timer is left in place, because firing early does no
+    /// harm.
     fn arm_timer(self: &Arc<Self>, state: &mut State, now_ms: u64) {
         let Some(due_ms) = state.machine.next_timer().filter(|_| state.phase == Phase::Running) else { return };
         let is_postponed = state.machine.expires_at().is_some_and(|at| at <= now_ms);
@@ -275,7 +280,8 @@ impl ClassicQueue {
 impl Drop for ClassicQueue {
     fn drop(&mut self) {
         let state = self.state.get_mut();
-        // A worker that ends with its node has not given up, and leaves its letters to the next start.
+        // Remove a deleted queue from the store, unless the node is stopping and dead letters remain. The next start
+        // passes those on.
         if state.phase == Phase::Deleted && (state.dead_letters().0 == 0 || self.cx.dead_letters.is_running()) {
             self.cx.store.delete_queue(self.record.group);
             state.drop_outbox(&self.cx.store);

@@ -19,7 +19,8 @@ impl ClassicQueue {
         if state.phase >= Phase::Deleted || state.phase == Phase::Frozen || state.awaits_keys() {
             return Err(to);
         }
-        // Checked under the lock, so that no publish slips in behind the count of a sealed queue.
+        // Check the seal under the queue's lock, so that no publish is accepted after a conditional deletion has
+        // counted the messages.
         if to.publishes_or_subscribes() && self.cx.metadata.is_queue_sealed(to.group) {
             return Err(to);
         }
@@ -30,7 +31,7 @@ impl ClassicQueue {
             return Err(to);
         }
 
-        // The timer may be late.
+        // Do overdue work such as expiry first, because the timer may be late.
         state.advance(now_ms);
         for item in to.items {
             match item {
@@ -63,7 +64,8 @@ impl ClassicQueue {
                     } else {
                         stats(state, evictions)
                     };
-                    // Without the flag, a declare through another node looks like a listing.
+                    // Before `warren_0.2.0`, a declare through another node does not set `renew`, so every stats
+                    // request from another node renews the queue.
                     if renew || session.node != self.cx.me && !self.cx.flags.has_warren_0_2() {
                         state.machine.renew(now_ms);
                     }
@@ -91,7 +93,7 @@ impl ClassicQueue {
     fn reply(self: &Arc<Self>, state: &mut State, session: SessionRef, correlation: u64, response: Response) {
         let reply = match response {
             Response::Purged { count: count @ 1.. } if self.is_durable() => {
-                // Purged messages must not come back with a crash.
+                // Reply only once the removal is on disk, so that a crash cannot bring purged messages back.
                 self.store_departures(state);
                 let queue = Arc::clone(self);
                 let reply = QueueReply::Purged { count };
@@ -209,7 +211,8 @@ fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRe
             machine.set_pause(epoch);
             Response::Ok
         }
-        // Positions may be used again after a restart, so they mean nothing outside this process.
+        // Deleting by position is only for this node's cursors. Positions may be reused after a restart, so a request
+        // could name the wrong messages.
         QueueRequest::Delete(_) => Response::Unsupported,
         QueueRequest::Stream(_) | QueueRequest::CancelScheduled { .. } => Response::Unsupported,
         // `accept` handles it, because the machine has no response for it.

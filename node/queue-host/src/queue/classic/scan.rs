@@ -9,7 +9,8 @@ use super::queue::{Phase, State};
 use crate::queue::scan::Content;
 
 impl State {
-    /// A frozen queue may have handed over already, and its group then has the newer messages.
+    /// Whether this state is the queue's current one. A frozen queue may already have been handed over to its Raft
+    /// group, which then has newer messages.
     fn serves(&self) -> bool {
         matches!(self.phase, Phase::Running | Phase::Retired)
     }
@@ -18,7 +19,7 @@ impl State {
 impl ClassicHost {
     pub(in crate::queue) fn scan(&self, group: GroupId) -> Option<(Inventory, Content)> {
         let queue = self.get(group)?;
-        // One lock covers the list and the hold, so that nothing is removed in between.
+        // List the messages and take the store's read hold under one lock, so that no message is removed in between.
         let state = queue.state.lock();
         let mut all = Inventory::default();
         if !state.serves() {

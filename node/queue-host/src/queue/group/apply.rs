@@ -1,4 +1,4 @@
-//! Applies log entries, and carries out the effects that every member has a part in.
+//! Applies log entries, and carries out the effects that concern followers as well as the leader.
 
 use warren_proto::batch::Batch;
 use warren_proto::ids::Reference;
@@ -78,7 +78,7 @@ impl QuorumMachine {
         let reaches = |version| previous < version && entry.version >= version;
 
         if reaches(MV4) || reaches(MV6) {
-            // The features or the options could not be set until now.
+            // Compare the settings again: version 4 adds the command for features, and version 6 the one for options.
             self.reconfigure();
         }
         if reaches(MV5) {
@@ -96,15 +96,15 @@ impl QuorumMachine {
 }
 
 impl Replica {
-    /// Counts a publish that is about to be applied, and returns who is to be confirmed.
+    /// Counts a publish that is about to be applied, and returns the session and sequence number to confirm.
     #[inline]
     fn note_publish(&mut self, enqueue: &Enqueue) -> Option<Origin> {
         self.headers.add(&enqueue.message);
         enqueue.origin
     }
 
-    /// Carries out what the machine asked for. Each member delivers to the sessions of its own node; all else, also
-    /// deliveries to nodes without a member that keeps up, is the leader's.
+    /// Carries out the machine's effects. Each member delivers to the sessions of its own node. The leader handles all
+    /// other effects, including deliveries to nodes that have no up-to-date member.
     pub(super) fn perform(&mut self, mut leader: Option<&mut Leader>, batch: Option<(u64, &Batch)>, cx: &GroupCx<'_>) {
         let mut fx = std::mem::take(&mut self.fx);
         let mut bodies = Bodies::new(cx, batch);
@@ -124,7 +124,7 @@ impl Replica {
                     spent.push(deliver.messages);
                 }
                 Effect::ForceSnapshot => self.snapshots.force(),
-                // The leader has sent these ahead of the entry's confirms.
+                // `Replies::finish` has already sent these events, ahead of the entry's confirms.
                 Effect::LeaderChange(_) | Effect::QueueStatus { .. } if batch.is_some() => {}
                 effect => {
                     if let Some(leader) = &mut leader {

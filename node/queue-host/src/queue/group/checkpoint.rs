@@ -21,7 +21,8 @@ use crate::queue::pins;
 /// What counts as a long queue. Only tests and the simulation change it.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckpointConfig {
-    /// With fewer ready messages, walking a queue costs less than the way to another thread.
+    /// The number of ready messages from which a snapshot is encoded on another thread. A shorter queue costs less to
+    /// encode than to hand over.
     pub min_backlog: u64,
     /// Overrides the number of messages in a block.
     pub block_len: Option<usize>,
@@ -37,7 +38,7 @@ impl Default for CheckpointConfig {
 #[derive(Default, Clone)]
 struct KnownBlocks(Arc<Mutex<FxHashMap<Block, (StateBlock, LogUse)>>>);
 
-/// What some messages need of the log.
+/// The log entries and commands that a set of messages needs kept.
 struct LogUse {
     entries: Box<[RangeInclusive<u64>]>,
     commands: CommandList,
@@ -49,7 +50,7 @@ impl LogUse {
         let mut entries: Vec<RangeInclusive<u64>> = Vec::new();
         let mut located = None;
         for (reference, size) in messages {
-            // Neighbours mostly share an entry.
+            // Look an entry up only when the index changes, because consecutive messages mostly share one.
             if located.is_none_or(|(index, _)| index != reference.index()) {
                 let in_log = locate(reference.index());
                 entries.extend(in_log.map(|index| index..=index));
@@ -70,10 +71,10 @@ pub struct FrozenBacklog {
     known: KnownBlocks,
 }
 
-/// A [`FrozenBacklog`] without its pins, in the indexes of the log.
+/// An encoded [`FrozenBacklog`]. Its indexes are those of this member's log, and pinned entries are not included.
 pub struct EncodedBacklog {
     pub state: SplitState,
-    /// In no order, and they may overlap.
+    /// The log entries that hold the messages. The ranges are unsorted and may overlap.
     pub entries: Vec<RangeInclusive<u64>>,
     pub commands: Vec<CommandList>,
 }
@@ -84,8 +85,8 @@ impl FrozenBacklog {
         &self.pinned
     }
 
-    /// `locate` finds the log's index for one of the queue's. What it says of a block is kept for later snapshots, so
-    /// an entry must not move while the queue has a message in it.
+    /// Encodes the queue. `locate` maps an entry index in the queue's references to the index in this member's log. Its
+    /// results are cached per block for later snapshots, so an entry must not move while the queue has a message in it.
     pub fn encode(&self, locate: impl Fn(u64) -> Option<u64>) -> EncodedBacklog {
         let SplitQueue { rest, blocks, other_messages, .. } = self.queue.split();
         let others = LogUse::of(other_messages.into_iter(), &locate);
@@ -125,7 +126,7 @@ pub(super) struct Snapshots {
     is_forced: bool,
     /// Set while the queue is long.
     known_blocks: Option<KnownBlocks>,
-    /// What snapshots would have freed at most, had nothing been pinned.
+    /// An upper bound on the bytes that past snapshots could not free because entries were pinned.
     pinned_bytes: u64,
     /// Takes over `pinned_bytes` once the pins are gone, for the next snapshot to free.
     unpinned_bytes: u64,
@@ -142,7 +143,7 @@ impl Snapshots {
         self.pinned_bytes > 0
     }
 
-    /// Lets the next snapshot free those entries.
+    /// Lets the next snapshot free the entries that earlier snapshots kept because of pins.
     pub fn release_pinned(&mut self) {
         self.unpinned_bytes = std::mem::take(&mut self.pinned_bytes);
     }
@@ -163,7 +164,7 @@ impl Replica {
         MachineSnapshot { state: self.queue.encode_state().into(), live: self.pins.add_to(self.queue.live()) }
     }
 
-    /// `None` for a short queue.
+    /// Captures a long queue's state, so that another thread can encode its snapshot. `None` for a short queue.
     pub(super) fn freeze_long_queue(&mut self) -> Option<FrozenBacklog> {
         let CheckpointConfig { min_backlog, block_len } = self.context.checkpoints;
         if self.queue.overview().ready < min_backlog {
@@ -173,7 +174,8 @@ impl Replica {
             self.queue.shorten_blocks(block_len);
         }
 
-        // The pins are read now: a message that is pinned later is still in the frozen queue.
+        // It is enough to read the pins now. A message that is pinned later is still in the frozen queue, so the
+        // snapshot keeps its entry anyway.
         self.reset_reclaimable();
         let pinned = self.pins.add_to(Vec::new());
         Some(FrozenBacklog {
@@ -193,7 +195,7 @@ impl Replica {
     }
 }
 
-/// The least that the command of a message with a body of this size takes in the log.
+/// A lower bound on the log bytes of a message with a body of this size.
 fn least_size(body_bytes: u32) -> u64 {
     u64::from(body_bytes) + MIN_MESSAGE_OVERHEAD
 }

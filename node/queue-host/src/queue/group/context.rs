@@ -1,4 +1,4 @@
-//! What the members of replicated queues use of their node.
+//! The node's services and settings that the members of replicated queues use.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::standby::StandbyContext;
 
 /// What every member on this node shares.
 pub struct GroupContext {
-    /// Of the quorum queues without `x-priority-mode` that this node leads.
+    /// The priority mode for quorum queues that this node leads and that have no `x-priority-mode`.
     pub default_priority_mode: PriorityMode,
     /// Whether the quorum queues without a delivery limit that this node leads requeue to the back.
     pub requeues_to_back: bool,
@@ -25,9 +25,9 @@ pub struct GroupContext {
     pub metadata: Arc<dyn GroupMetadata>,
     /// Sessions of this node.
     pub sessions: Arc<Sessions>,
-    /// The way to sessions.
+    /// Carries events to sessions.
     pub queue_transport: Arc<QueueTransport>,
-    /// Which queues are snapshot off their shard.
+    /// Decides which queues are long enough to have their snapshots encoded on another thread.
     pub checkpoints: CheckpointConfig,
     /// Machine versions that this node supports.
     pub supported: RangeInclusive<MachineVersion>,
@@ -39,7 +39,7 @@ pub struct GroupContext {
     pub totals: Arc<GateTotals>,
     /// The queues that this node has come to lead.
     pub takeovers: crate::symptoms::Takeovers,
-    /// What the node keeps for a standby, or as part of one.
+    /// The node's state for warm standby replication, as a primary or as a standby.
     pub standby: Arc<StandbyContext>,
 }
 
@@ -60,8 +60,8 @@ pub trait GroupMetadata: Send + Sync {
     /// Whether the group's queue is sealed for a conditional deletion.
     fn is_sealed(&self, group: GroupId) -> bool;
 
-    /// Whether an argument, a policy or a key sets the queue's `consumer-disconnected-timeout`, or may. An eviction cuts
-    /// only the default short.
+    /// Whether an argument, a policy or a configuration key sets the queue's `consumer-disconnected-timeout`, or that
+    /// cannot be ruled out. A node's eviction ends the wait early only if the timeout is the default.
     fn has_disconnected_timeout(&self, group: GroupId) -> bool;
 
     /// The settings that the queue should have. `None` if it is unknown, or if this node has not caught up.

@@ -1,4 +1,4 @@
-//! A queue at both ends of a [standby](crate::standby).
+//! A quorum or mirrored queue as the source of a [standby](crate::standby)'s copy, and as that copy.
 
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{MachineVersion, Reference};
@@ -11,7 +11,7 @@ use crate::queue::protocol::{QueueItem, ToQueue};
 use crate::standby::{Comparison, Content, Image, Kept, SizeIndex};
 
 impl Content for QuorumMachine {
-    // A mirrored queue marks the messages of earlier leaders as redelivered.
+    // Terms matter to the state, because a mirrored queue marks the messages of earlier leaders as redelivered.
     const COMPARES_TERMS: bool = true;
 
     fn request(&mut self, request: MemberRequest, out: Option<&mut BatchBuilder>, cx: &GroupCx<'_>) {
@@ -52,7 +52,8 @@ impl Content for QuorumMachine {
     fn compare(&self, state: &[u8]) -> Option<Comparison> {
         let theirs = Queue::decode_state(state).ok()?;
 
-        // Message by message, because the log prunes those that have left from their entries.
+        // Compare single messages rather than entry indexes, because the log prunes departed messages from entries that
+        // it keeps.
         let mut own = self.replica.queue.live_messages().peekable();
         let mut entries: Vec<(u64, bool)> = Vec::new();
         for message in theirs.live_messages() {
@@ -74,7 +75,7 @@ impl Content for QuorumMachine {
         self.replica.queue = Queue::decode_state(state).expect("the state was decoded before");
         self.replica.version = version;
         self.replica.charge_keys(cx);
-        // This fails the scans of the old state, whose references may mean other messages now.
+        // Dropping the pins makes open scans of the old state fail. Their references may name other messages now.
         self.replica.pins = Default::default();
     }
 
@@ -88,7 +89,8 @@ impl Content for QuorumMachine {
     }
 
     fn apply_copied(&mut self, entry: Applied, kept: &mut Kept, at_ms: u64, cx: &GroupCx<'_>) {
-        // An envelope is sent only once its route is committed, so no entry settles one that it has made.
+        // Remember the envelopes that this entry settles. They are all in the outbox before the entry is applied,
+        // because an envelope is sent only after an earlier entry has committed its route.
         if self.replica.queue.outbox().targets().next().is_some() {
             let mut decoder = Decoder::new(entry.version);
             for command in entry.batch.iter() {
@@ -116,7 +118,7 @@ impl Content for QuorumMachine {
     }
 }
 
-/// That of an entry's first command.
+/// The [`Meta`] of an entry's first command.
 fn meta_of(entry: &Applied) -> Meta {
     let reference = Reference::new(entry.index, 0);
     Meta { reference, term: entry.term, ts_ms: entry.batch.ts_ms(), version: entry.version }

@@ -13,7 +13,8 @@ use crate::queue::protocol::{Body, DELIVERY_BYTES, Delivery, QueueEvent, Room, T
 impl Replica {
     /// Sends deliveries on, in events of a bounded size.
     pub(super) fn deliver(&self, deliver: &Deliver<Delivered>, bodies: &mut Bodies<'_>, cx: &GroupCx<'_>) {
-        // The session asks this node for what it misses. If no leader is known, the next will announce itself.
+        // The session asks the node named here for missed deliveries. If no leader is known, name this node; the next
+        // leader will announce itself.
         let leader = cx.leader.unwrap_or(self.context.me);
         let mut rest = deliver.messages.as_slice();
         while !rest.is_empty() {
@@ -57,7 +58,7 @@ impl Replica {
 pub(super) struct Bodies<'a> {
     cx: &'a GroupCx<'a>,
     recent: Option<(u64, Batch)>,
-    /// Set while the receiver is behind, so that bodies are read only when their turn comes.
+    /// Set while the receiver is behind, so that bodies are read only when it is ready for them.
     pub leaves_in_log: bool,
 }
 

@@ -7,9 +7,9 @@ use warren_queues::quorum::GateCounts;
 /// What happened since this node started in the queues that it led.
 #[derive(Debug, Default)]
 pub struct GateTotals {
-    /// Publishes that were dropped for their key.
+    /// Publishes that were dropped as duplicates.
     pub duplicates: AtomicU64,
-    /// Keys that were forgotten early.
+    /// Deduplication keys that were evicted before they expired.
     pub evictions: AtomicU64,
     /// Messages that left a holding queue and reached a queue.
     pub routed: AtomicU64,
@@ -19,9 +19,9 @@ pub struct GateTotals {
 
 impl GateTotals {
     pub(in crate::queue) fn add(&self, before: &GateCounts, after: &GateCounts) {
-        // All shards share the counters, so most entries should not touch them.
+        // Write only if a count has changed, because all shards contend for these counters.
         if (before.duplicates, before.evictions) != (after.duplicates, after.evictions) {
-            // The counts fall to zero when a mirrored queue leaves its group.
+            // Subtract with saturation, because the counts fall to zero when a mirrored queue leaves its group.
             self.duplicates.fetch_add(after.duplicates.saturating_sub(before.duplicates), Ordering::Relaxed);
             self.evictions.fetch_add(after.evictions.saturating_sub(before.evictions), Ordering::Relaxed);
         }

@@ -5,18 +5,19 @@
 
 use warren_queues::StoredMessage;
 
-/// What the queue itself counts for each message that leaves, beside its body.
+/// The fixed number of bytes, beside the body, that the queue's state counts as reclaimable for each message that
+/// leaves.
 const COUNTED_BYTES: u64 = 256;
-/// Enough to make a snapshot due.
+/// Stands in for header bytes of unknown size. It is large enough to make a snapshot due.
 const UNKNOWN_BYTES: u64 = 1 << 40;
 
 #[derive(Debug, Default)]
 pub(super) struct HeaderBytes {
-    /// Beyond [`COUNTED_BYTES`] for each message, of those that are in the queue.
+    /// The header bytes of the messages in the queue, counting only what exceeds [`COUNTED_BYTES`] for each.
     held: u64,
     /// The number of messages that `held` is spread over.
     messages: u64,
-    /// The queue was restored with messages whose headers it has not seen.
+    /// Whether the queue was restored from a snapshot with messages, whose header sizes are unknown.
     has_unknown: bool,
     reclaimable: u64,
 }
@@ -32,7 +33,8 @@ impl HeaderBytes {
         self.messages += 1;
     }
 
-    /// An entry has left so many messages in the queue. Each of the others frees an equal share.
+    /// Updates the estimate after an entry, when `remaining` messages are left in the queue. Each message that has left
+    /// frees an equal share of `held`.
     #[inline]
     pub fn settle(&mut self, remaining: u64) {
         let before = std::mem::replace(&mut self.messages, remaining);

@@ -1,8 +1,9 @@
 //! Stands in for the outbox that machine versions 1 to 4 lack, as while a queue has a member on a node of Warren 0.3.
 //!
-//! Those versions hand their dead letters to the leader in effects. It puts them into an outbox in its own memory, for
-//! the same [worker](crate::outbox). What the queue has forgotten is lost with this process. What it *keeps* is checked
-//! out to the leader and settled through the log, and the next leader sends the rest again, without stamps.
+//! Those versions hand their dead letters to the leader in effects. The leader puts them into an outbox in its own
+//! memory, which the usual [worker](crate::outbox) drains. A *forgotten* letter is no longer in the replicated state,
+//! and is lost if this process ends. A *kept* letter stays in that state, checked out to the leader, until it is
+//! settled through the log. The next leader resends the unsettled ones, without stamps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::dead_letter::DropCause;
 use crate::outbox::{Call, WorkerHandle, WorkerSpec};
 use crate::queue::pins::Pinned;
 
-/// Letters beyond which more are dropped, unless the queue keeps them. Version 5 has the same bound.
+/// The outbox length at which further forgotten letters are dropped. Machine version 5 has the same limit.
 const MAX_LETTERS: u64 = 1 << 20;
 /// How long an upgrade waits for targets to confirm. One that is down or full must not keep the queue from upgrading.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -47,7 +48,7 @@ struct Checkout {
     session: SessionRef,
     /// The machine's id of each letter that it keeps, by position.
     msg_ids: BTreeMap<u64, u64>,
-    /// Whether it has been given letters. Before that, a predecessor may hold some.
+    /// Whether the queue has checked letters out to this leader. Until then, an earlier leader may hold some.
     has_taken_over: bool,
     /// Its commands that are not proposed yet, of which the first `staged` are in the current batch.
     commands: Vec<Command>,
@@ -89,7 +90,8 @@ impl LegacyOutbox {
         may_upgrade
     }
 
-    /// Draining ends by itself, since nothing reports that an upgrade was called off, as when an old node joins.
+    /// Whether routing is stopped for an upgrade. This times out, because nothing reports that an upgrade was called
+    /// off, for example by an old node joining.
     fn is_draining(&self, now: Instant) -> bool {
         self.draining_since.is_some_and(|since| now.duration_since(since) < 2 * DRAIN_TIMEOUT)
     }
@@ -129,9 +131,11 @@ impl QuorumMachine {
         }
     }
 
-    /// Answers also after this member has ceased to lead, since nobody else has the forgotten letters.
+    /// Handles a call from the legacy worker. A former leader still does so, since no other member has the forgotten
+    /// letters.
     pub(super) fn legacy_call(&mut self, mut call: Call, mut out: Option<&mut BatchBuilder>) {
-        // Version 5 ignores this worker's settlements, so any further letter that it sent would arrive twice.
+        // Stop the legacy worker once the log has reached version 5. That version ignores its settlements, so any
+        // further letter that it sent would arrive twice.
         if let Some(out) = out.as_deref_mut()
             && out.effective() >= MV5
             && self.replica.legacy_checkout().is_some()
@@ -141,7 +145,8 @@ impl QuorumMachine {
         }
 
         let config = self.replica.source_config();
-        // Any command of these versions lets time pass, which must not happen in a frozen queue.
+        // Append nothing while the queue is frozen. In these versions every command advances the queue's time, which
+        // could change its messages.
         let out = out.filter(|_| self.replica.serves());
         let Some(legacy) = self.replica.legacy.as_deref_mut() else { return };
 
@@ -149,7 +154,8 @@ impl QuorumMachine {
         if let Some(out) = out {
             legacy.append_commands(out);
         }
-        // The worker repeats a call that gets no answer, together with its newer settlements.
+        // Leave the call unanswered if its routes were skipped. The worker then repeats it, together with its newer
+        // settlements.
         if !is_applied {
             return;
         }
@@ -161,7 +167,7 @@ impl QuorumMachine {
 }
 
 impl Replica {
-    /// Starts or wakes the worker if letters are owed.
+    /// Starts or wakes the worker if the legacy outbox has letters.
     pub(super) fn ensure_legacy_worker(&mut self, cx: &GroupCx<'_>) {
         let Some(legacy) = self.legacy.as_deref_mut() else { return };
         legacy.worker.ensure(&legacy.outbox, 0, || {
@@ -172,8 +178,8 @@ impl Replica {
         });
     }
 
-    /// Checks out all that the queue keeps, if it does so at the end of the log. `appended` is the last configuration
-    /// that this leader has put there.
+    /// Attaches this leader as the queue's dead-letter worker, if the latest configuration makes the queue keep dead
+    /// letters. `appended` is the last configuration that this leader has appended.
     pub(super) fn attach_legacy_worker(&mut self, appended: Option<&Config>, out: &mut BatchBuilder) {
         debug_assert!(out.effective() < MV5, "the queue has an outbox of its own");
         let config = appended.unwrap_or(self.queue.config());
@@ -182,7 +188,7 @@ impl Replica {
             return;
         }
 
-        // The top bit keeps it apart from real sessions, whose ids count up.
+        // The top bit keeps this id apart from those of real sessions, whose ids count up.
         let id = warren_env::random::id() | 1 << 63;
         let session = SessionRef { node: self.context.me, incarnation: self.context.sessions.incarnation(), id };
         let commands = vec![Command::DlxAttach { session, prefetch: u32::MAX }];
@@ -192,7 +198,8 @@ impl Replica {
         legacy.append_commands(out);
     }
 
-    /// Any command of version 5 moves what the queue keeps to its own outbox, and the queue may be idle.
+    /// Appends a `Continue` if kept dead letters are in neither outbox. From version 5 on, any command moves them to
+    /// the queue's own outbox, but an idle queue would get no command.
     pub(super) fn leave_kept_to_outbox(&self, out: &mut BatchBuilder) {
         if self.has_unclaimed_dead_letters() {
             append(&Command::Continue, out);
@@ -211,7 +218,8 @@ impl Replica {
         true
     }
 
-    /// The queue begins or ceases to keep dead letters. Those that it forgets go on from memory.
+    /// Ends the checkout if the queue no longer keeps dead letters. The letters that are already in the legacy outbox
+    /// are still passed on.
     pub(super) fn legacy_keeping_changed(&mut self, keeps: bool) {
         if let Some(legacy) = self.legacy.as_deref_mut().filter(|_| !keeps) {
             legacy.checkout = None;

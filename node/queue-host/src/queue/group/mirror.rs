@@ -1,5 +1,5 @@
-//! What a member of a mirrored classic queue does besides: it keeps the classic rules, and takes the steps of a
-//! [handover](warren_queues::handover).
+//! The extra behaviour of a mirrored classic queue's member: it applies the rules of classic queues, and takes the
+//! steps of a [handover](warren_queues::handover).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,17 +30,19 @@ const STANDBY: &str = "classic-standby";
 pub enum HandoverStep {
     /// Stores messages under consecutive references.
     Copy(Vec<StoredMessage>),
-    /// The commit point on the way to the log: installs this state, and serves it.
+    /// Installs this state and starts serving it. This is the commit point of a handover from the classic store to the
+    /// log.
     Import(Bytes),
-    /// Appends nothing more but steps.
+    /// Makes the leader refuse sessions' requests and stop its timers until the queue is resumed.
     Freeze,
-    /// The commit point on the way to the store.
+    /// Gives up the queue's messages. This is the commit point of a handover from the log to the classic store.
     Release,
-    /// Ends a freeze. Once it is applied, so is every earlier step that ever will be.
+    /// Ends a freeze. Once this step is applied, every earlier step has either been applied or never will be.
     Resume,
 }
 
-/// The classic queue that succeeds a mirrored one, and the copies as it has claimed them.
+/// The unreplicated queue that replaces a mirrored one, its recent purges, and the message copies as the export has
+/// left them.
 pub type Exported = Result<(classic::Machine, RecentPurges, Copies), NotCopied>;
 
 /// A request to the only member of a group, one at a time. If the sender is dropped, the outcome is unknown.
@@ -48,7 +50,7 @@ pub type Exported = Result<(classic::Machine, RecentPurges, Copies), NotCopied>;
 pub enum HandoverRequest {
     /// Replies once the step is applied, with the reference of its last command.
     Step(HandoverStep, oneshot::Sender<Reference>),
-    /// Has a frozen queue build its successor, whose next position is given.
+    /// Converts a frozen queue's state into an unreplicated queue with this configuration and next store position.
     Export(classic::Config, u64, Copies, oneshot::Sender<Exported>),
 }
 
@@ -66,11 +68,12 @@ pub(super) struct MirrorState {
     standby: bool,
     frozen: bool,
     pending: Option<PendingStep>,
-    /// Set before this member's log goes.
+    /// Set when this member releases the queue or stops, before its log is deleted.
     retired: Arc<AtomicBool>,
 }
 
-/// What a queue's member is started with, now and after each restart. It may lead before the metadata is known.
+/// The arguments that a queue's member is created with, and gets again after each restart. They include a classic
+/// queue's type, because the member may become leader before its node has the metadata.
 pub(in crate::queue) fn member_arguments(queue: &records::Queue) -> Bytes {
     if queue.kind != QueueKind::Classic {
         return Bytes::copy_from_slice(&queue.arguments);
@@ -100,7 +103,7 @@ impl MirrorState {
 }
 
 impl QuorumMachine {
-    /// Whether the queue's messages are this group's, and not the classic store's.
+    /// Whether this Raft group, rather than the classic store, holds the queue's messages.
     pub fn has_custody(&self) -> bool {
         self.replica.has_custody()
     }
@@ -113,7 +116,7 @@ impl QuorumMachine {
                     mirror.pending = Some(PendingStep { position, entry: None, resumes, done });
                 }
             }
-            // An expired queue is about to be deleted, which the exported classic queue would not know.
+            // Do not export an expired queue. It is about to be deleted, and the exported state would not record that.
             HandoverRequest::Export(..) if self.replica.queue.is_expired() => {}
             HandoverRequest::Export(config, next_position, mut copies, done) => {
                 let exported = self.replica.queue.to_classic(cx.now_ms, config, next_position, &mut copies);
@@ -122,12 +125,12 @@ impl QuorumMachine {
         }
     }
 
-    /// Returns the position of the step's last command.
+    /// Appends a handover step, and returns the position of its last command.
     fn append_step(&mut self, step: HandoverStep, out: &mut BatchBuilder, cx: &GroupCx<'_>) -> Option<u16> {
         match step {
             HandoverStep::Copy(_) | HandoverStep::Import(_) if self.has_custody() => None,
             HandoverStep::Copy(messages) => {
-                // Neither a limit nor a time to live may drop a copy.
+                // Reset the configuration first, so that no length limit or time to live drops a copied message.
                 let before = append(&Command::UpdateConfig(Config::default()), out)?;
                 messages.into_iter().try_fold(before, |_, message| {
                     let enqueue = Enqueue { origin: None, delivery_count: 0, priority: None, ttl_ms: None, message };
@@ -155,8 +158,8 @@ impl QuorumMachine {
 
         let Some(mirror) = &mut self.replica.mirror else { return };
         let Some(step) = mirror.pending.take_if(|step| step.entry == Some(entry)) else { return };
-        // The queue thaws when the step is applied, not when it is appended: a release may be ahead of it in the log,
-        // and publishes after the release would be confirmed and lost.
+        // Unfreeze the queue when the step is applied, not when it is appended: a release may be ahead of it in the
+        // log, and publishes after the release would be confirmed and lost.
         mirror.frozen &= !step.resumes;
         if step.resumes && cx.role == Role::Leader && self.replica.serves() {
             // Sets the timers, and has the sessions resend what was refused.
@@ -179,13 +182,15 @@ impl Replica {
         !self.is_deleted() && self.mirror.as_ref().is_none_or(|mirror| !mirror.frozen && self.has_custody())
     }
 
-    /// What the queue is to clients. A new one has its rules before any request, but may not have applied them.
+    /// The queue's type as clients see it. A new mirrored queue counts as classic even before it has applied its
+    /// classic rules, which precede all requests in the log.
     pub(super) fn kind(&self) -> QueueKind {
         let is_new = self.mirror.is_some() && self.queue.custody().is_none();
         if is_new || self.queue.classic_rules().is_some() { QueueKind::Classic } else { QueueKind::Quorum }
     }
 
-    /// The operation for a request that means something else to a classic queue.
+    /// The log operation for a request that a mirrored classic queue handles differently from a quorum queue. `None`
+    /// for other requests.
     pub(super) fn classic_operation(&self, from: SessionRef, request: &QueueRequest) -> Option<Operation> {
         match request {
             // This also applies after a conversion to a quorum queue, for the consumers that attached before it.
@@ -242,8 +247,9 @@ fn append_mirroring(step: Mirroring, out: &mut BatchBuilder) -> Option<u16> {
     Encoder::for_group(out.effective()).encode_operation(&Operation::Mirroring(step), out).ok()
 }
 
-/// The log of one member. A delivery can wait for a slow client until that log is gone although its message is not, or
-/// until the queue is mirrored again and has another message under the same reference.
+/// Reads bodies from one member's log, and reports them as unreadable once that log is retired. While a delivery waits
+/// for a slow client, its message may move to the classic store. The queue may even be mirrored again, and have another
+/// message under the same reference.
 struct MemberLog {
     group: GroupId,
     transport: Arc<QueueTransport>,

@@ -16,7 +16,7 @@ use crate::outbox::{Call, DrainProgress, Source, SourceConfig, Strategy, WorkerS
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::Body;
 
-/// What reaches a member about its outbox.
+/// A request to a member that concerns its outbox.
 #[derive(Debug)]
 pub enum OutboxRequest {
     /// From the worker, or from the holder of a lease.
@@ -45,7 +45,7 @@ impl Source for MemberSource {
     }
 }
 
-/// The way to the outbox of this node's member of a group.
+/// A handle for calling the outbox of this node's member of a group.
 pub(crate) fn member_source(context: &GroupContext, group: GroupId) -> Arc<dyn Source> {
     Arc::new(MemberSource { node: Arc::clone(&context.dead_letters), group, request: OutboxRequest::Call })
 }
@@ -81,7 +81,8 @@ impl QuorumMachine {
         }
     }
 
-    /// A purge has taken letters that the workers may have fetched.
+    /// Stops the workers after a purge of an at-least-once queue, because the purge removes letters that they may
+    /// already have fetched.
     pub(super) fn outbox_purged(&mut self) {
         if self.replica.queue.config().at_least_once() {
             if let Some(leader) = &mut self.leader {
@@ -91,7 +92,7 @@ impl QuorumMachine {
         }
     }
 
-    /// Starts or wakes a worker for whatever is owed.
+    /// Starts or wakes the worker of each outbox that has letters.
     pub(super) fn ensure_workers(&mut self, cx: &GroupCx<'_>) {
         if let (replica, Some(leader)) = self.parts(cx) {
             leader.outbox().ensure_worker(replica, cx);
@@ -121,13 +122,14 @@ impl QuorumMachine {
             self.wake_workers();
         }
         if let Some(out) = out.filter(|_| self.replica.queue.closed().is_none()) {
-            // A group at an older machine version refuses `Close`. Its leader only finishes what it has in hand.
+            // A group at an older machine version refuses `Close`. Its leader then only passes on the letters that it
+            // already has.
             let _ = Encoder::for_group(out.effective()).encode_operation(&Operation::Close(name), out);
         }
         self.ensure_workers(cx);
     }
 
-    /// `None` if the queue owes nothing and never will.
+    /// How far this member has drained its outbox. `None` if it has no letters and cannot get any.
     pub(crate) fn drain_progress(&self) -> Option<DrainProgress> {
         let replica = &self.replica;
         let messages = replica.owed_letters();
@@ -169,7 +171,7 @@ impl Replica {
         !self.queue.config().at_least_once() && (self.owed_letters() > 0 || self.has_unclaimed_dead_letters())
     }
 
-    /// Counts messages that died and go nowhere: for want of a dead-letter exchange, or of room in the outbox.
+    /// Counts dead messages that are dropped because there is no dead-letter exchange, or no room in the outbox.
     pub(super) fn count_dropped(&self, reason: DeadReason, count: u64, cx: &GroupCx<'_>) {
         let dead_letters = &self.context.dead_letters;
         if self.queue.config().dead_letter.is_some() && self.is_outbox_crowded() {

@@ -30,14 +30,16 @@ pub(super) struct Replica {
     pub version: MachineVersion,
     /// A buffer for the queue's effects, which is empty between two calls of the host.
     pub fx: Effects,
-    /// A buffer that the host empties: the nodes with deliveries to make once they learn the commit index.
+    /// The nodes whose members have deliveries to make as soon as they learn the commit index. The Raft host empties
+    /// this list.
     pub urgent: Vec<NodeId>,
     /// Entries whose messages have left the queue, and are still to be read.
     pub pins: Pins,
     pub headers: HeaderBytes,
     pub snapshots: Snapshots,
     pub mirror: Option<Box<MirrorState>>,
-    /// A former leader keeps it, since no other member has the letters that the queue has forgotten.
+    /// The in-memory outbox for machine versions 1 to 4. It outlasts the leader's term, since no other member has the
+    /// letters that the queue has forgotten.
     pub legacy: Option<Box<LegacyOutbox>>,
     /// What the queue was called, once this node has seen its deletion.
     pub deleted: Option<Box<SourceName>>,
@@ -46,10 +48,10 @@ pub(super) struct Replica {
     keys: KeyCharge,
 }
 
-/// What a queue's arguments alone say.
+/// The settings that follow from a queue's arguments, without its policies.
 #[derive(Debug, Default)]
 pub(super) struct Declared {
-    /// The queue gets it through the log, since older members ignore the argument.
+    /// The leader sets this mode with a log command, since members of older releases ignore the argument.
     pub priority_mode: PriorityMode,
     pub hold: Option<Hold>,
     pub has_groups: bool,
@@ -60,7 +62,8 @@ pub(super) struct Declared {
 impl Declared {
     fn of_quorum_queue(arguments: &FieldTable, priority_mode: PriorityMode) -> Self {
         let mut options = policy::quorum_options(arguments, &Definition::new());
-        // Only the metadata tells whether the queue is new enough for that overflow.
+        // Leave `reject-publish-dlx` off here. Only the metadata tells whether the queue was created recently enough to
+        // use it.
         options.dead_letters_rejected = false;
 
         Declared {
@@ -78,7 +81,7 @@ impl Replica {
         let mirror = MirrorState::of(arguments).map(Box::new);
         let priority_mode = policy::priority_mode(arguments).unwrap_or(context.default_priority_mode);
         let declared = match mirror {
-            // The mode counts once the queue is converted to a quorum queue.
+            // A mirrored queue uses the priority mode only after a conversion to a quorum queue.
             Some(_) => Declared { priority_mode, ..Declared::default() },
             None => Declared::of_quorum_queue(arguments, priority_mode),
         };
@@ -132,10 +135,12 @@ impl Replica {
         self.send_event(session, cx, outcome);
     }
 
-    /// Notes who loses a consumer by an eviction. Nothing else tells that session, so every member does this, and also
-    /// if the session's node is back by now. A session's own removal names its consumer by tag, and not by key.
+    /// Records that a session loses a consumer because its node was evicted. Nothing else tells the session, so every
+    /// member records this, even if the node is back by now. Only evictions remove a consumer by key; a session removes
+    /// its own consumers by tag.
     pub fn note_eviction(&self, removed: ConsumerKey) {
-        // `NodeUp` follows this command in the log, so the consumer still counts as cut off.
+        // The queue still lists the consumer as suspected even if its node is back, because `NodeUp` comes after this
+        // command in the log.
         let find_idle =
             || self.queue.suspected_consumers().find_map(|(key, session)| (key == removed).then_some(session));
         let session = self.queue.disconnected_holder(removed).or_else(find_idle);
@@ -146,8 +151,9 @@ impl Replica {
         evictions.changed.notify_one();
     }
 
-    /// Notes who loses deliveries by a timer that is due. The leader does so when it appends the timeout, and every
-    /// member when it applies it, since that leader may be down when the session's node returns.
+    /// Records that a session loses its deliveries because its `consumer-disconnected-timeout` has passed. The leader
+    /// does so when it appends the timeout, and every member when it applies it, since that leader may be down when the
+    /// session's node returns.
     pub fn note_timeout(&self, timer: TimerKey) {
         if let TimerKey::ConsumerDisconnected(key) = timer
             && let Some(session) = self.queue.disconnected_holder(key)

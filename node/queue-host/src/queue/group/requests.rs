@@ -12,7 +12,7 @@ use crate::queue::protocol::{QueueEvent, QueueItem, QueueRequest, Settlement, To
 use crate::queue::queue_transport::QueueTransport;
 
 impl Replica {
-    /// Whether it is an acknowledgement, or a report of what was sent, that leads to no delivery.
+    /// Whether `item` is an acknowledgement or a `Sent` report that will not cause another delivery.
     pub(super) fn is_idle_ack(&self, item: &QueueItem) -> bool {
         let QueueItem::Command { request, .. } = item else { return false };
         match request {
@@ -152,7 +152,8 @@ pub fn refuse(
             QueueItem::Command { correlation, .. } | QueueItem::Stat { correlation, .. } => {
                 correlations.push(*correlation)
             }
-            // Its consumer takes no deliveries until a leader has replied.
+            // Refuse this explicitly, so that the session asks elsewhere. Its consumer takes no deliveries until a
+            // leader has replied.
             QueueItem::Redeliver { .. } => misdirected = !Defect::FormerLeader.is_injected(),
             // This needs no refusal, because the session's node repeats it in answer to the queue's next ping.
             QueueItem::Ended => {}

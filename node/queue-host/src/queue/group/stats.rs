@@ -30,7 +30,7 @@ impl QuorumMachine {
             .collect()
     }
 
-    /// The message that each of the first `count` consumers with any has held the longest.
+    /// The oldest unacknowledged message of each consumer that has one, for at most `count` consumers.
     pub fn peek_held(&self, count: usize) -> Vec<(ConsumerKey, Delivery)> {
         let mut room = Room::new(PEEK_BYTES);
         let oldest = |key: ConsumerKey| Some((key, self.replica.queue.held(&ConsumerRef::Key(key), 0).next()?));
@@ -58,7 +58,7 @@ impl QuorumMachine {
         &self.replica.queue
     }
 
-    /// All messages, and what keeps their log entries.
+    /// Lists all messages, and returns a pin that keeps their log entries until it is dropped.
     pub(crate) fn scan(&self) -> (Inventory, Arc<PinnedRanges>) {
         (self.replica.queue.inventory(), self.replica.pins.pin_ranges(self.replica.queue.live()))
     }
@@ -95,7 +95,7 @@ impl Replica {
     }
 
     /// Whether a suspected consumer is kept only in case its evicted node returns, and so is neither listed nor
-    /// counted. One that still has messages or its turn is shown, since others wait for it.
+    /// counted. A consumer that still holds messages or is the single active one is shown, since others wait for it.
     fn is_absent(&self, key: ConsumerKey, node: NodeId) -> bool {
         self.queue.disconnected_holder(key).is_none() && self.context.queue_transport.is_evicted(node)
     }

@@ -1,4 +1,4 @@
-//! A stream at both ends of a [standby](crate::standby).
+//! A stream as the source of a [standby](crate::standby)'s copy, and as that copy.
 
 use bytes::Bytes;
 use warren_proto::batch::BatchBuilder;
@@ -34,7 +34,7 @@ impl Content for StreamMachine {
     }
 
     fn compare(&self, state: &[u8]) -> Option<Comparison> {
-        // A discarded segment at the end has offsets, and nothing to copy.
+        // Skip discarded segments at the end: they cover offsets, but have no chunks to copy.
         let last = Stream::decode(state).ok()?.segments().into_iter().rfind(|segment| segment.chunks > 0);
         Some(Comparison { next_offset: last.map(|segment| segment.next_offset), ..Comparison::default() })
     }
@@ -62,7 +62,7 @@ impl Content for StreamMachine {
     }
 
     fn clear(&mut self, generation: u64, cx: &GroupCx<'_>) {
-        // A new replica, so that a repair of the old one writes nothing more.
+        // Replace the replica, so that a running repair of the old one writes nothing more.
         self.close_replica();
         self.streams.begin_generation(cx.group, generation).unwrap_or_else(|error| (self.streams.write_failed)(error));
         self.stream = Stream::new(self.stream.config());

@@ -36,7 +36,8 @@ pub struct StreamMachine {
     context: Arc<GroupContext>,
     streams: Arc<Streams>,
     stream: Stream,
-    /// Opened on first use: the host drops a machine unused if its group exists.
+    /// The segment files. They are opened on first use, because the Raft host discards a new machine if its group
+    /// already exists.
     replica: Option<Arc<Replica>>,
     /// Log bytes since the last snapshot.
     reclaimable: u64,
@@ -55,7 +56,7 @@ struct Leader {
     pinged_at: u64,
     /// The wall clock minus the group's time.
     wall_offset_ms: i64,
-    /// Whether the batch that is being collected has that offset, if it needs it.
+    /// Whether `wall_offset_ms` was already added to the current batch, or found unnecessary for it.
     stamped: bool,
     /// Nodes with sessions that are unreachable, and since when.
     unreachable: BTreeMap<NodeId, u64>,
@@ -228,7 +229,8 @@ impl StateMachine for StreamMachine {
         replica.store.restore(self.stream.segments()).unwrap_or_else(|error| (self.streams.write_failed)(error));
         self.streams.trim(&replica, self.stream.extent().first_offset);
 
-        // A snapshot that comes from a leader names segments that this member never had.
+        // Report missing segments only while no leader is known, as during recovery. A snapshot from a leader is
+        // expected to name segments that this member never had.
         if cx.leader.is_none() {
             self.streams.note_incomplete(&replica);
         }
@@ -250,7 +252,7 @@ impl StateMachine for StreamMachine {
 }
 
 impl Drop for StreamMachine {
-    /// A group whose recovery fails is never stopped.
+    /// Closes the replica, because `stopped` is not called for a group whose recovery fails.
     fn drop(&mut self) {
         self.close_replica();
     }

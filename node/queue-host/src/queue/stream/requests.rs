@@ -16,7 +16,7 @@ use crate::queue::protocol::{
 };
 
 fn push(out: &mut BatchBuilder, encode: impl FnOnce(&mut BytesMut)) {
-    // Every version has all commands.
+    // The result is ignored, because every machine version supports all stream commands.
     let _ = out.push(out.effective(), encode);
 }
 
@@ -69,7 +69,7 @@ impl StreamMachine {
     fn stamp(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         self.leader.stamped = true;
         let measured_ms = wall_offset_ms().saturating_sub(cx.offset_ms);
-        // Jitter in the measurement must not make timestamps go back.
+        // Ignore small changes of the offset, so that jitter in the measurement does not make timestamps go back.
         if measured_ms.abs_diff(self.leader.wall_offset_ms) > WALL_TOLERANCE_MS {
             self.leader.wall_offset_ms = measured_ms;
         }

@@ -26,7 +26,7 @@ impl StreamMachine {
         if let Some(config) = self.leader.config
             && self.stream.expires_at().is_some_and(|at| at <= cx.now_ms)
         {
-            // Any entry applies retention.
+            // Append the unchanged configuration to trigger retention, which runs whenever an entry is applied.
             append(Operation::Configure(config), out);
         }
     }

@@ -24,7 +24,8 @@ impl Leader {
             Effect::ConsumerActive { session, tag, key, .. } if replica.queue.credit_state(key).is_some() => {
                 replica.send_event(session, cx, QueueEvent::ActivityChanged { tag });
             }
-            // An effect can be lost, so the state of the credit goes in the reply to the command.
+            // Ignore these effects. An effect can be lost, so the credit's state is sent in the reply to the command
+            // instead.
             Effect::CreditReply(_) | Effect::ConsumerActive { .. } => {}
             Effect::DeadLetter { reason, messages } => replica.post_forgotten(reason, messages, cx),
             Effect::DlxDeliver { session, messages } => replica.post_kept(session, messages, cx),
@@ -32,7 +33,7 @@ impl Leader {
                 replica.legacy_keeping_changed(keeps);
                 self.settings.compare_soon();
             }
-            // The worker counts these, once it knows whether their exchange exists.
+            // The outbox worker counts at-most-once dead letters, once it knows whether their exchange exists.
             Effect::Kept { .. } if !replica.queue.config().at_least_once() => {}
             Effect::Kept { reason, count } => {
                 replica.context.dead_letters.count(replica.kind(), reason, Treatment::AtLeastOnce, count);

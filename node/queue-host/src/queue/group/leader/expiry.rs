@@ -1,4 +1,4 @@
-//! Has a queue deleted that was unused for its `x-expires`.
+//! Requests the deletion of a queue that has been unused for its `x-expires`.
 
 use warren_proto::batch::BatchBuilder;
 use warren_queues::quorum::{Command, MV3};
@@ -25,7 +25,8 @@ impl Expiry {
         Expiry { elected_at, attempted_at: 0, reported_at: 0 }
     }
 
-    /// `x-expires` starts again with each leader, which cannot know for how long the queue had none.
+    /// When the queue expires. The period starts again at each election, because a new leader cannot know how long the
+    /// queue was leaderless and so unusable.
     fn expires_at(&self, replica: &Replica) -> Option<u64> {
         let since_election = self.elected_at.saturating_add(replica.queue.config().expires_ms?);
         Some(replica.queue.expires_at()?.max(since_election))
@@ -46,7 +47,8 @@ impl Expiry {
         if replica.queue.is_expired() {
             return Some(report_at);
         }
-        // The policy that sets the expiry may be gone from metadata that this node has not seen yet.
+        // Do not expire the queue until this node's metadata is current, because the policy that sets the expiry may
+        // have been removed.
         let expires_at = self.expires_at(replica).filter(|_| !settings.is_unknown())?;
         Some(expires_at.max(report_at))
     }
@@ -69,7 +71,8 @@ impl Expiry {
             return;
         }
 
-        // Messages that expired first leave first: the outbox of a deleted queue has a deadline.
+        // Let expired messages be dead-lettered before the queue expires, because a deleted queue's outbox has only
+        // limited time to drain.
         let expiring = next_message_expiry.is_some_and(|at| at <= cx.now_ms);
         if expiring || replica.queue.work_owed() || replica.has_unanswered_dead_letters() {
             self.attempted_at = cx.now_ms;

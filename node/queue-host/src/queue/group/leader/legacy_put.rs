@@ -1,4 +1,5 @@
-//! Stands in for the put that machine versions 1 to 4 lack, and that no node asks for before `warren_0.4.0`.
+//! Emulates a put with an ordinary publish. Machine versions 1 to 4 have no put command, and nodes do not request one
+//! before `warren_0.4.0`.
 
 use warren_proto::batch::BatchBuilder;
 use warren_queues::Origin;
@@ -20,7 +21,8 @@ pub(super) fn append(
         return encoder.encode_publish(origin, attributes, head, body, out);
     }
 
-    // With its key, the message could be dropped as a duplicate of itself.
+    // Leave out the deduplication key. The queue may still know it from the message's first publish, and would drop the
+    // message as a duplicate.
     let handling = Handling { key: None, key_ttl_ms: None, ..handling() };
     encoder.encode_handled(origin, attributes, &handling, head, body, out)
 }

@@ -31,8 +31,8 @@ use super::replica::Replica;
 use crate::queue_rpc::pacing::AckWaits;
 use crate::queue_rpc::sequencer::Sequencer;
 
-/// Interval at which a leader checks which sessions are alive. A notification may have been refused, or have come while
-/// the queue had no leader.
+/// Interval at which a leader checks which sessions are alive. The notification of a session's end may have been
+/// refused, or have come while the queue had no leader.
 pub(super) const RECHECK_MS: u64 = 1_000;
 /// Replaces [`RECHECK_MS`] while the group sleeps.
 const RESTING_RECHECK_MS: u64 = 5_000;
@@ -56,7 +56,7 @@ pub(super) struct Leader {
     follow_ups: Vec<Command>,
     /// The other nodes whose own member delivers to their sessions.
     delivering: Vec<NodeId>,
-    /// When it last checked the sessions, the workers and the pins.
+    /// When the leader last checked the sessions, the workers and the pins.
     rechecked_at: u64,
 }
 
@@ -90,9 +90,11 @@ impl Leader {
         &mut self.outbox
     }
 
-    /// Takes charge of the queue as it is now: after the election, and again when a handover has thawed or replaced it.
+    /// Rebuilds the leader's state from the queue. Called after the election, and again when a handover has unfrozen or
+    /// replaced the queue.
     pub fn start_serving(&mut self, replica: &mut Replica, cx: &GroupCx<'_>) {
-        // Entries that were proposed earlier in this term will still be applied, and are still to be answered.
+        // Keep the pending requests: entries that were proposed earlier in this term will still be applied, and need
+        // their replies.
         let Leader { pending, ack_waits, outbox, .. } = std::mem::replace(self, Leader::new(cx));
         self.pending = pending;
         self.ack_waits = ack_waits;
@@ -107,13 +109,15 @@ impl Leader {
     /// Ends the term, and refers the sessions that wait for a reply to the next leader.
     pub fn step_down(self, replica: &mut Replica, cx: &GroupCx<'_>) {
         self.pending.abandon(replica, cx);
-        // The followers of an older version do not wait for a deleted queue to drain, so it has no next leader.
+        // Leave the dead letters to the next leader, unless the queue is deleted. Followers of an older version do not
+        // wait for a deleted queue to drain, so it gets no next leader.
         if !replica.is_deleted() {
             replica.end_legacy_checkout();
         }
     }
 
-    /// Notes who waits for the batch's entry, or tells them that it was refused.
+    /// Handles the result of proposing a batch: records the requests that wait for its entry, or tells their sessions
+    /// that it was refused.
     pub fn proposed(&mut self, replica: &Replica, outcome: Result<(u64, u64), Refusal>, cx: &GroupCx<'_>) {
         self.outbox.proposed(outcome);
         match outcome {
@@ -145,14 +149,14 @@ impl Leader {
         self.continue_owed_work(replica);
     }
 
-    /// One command does a bounded amount of work, and leaves the rest to the next.
+    /// Schedules a `Continue` command if the queue has unfinished work, since each command does only a bounded amount.
     fn continue_owed_work(&mut self, replica: &Replica) {
         if replica.queue.work_owed() && !self.follow_ups.contains(&Command::Continue) {
             self.follow_ups.push(Command::Continue);
         }
     }
 
-    /// Whether the sessions of a node get their deliveries from the leader, for want of a member that keeps up.
+    /// Whether the sessions of a node get their deliveries from the leader, because no up-to-date follower runs there.
     pub fn delivers_to(&self, node: NodeId) -> bool {
         !self.delivering.contains(&node)
     }
@@ -161,8 +165,8 @@ impl Leader {
     pub fn set_followers(&mut self, replica: &mut Replica, keeping_up: &[NodeId], cx: &GroupCx<'_>) {
         let before = std::mem::replace(&mut self.delivering, keeping_up.to_vec());
         for node in before.into_iter().filter(|node| !keeping_up.contains(node)) {
-            // The member on a node that fell behind may not have delivered everything. Sessions drop what they already
-            // have.
+            // Resend the deliveries for a node whose member fell behind, since that member may not have sent them all.
+            // Sessions drop what they already have.
             replica.queue.redeliver(node, &mut replica.fx);
         }
         replica.perform(Some(self), None, cx);
@@ -174,7 +178,8 @@ impl Leader {
         self.outbox.check_invariants(applied);
         assert!(self.delivers_to(replica.context.me), "the leader is among its followers");
 
-        // A handover replaces the queue without effects, and `start_serving` catches up.
+        // Skip these checks during a handover. It replaces the queue without emitting effects, so the leader's state is
+        // stale until `start_serving`.
         if replica.serves() {
             self.sessions.check_invariants(replica);
             assert!(!replica.queue.work_owed() || self.follow_ups.contains(&Command::Continue), "owed work is left");

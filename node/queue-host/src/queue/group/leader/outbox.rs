@@ -8,7 +8,7 @@ use crate::outbox::{Call, WorkerHandle};
 use crate::queue::group::outbox::worker_spec;
 use crate::queue::group::replica::Replica;
 
-/// Dropping it ends the worker, and leaves its calls unanswered.
+/// The leader's side of the outbox worker. Dropping it ends the worker, and leaves the worker's calls unanswered.
 #[derive(Default)]
 pub(in crate::queue::group) struct OutboxLeader {
     worker: WorkerHandle,
@@ -23,7 +23,7 @@ impl OutboxLeader {
         &self.worker
     }
 
-    /// Starts or wakes the worker if letters are owed.
+    /// Starts or wakes the worker if the outbox has letters.
     pub fn ensure_worker(&mut self, replica: &Replica, cx: &GroupCx<'_>) {
         let name = replica.deleted.as_deref().or(replica.queue.closed());
         self.worker.ensure(replica.queue.outbox(), 0, || worker_spec(&replica.context, cx.group, name));
@@ -65,7 +65,7 @@ impl OutboxLeader {
         }
     }
 
-    /// Each staged call was proposed or dropped, and only those of later entries wait.
+    /// Checks that no call is still staged, and that all waiting calls belong to entries after `applied`.
     pub fn check_invariants(&self, applied: u64) {
         assert!(self.staged.is_empty(), "a call is in no batch");
         assert!(self.proposed.iter().all(|((index, _), _)| *index > applied), "an applied call is unanswered");

@@ -28,7 +28,7 @@ pub(super) enum Awaits {
     ReplyWithoutRetry,
     /// The state of this consumer's credit.
     Credit(ConsumerKey),
-    /// The id from which on this withheld consumer's deliveries count again.
+    /// The first message id that is valid for this consumer after a `Withhold`.
     Withholding(ConsumerKey),
     /// The queue's stats, once it is renewed.
     Stats,
@@ -51,11 +51,12 @@ pub(super) struct AwaitedEntry {
     pub acks: Option<Acks>,
 }
 
-/// What the batch that is being collected holds of sessions.
+/// The sessions' requests in the batch that is being collected.
 #[derive(Default)]
 struct StagedBatch {
     commands: Vec<Awaited>,
-    /// Needed only for a refusal: in the log, a publish names the session that is to be confirmed.
+    /// Needed only to tell the sessions if the batch is refused. Confirms do not use it, because each publish in the
+    /// log names its session.
     publishes: Vec<Staged>,
     /// How many messages the batch settles.
     settled: u64,
@@ -113,7 +114,8 @@ impl Pending {
 
     /// Takes the commands that wait for the entry which is about to be applied.
     pub fn take_entry(&mut self, index: u64, term: u64) -> Option<AwaitedEntry> {
-        // An entry that was passed over, or replaced by one of another term, answers nobody.
+        // Discard the records of earlier indexes. Their entries were skipped or replaced in another term, so their
+        // commands get no reply.
         while self.awaited.front().is_some_and(|entry| entry.index < index) {
             self.awaited.pop_front();
         }
@@ -123,13 +125,14 @@ impl Pending {
     /// Tells the waiting sessions that this member no longer leads.
     pub fn abandon(self, replica: &Replica, cx: &GroupCx<'_>) {
         let commands = self.awaited.into_iter().flat_map(|entry| entry.replies);
-        // The next leader may still commit the entry, and `NotLeader` invites a retry.
+        // Send nothing for a command that must not be repeated. The next leader may still commit it, and `NotLeader`
+        // would cause a retry.
         for awaited in commands.filter(|awaited| awaited.awaits != Awaits::ReplyWithoutRetry) {
             replica.send_event(awaited.session, cx, not_leader(cx.leader, vec![awaited.correlation], None, false));
         }
     }
 
-    /// Each staged request was proposed or refused, and only later entries are awaited, in log order.
+    /// Checks that no request is still staged, and that the awaited entries come after `applied`, in log order.
     pub fn check_invariants(&self, applied: u64) {
         assert!(self.staged.commands.is_empty(), "a command is in no batch");
         assert!(self.staged.publishes.iter().all(|staged| staged.count == 0), "a publish is in no batch");

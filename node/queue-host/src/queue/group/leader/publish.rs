@@ -40,21 +40,22 @@ impl Leader {
             return encoder.encode_operation(&operation, out);
         }
 
-        // From another queue's outbox.
+        // A stamped message comes from another queue's outbox.
         let (stamp, head) = Stamp::split(head);
         if let Some(stamp) = stamp.filter(|_| out.effective() >= MV5) {
             let handling = Directives::of(head).and_then(|directives| self.handling(replica, &directives, cx));
             return encoder.encode_stamped(origin, stamp, attributes, handling.as_ref(), [head, &body[..]], out);
         }
 
-        // From a shovel or a federation link. Older versions take it for a client's.
+        // A message marked as retried comes from a shovel or a federation link. Before machine version 7 it is appended
+        // as an ordinary publish.
         let (is_retried, head) = Mark::split_retried(head);
         if is_retried && out.effective() >= MV7 {
             let asked = Directives::of(head).and_then(|directives| self.handling(replica, &directives, cx));
             return encoder.encode_put(origin, attributes, (&asked.unwrap_or_default(), Put::Retried), head, body, out);
         }
 
-        // From a restore, an import or a move, which brings its own due time.
+        // Any other marked message comes from a restore, an import or a move, and its mark gives its due time.
         if let Some((Mark { due_at_ms, put }, head)) = Mark::split(head) {
             let Some(put) = put.filter(|_| out.effective() >= MV5) else {
                 return legacy_put::append(
@@ -69,7 +70,7 @@ impl Leader {
             return encoder.encode_put(origin, attributes, (&handling, put), head, body, out);
         }
 
-        // From a client.
+        // All other messages are ordinary publishes.
         if out.effective() >= MV4
             && let Some(directives) = &Directives::of(head)
             && let Some(handling) = self.handling(replica, directives, cx)
@@ -92,8 +93,9 @@ impl Leader {
             Some(Hold::Delay) => directives.exchange_delay_ms(),
             Some(Hold::Deduplication) => None,
         };
-        // The round's time may be from before the message was sent, the clock rounds down, and it may be behind
-        // the next leader's. Each would make the message early.
+        // Count the delay from an upper bound on the current time, so that the message is never delivered early.
+        // `cx.now_ms` may predate the publish, the clock rounds down to a millisecond, and it may lag behind the next
+        // leader's clock.
         let now_ms = || local_ms().saturating_add_signed(cx.offset_ms).max(cx.now_ms) + 1 + max_lag_ms();
 
         let key = self.settings.features(replica).deduplication.and_then(|_| directives.key());
@@ -130,15 +132,18 @@ impl Leader {
             (None, None) => Via::Client,
         };
 
-        // A reminder that is moved to a time which has just passed still replaces the old one.
+        // Treat the message as delayed even if its delivery time has just passed, so that it still replaces the earlier
+        // message with its schedule id.
         let is_delayed = handling.not_before_ms.is_some() || directives.has_queue_delay();
         let own_id = directives.schedule_id().filter(|_| is_delayed);
         let schedule = match (directives.schedule_cancel(), own_id) {
-            // What these headers asked for was done when the message was published.
+            // A moved, restored or dead-lettered message only keeps its id. Its replacement or cancellation took effect
+            // when it was first published.
             _ if mark.is_some() || directives.is_dead_letter() => Schedule::Keep(own_id?.ok()?),
             (Some(Ok(id)), _) => Schedule::Cancel(id),
             (None, Some(Ok(id))) => Schedule::Replace(id),
-            // An outbox would send a refused message again for ever, so it is stored as an ordinary one.
+            // Refuse an invalid id, unless the message comes from an outbox. An outbox would resend it forever, so it
+            // is stored as an ordinary message.
             (Some(Err(_)), _) | (None, Some(Err(_))) if stamp.is_none() => Schedule::Invalid,
             _ => return None,
         };

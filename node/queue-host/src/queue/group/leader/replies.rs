@@ -53,7 +53,8 @@ impl<'a> Replies<'a> {
             replica.context.sessions.pacing.report(replica.context.me, cx.group);
         }
 
-        // A publisher must learn that the queue is full before a confirm lets it send more.
+        // Send status events before the confirms: a publisher must learn that the queue is full before a confirm lets
+        // it send more.
         for effect in replica.fx.iter() {
             match effect {
                 Effect::LeaderChange(session) => replica.send_event(*session, cx, QueueEvent::LeaderChanged),

@@ -107,7 +107,7 @@ impl Leader {
                 for (seq, message) in (first_seq..).zip(&messages) {
                     let origin = Origin { session: from, seq };
                     if let Err(error) = self.append_publish(replica, origin, message, out, cx) {
-                        // The session resends from here on.
+                        // Refuse this publish and the following ones. The session resends them.
                         tracing::debug!(%error, "failed to append publish");
                         self.sequencer.reset();
                         replica.send_event(from, cx, not_leader(None, Vec::new(), Some(seq), true));
@@ -118,11 +118,12 @@ impl Leader {
                 self.pending.stage_publishes(staged);
             }
             QueueItem::Command { correlation, request: QueueRequest::Sent { .. } } => {
-                // Credit already bounds what a quorum queue has under way.
+                // A quorum queue needs no `Sent` reports, because credit already bounds its deliveries in flight.
                 replica.send_event(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Done });
             }
             QueueItem::Command { correlation, request: QueueRequest::Withhold { .. } } => {
-                // Its session has yet to learn that the queue was converted.
+                // Only classic queues support `Withhold`. The session does not know yet that this queue was converted
+                // to a quorum queue.
                 replica.send_event(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Unsupported });
             }
             QueueItem::Command { correlation, request: QueueRequest::Probe }

@@ -46,7 +46,8 @@ impl SessionMonitor {
 
     pub fn node_up(&self, node: NodeId, out: &mut BatchBuilder) {
         if self.monitored.iter().any(|session| session.node == node) {
-            // Its effects tell the node's sessions, and the node says which of them are gone.
+            // Applying this command sends events to the node's sessions, and the node replies with `Ended` for those
+            // that no longer exist.
             append(&Command::NodeUp { node }, out);
         }
     }
@@ -60,7 +61,8 @@ impl SessionMonitor {
         }
     }
 
-    /// Exactly the queue's sessions are monitored. The loss of any other would go unreported.
+    /// Checks that the monitored sessions are exactly the queue's sessions. The loss of an unmonitored session would go
+    /// unreported.
     pub fn check_invariants(&self, replica: &Replica) {
         let known: BTreeSet<SessionRef> = replica.queue.sessions().map(|(session, _)| session).collect();
         assert_eq!(self.monitored, known, "the monitored sessions are not the queue's");
@@ -80,7 +82,8 @@ pub(super) fn corrections(replica: &Replica, cx: &GroupCx<'_>) -> Vec<Command> {
                 replica.context.metadata.report_unreachable(cx.group, session.node);
             }
             Some(loss) => commands.push(Command::SessionDown { session, loss }),
-            // A node that was forgotten before this process started is never declared gone.
+            // Report a node that is unreachable but not gone, too. A node that was removed from the cluster before this
+            // process started is never declared gone.
             None if !replica.context.queue_transport.is_up(session.node) => {
                 replica.context.metadata.report_unreachable(cx.group, session.node)
             }
@@ -95,7 +98,8 @@ pub(super) fn corrections(replica: &Replica, cx: &GroupCx<'_>) -> Vec<Command> {
     commands
 }
 
-/// The commands that remove those consumers of evicted nodes that are in somebody's way.
+/// The commands that remove the consumers of evicted nodes, where they hold up other consumers or keep the queue from
+/// being deleted.
 fn evict_consumers(replica: &Replica, group: GroupId) -> Vec<Command> {
     let transport = &replica.context.queue_transport;
     let evicted = replica.queue.suspected_consumers().filter(|(_, session)| transport.is_evicted(session.node));
@@ -104,7 +108,7 @@ fn evict_consumers(replica: &Replica, group: GroupId) -> Vec<Command> {
         return Vec::new();
     }
 
-    // The others stay, and go on if their node returns.
+    // Consumers that block nothing are kept, and resume if their node returns.
     match replica.queue.classic_rules() {
         // A mirrored queue has requeued their messages already, but they would prevent its deletion.
         Some(rules) if rules.auto_delete || replica.queue.config().expires_ms.is_some() => {}
@@ -120,7 +124,8 @@ fn loss_of(replica: &Replica, session: SessionRef) -> Option<SessionLoss> {
     if session.node == replica.context.me {
         return (!replica.context.sessions.contains(session)).then_some(SessionLoss::Gone);
     }
-    // A quorum queue waits from here on, for its timeout or the eviction. A mirrored one requeues at once.
+    // A quorum queue is told as soon as the node is unreachable, and then waits for its own timeout or the node's
+    // eviction. A mirrored queue requeues at once when told, so it is told only when the node is gone.
     let transport = &replica.context.queue_transport;
     let is_lost = if replica.kind() == QueueKind::Classic {
         transport.is_gone(session.node)

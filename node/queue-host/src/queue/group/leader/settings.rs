@@ -39,7 +39,7 @@ impl Setting {
     }
 }
 
-/// What this leader has appended last. The queue has it once its entry is applied.
+/// The settings that this leader appended last. They reach the queue's state only when their entries are applied.
 #[derive(Default)]
 struct Appended {
     config: Option<Config>,
@@ -50,7 +50,7 @@ struct Appended {
 #[derive(Default)]
 pub(in crate::queue::group) struct SettingsSync {
     appended: Appended,
-    /// When the settings are compared next; 0 is before the next request.
+    /// When the settings are compared next; 0 means before the next request.
     due_at: u64,
     is_unknown: bool,
 }
@@ -108,7 +108,8 @@ impl SettingsSync {
             self.propose(replica, setting, out, cx);
         }
 
-        // The configuration and the machine version decide who passes on the dead letters that the queue keeps.
+        // Before machine version 5, the legacy worker passes on the dead letters that the queue keeps. From version 5
+        // on, the queue's own outbox does.
         if out.effective() < MV5 {
             replica.attach_legacy_worker(self.appended_config(), out);
         } else {
@@ -125,8 +126,8 @@ impl SettingsSync {
         self.propose(replica, Setting::Features(features), out, cx);
     }
 
-    /// Evicts all but `keep` keys, by lowering the queue's limit and raising it again. Every member that has keys knows
-    /// these commands, whatever its release.
+    /// Evicts all but `keep` keys, by lowering the queue's limit and raising it again. That needs no new command, so it
+    /// works with members of every release that has deduplication.
     pub fn evict_keys(&mut self, replica: &Replica, keep: u64, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         let latest = self.features(replica);
         if let Some(deduplication) = latest.deduplication
@@ -138,14 +139,14 @@ impl SettingsSync {
         }
     }
 
-    /// All that the queue should have, in the order in which it must get it.
+    /// The settings that the queue should have, in the order in which they must be appended.
     ///
-    /// `known` is `None` on a node that is starting. Its leader gives a new queue what the arguments say, and must not
-    /// undo what policies have set.
+    /// `known` is `None` while this node is starting and lacks the policies. The leader then gives a new queue the
+    /// settings from its arguments, and must not undo what policies have set.
     fn wanted(&self, replica: &Replica, known: Option<QuorumSettings>) -> Vec<Setting> {
         let mut wanted = Vec::new();
 
-        // A mirrored queue has its priorities among its rules.
+        // Only a quorum queue gets a priority mode. A mirrored queue's priorities are part of its classic rules.
         if replica.kind() == QueueKind::Quorum {
             wanted.push(Setting::PriorityMode(replica.declared.priority_mode));
         } else if let Some(known) = &known {
@@ -158,8 +159,9 @@ impl SettingsSync {
         }
         wanted.push(Setting::Features(self.wanted_features(replica, known.as_ref())));
 
-        // A queue that rejects by its options has `drop-head` in its configuration. It must not have that configuration
-        // alone for even one command, so the option is switched on before it, and off after it.
+        // The overflow `reject-publish-dlx` is stored as the option `dead_letters_rejected` together with `drop-head`
+        // in the configuration. Without the option, that configuration would drop messages. So switch the option on
+        // before changing the configuration, and off after.
         let options = self.wanted_options(replica, known.as_ref());
         let config = known.map(|known| Setting::Config(known.config));
         if options.dead_letters_rejected {
@@ -175,7 +177,7 @@ impl SettingsSync {
     fn wanted_features(&self, replica: &Replica, known: Option<&QuorumSettings>) -> Features {
         let latest = self.features(replica);
         let wanted = known.map_or_else(|| or_declared(latest, replica.declared.features), |known| known.features);
-        // Old metadata must not undo a pause or a resumption.
+        // Keep the higher pause epoch, so that outdated metadata cannot undo a pause or a resumption.
         Features { pause: wanted.pause.max(latest.pause), ..wanted }
     }
 
@@ -223,7 +225,8 @@ impl SettingsSync {
             Setting::Config(config) => self.appended.config = Some(config),
             Setting::Features(features) => self.appended.features = Some(features),
             Setting::Options(options) => self.appended.options = Some(options),
-            // These count only once they are applied: the queue may refuse rules, and a repeat of either is harmless.
+            // Do not remember these two as appended, but compare them with the applied state. The queue may refuse
+            // rules, and appending either twice is harmless.
             Setting::PriorityMode(_) | Setting::Rules(_) => {}
         }
     }

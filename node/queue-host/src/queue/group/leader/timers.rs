@@ -28,7 +28,8 @@ impl Leader {
             append(&command, out);
         }
 
-        // The delivery rate shares that timer, and its deliveries must go on.
+        // Postpone the expiry timer too, unless a rate-limited delivery is due, because the delivery rate uses the same
+        // timer.
         let is_delivery_due = replica.queue.throttled_until().is_some_and(|at| at <= cx.now_ms);
         let waits = |key: &TimerKey| *key == TimerKey::ExpireMessages && crowded && !is_delivery_due;
         let due = self.timers.iter().filter(|(key, at)| **at <= cx.now_ms && !waits(key)).map(|(key, _)| *key);
@@ -75,7 +76,8 @@ impl Leader {
         let unused = self.expiry.due_at(replica, &self.settings);
         let configure = self.settings.is_unknown().then_some(self.settings.due_at());
 
-        // An expiry that waits for the outbox is overdue, and must not keep the group awake.
+        // While the outbox is crowded, move the expiry timer to the next recheck. It is overdue, and would otherwise
+        // keep the group awake.
         let delivery = replica.queue.throttled_until().unwrap_or(u64::MAX);
         let expiry = replica.is_outbox_crowded().then_some(delivery.min(self.rechecked_at + RECHECK_MS));
         let timers = self.timers.iter().map(|(key, at)| match (key, expiry) {
@@ -106,7 +108,7 @@ fn is_paused(replica: &Replica) -> bool {
 fn reclaim_unpinned(replica: &mut Replica, out: &mut BatchBuilder) {
     if replica.snapshots.has_kept_pinned() && replica.pins.is_empty() {
         replica.snapshots.release_pinned();
-        // A snapshot needs an entry above the last one, and the queue may be idle.
+        // Append an entry, because a snapshot needs one after the previous snapshot, and the queue may be idle.
         append(&Command::Continue, out);
     }
 }
