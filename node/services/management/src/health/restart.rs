@@ -39,7 +39,7 @@ impl Health {
         old.map(|node| format!("node {} is older than 0.6: restart it with its supervisor", node.name)).collect()
     }
 
-    /// The groups that have too few voters to keep a majority without one of them, even when all replicas are up to
+    /// The groups with too few online voters to keep a majority without one of them, even if all replicas are up to
     /// date.
     pub fn without_spare_voter(&self) -> Vec<Affected> {
         by_name(self.groups.iter().filter(|group| lacks_spare_voter(group)).map(|group| &group.id))
