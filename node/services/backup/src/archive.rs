@@ -51,7 +51,7 @@ impl Archive {
         self.verify_queues(&self.manifest.queues, progress)
     }
 
-    /// The same for the metadata and some of the queues.
+    /// Like [`verify`](Self::verify), but checks only the metadata and the given queues.
     pub(crate) fn verify_queues(&self, queues: &[QueueEntry], progress: &Progress) -> Result<()> {
         progress.begin("verifying", queues.len(), None);
         self.definitions()?;
@@ -72,7 +72,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Repeats what the backup was known to lack when it was made, as a whole and of these queues.
+    /// Repeats the warnings that were recorded when the backup was made, and warns of each of `queues` that it skipped.
     pub(crate) fn warn_of_gaps(&self, queues: &[QueueEntry], progress: &Progress) {
         self.manifest.warnings.iter().for_each(|warning| progress.warn(warning.clone()));
         for entry in queues {
@@ -90,7 +90,7 @@ impl Archive {
         serde_json::from_slice(&text).map_err(|error| self.corrupt(DEFINITIONS, error.into()))
     }
 
-    /// Hands over the encoded pages of a file, with their numbers.
+    /// Calls `each` with the number and the encoded bytes of every page of a file.
     pub(crate) fn read(
         &self,
         name: &str,
@@ -103,7 +103,8 @@ impl Archive {
         let path = self.directory.join(name);
         let mut reader = Reader::new(File::open(&path).map_err(at(&path))?, summary);
         std::thread::scope(|scope| {
-            // The next pages are read and checked while the caller works. The reader ends with the receiver.
+            // A second thread reads and checks the next pages while the caller works. It stops when the receiver is
+            // dropped.
             let (sender, pages) = std::sync::mpsc::sync_channel::<Result<Bytes, Corruption>>(READ_AHEAD_PAGES);
             scope.spawn(move || {
                 while let Some(page) = reader.read().transpose() {

@@ -16,7 +16,7 @@ use crate::{
 };
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// Interval between looks for a signal and for notices.
+/// Interval between checks for a signal and for notices.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The node to work through.
@@ -127,7 +127,7 @@ impl QueueOptions {
 
 /// A set of subcommands.
 pub trait Command: Subcommand {
-    /// Runs one, and returns the word for what it has done.
+    /// Runs the subcommand, and returns the verb for its summary line, such as "Imported".
     fn run(&self, link: &dyn Link, progress: &Progress) -> Result<&'static str>;
 }
 
@@ -156,7 +156,7 @@ impl Command for Messages {
             }
             Messages::Import { queue, file, options } => {
                 let mut input = BufReader::with_capacity(BUFFER_BYTES, File::open(file).map_err(at(file))?);
-                // A pipe can be read only once.
+                // Check the lines in advance only for a regular file, since a pipe can be read only once.
                 if file.is_file() {
                     crate::check_lines(&mut input, progress)?;
                     input.rewind().map_err(at(file))?;
@@ -177,7 +177,7 @@ fn write_to(
         if link.is_stdout_closed() {
             return Err(Error::Output(io::Error::other("standard output is closed")));
         }
-        // `Stdout` would report success for a descriptor that is not open for writing.
+        // Write through a `File`, because `Stdout` reports success for a descriptor that is not open for writing.
         let stdout = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(Error::Output)?);
         return write(&mut BufWriter::with_capacity(BUFFER_BYTES, stdout));
     }
@@ -186,7 +186,7 @@ fn write_to(
     })
 }
 
-/// A file gets its name only when it is whole, since nothing in it would show that it is incomplete.
+/// Writes to a temporary file and renames it to `path` at the end, because a truncated export would look complete.
 fn write_whole(path: &Path, write: &dyn Fn(&mut dyn Write) -> Result<()>) -> Result<()> {
     if path.symlink_metadata().is_ok() {
         return Err(at(path)(io::Error::new(io::ErrorKind::AlreadyExists, "File exists")));
@@ -219,7 +219,8 @@ impl<C: Command> Invocation<C> {
             tell(&format!("Balance: {}", status.balance));
         }
         let verb = match outcome {
-            // The reader may be `head`, or may have crashed. So it gets no error message, but no success either.
+            // Count a broken pipe as a warning, and print no error. The reader may be `head`, but it may also have
+            // crashed, so this is not a success.
             Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(warnings.len() + 1),
             outcome => outcome?,
         };
@@ -249,7 +250,7 @@ fn watch(link: &dyn Link, progress: &Progress, quiet: bool, ended: &mpsc::Receiv
 
         if link.is_interrupted() && !std::mem::replace(&mut is_stopping, true) {
             progress.cancel();
-            // A tool that waits for its pipe does not get to say more.
+            // Print the counts now, because a tool that is blocked on its pipe may never reach its summary.
             tell(&format!("Stopping after the current page; {}", interim(&progress.status())));
         }
         if !quiet && reported.elapsed() >= interval {

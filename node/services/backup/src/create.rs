@@ -1,12 +1,14 @@
 //! Copies a running cluster into a directory.
 //!
-//! The backup is a *consistent cut*. From one moment on, every queue keeps what it passes on, and shovels and jobs
-//! remove nothing. Once all that they had removed before has arrived, the queues are listed and opened. Whichever queue
-//! had a message at that moment therefore lists it, unless a client has taken it. The bulk is read afterwards, in turns
-//! of a page.
+//! The backup is a *consistent cut*: it misses no message that moves between queues while it runs. Two measures ensure
+//! that. A *hold* stops shovels and jobs from removing messages from their sources. A *lease* makes a queue keep the
+//! messages that it *passes on*, which means dead-letters or releases to other queues. Once the messages in transit
+//! have arrived, a scan of each queue is opened, which fixes its list of messages. The contents are read afterwards,
+//! one page of each queue in turn.
 //!
-//! Reply queues come and go all the time, and a deleted queue keeps nothing. But such a queue is an *origin*: no other
-//! passes messages to it. Origins are opened first, so what one has passed on is in a queue that is opened later.
+//! Reply queues come and go all the time, and a lease ends with its queue. But such a queue is an *origin*: no other
+//! queue passes messages to it. Origins are opened first, so a message that has left one is found in a queue that is
+//! opened later.
 
 mod legacy;
 #[cfg(test)]
@@ -33,14 +35,16 @@ use crate::{Error, Link, Progress, QueueName, Result};
 
 /// Pages under way at a time, so that the node reads while the tool writes and syncs.
 const CONCURRENT_PAGES: usize = 4;
-/// Readings of the catalog. Each but the last has found a new queue that needs a lease.
+/// The most times that the catalog is read. It is read again if it shows a new queue that needs a lease.
 const CATALOG_ATTEMPTS: usize = 16;
 /// How long a backup waits for deleted queues that still pass messages on.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 const DRAIN_PAUSE: Duration = Duration::from_millis(250);
-/// An origin with at most so many messages is read as it is opened, since a reply queue may not last until its turn.
+/// An origin with at most this many messages is read as soon as it is opened, since a reply queue may be deleted before
+/// the main copy reaches it.
 const FEW_MESSAGES: u64 = 8;
-/// How long a backup waits for messages in transit. All shovels are held meanwhile, and one may be stuck for good.
+/// How long a backup waits for messages in transit. It is short, because all shovels are held meanwhile, and a stuck
+/// shovel's messages may never arrive.
 const TRANSIT_TIMEOUT: Duration = Duration::from_secs(5);
 const TRANSIT_POLL: Duration = Duration::from_millis(20);
 /// A file is synced in steps of this size. One long sync at its end would stall a node that shares the disk.
@@ -67,7 +71,8 @@ pub fn create(link: &dyn Link, directory: &Path, options: &CreateOptions, progre
         if fs::read_dir(directory).map_err(at(directory))?.flatten().any(|entry| entry.file_name() != "lost+found") {
             return Err(Error::NotEmpty { path: directory.to_owned() });
         }
-        // Of two backups into one directory only one creates this file, and the other must delete nothing.
+        // Create this file before anything that cleans up on failure. If two backups race for one directory, the loser
+        // fails here, and deletes none of the winner's files.
         let definitions = create_private(&directory.join(DEFINITIONS))?;
         let mut manifest = Manifest {
             format: FORMAT,
@@ -91,19 +96,21 @@ fn create_private(path: &Path) -> Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))
 }
 
-/// A node of Warren 0.4 tells no names.
+/// Returns `names`, or the placeholder `unknown` if there are none, as in replies from Warren 0.4.
 fn names_or(names: Vec<String>, unknown: &str) -> Vec<String> {
     if names.is_empty() { vec![unknown.to_owned()] } else { names }
 }
 
-/// A clause with the last mover of each node whose count of moves has changed, or nothing if none is known.
+/// A clause for a warning. For each node whose count of moves has changed, it names the shovel, link or job that moved
+/// messages last. Empty if none is known.
 fn name_latest_movers(before: &BTreeMap<String, u64>, after: &Moves) -> String {
     let changed = after.moves.iter().flatten().filter(|(node, count)| before.get(*node) != Some(*count));
     let names: Vec<&str> = changed.filter_map(|(node, _)| after.latest_movers.get(node)).map(String::as_str).collect();
     if names.is_empty() { String::new() } else { format!(", such as those of {}", names.join(" and ")) }
 }
 
-/// Without counts, only a single queue is safe from moves.
+/// Whether messages may have moved between queues between the two readings. If the cluster reports no counts, assumes
+/// so unless there is only one queue.
 fn may_have_moved(before: &Moves, after: &Moves, queues: usize) -> bool {
     before.moves != after.moves || (before.moves.is_none() && queues > 1)
 }
@@ -136,7 +143,7 @@ impl Backup<'_> {
             manifest.warnings.extend(scan.warnings);
             self.progress.account(|balance| {
                 balance.find(scan.found.unwrap_or(scan.messages));
-                // The files of a backup that has failed are deleted.
+                // Count no message as arrived after a failure, because the backup's files are then deleted.
                 balance.arrive(if copied.is_ok() { scan.messages } else { 0 });
             });
         }
@@ -150,7 +157,7 @@ impl Backup<'_> {
         self.write_durably(CHECKSUM, manifest::checksum(&text).as_bytes())
     }
 
-    /// Reads the catalog, in place of any earlier reading.
+    /// Reads the catalog into the manifest and the metadata files, replacing the result of any earlier call.
     fn copy_metadata(&self, mut definitions: &File, manifest: &mut Manifest) -> Result<()> {
         let path = self.directory.join(DEFINITIONS);
         let mut records = PageFile::new(self.directory.join(RECORDS));
@@ -197,13 +204,13 @@ impl Backup<'_> {
         manifest.queues.iter().map(|entry| QueueCopy::new(self.directory, entry)).collect()
     }
 
-    /// Fills `copies`, whose scans the caller closes, also after an error.
+    /// Copies the metadata and all queues. The caller must close the scans in `copies`, also after an error.
     fn copy_all(&self, definitions: &File, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
         if !self.link.survey()?.has_warren_0_4 {
             return self.copy_without_leases(definitions, manifest, copies);
         }
 
-        // A hold can lapse, so the moves are also counted around the openings.
+        // Count the moves before and after the queues are opened, to detect a hold that expired in between.
         let mut before = Moves::default();
         let mut after = Moves::default();
         let mut carriers = Vec::new();
@@ -228,8 +235,8 @@ impl Backup<'_> {
         Ok(())
     }
 
-    /// Reads the open queues to their ends, and returns a warning for each gap in the cut. If a queue has to be opened
-    /// anew, the moves `after` the openings are counted again.
+    /// Reads the open queues to their ends, and returns a warning for each gap in the cut. If a queue has to be
+    /// reopened, `after` is updated with the current count of moves.
     fn finish_all(&self, queues: &mut [QueueEntry], copies: &[QueueCopy], after: &mut Moves) -> Result<Vec<String>> {
         self.copy_in_turns(copies)?;
 
@@ -243,7 +250,7 @@ impl Backup<'_> {
             let is_reopened = scan.is_complete && !was_complete;
             has_reopened |= is_reopened;
 
-            // A backup does not answer for the messages of a transient queue.
+            // Report no gap for a transient queue, whose messages a backup does not guarantee.
             if entry.passes_on && !entry.is_transient && entry.skipped.is_none() {
                 let gap = match copy.gap {
                     _ if is_reopened && !copy.was_deleted => Some(Gap::Interrupted),
@@ -278,7 +285,8 @@ impl Backup<'_> {
         while Instant::now() < deadline {
             std::thread::sleep(TRANSIT_POLL);
             let latest = self.link.moves()?;
-            // The counts differ if the node that has them did not answer.
+            // Trust the reply only if its counts of moves are unchanged. Otherwise the node with the messages in
+            // transit may be missing from it.
             if latest.moves == start.moves {
                 if latest.in_transit == 0 {
                     return Ok(Vec::new());
@@ -292,13 +300,15 @@ impl Backup<'_> {
     /// Lists and opens all queues while those that pass messages on are leased.
     fn cut(&self, definitions: &File, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
         // The catalog must be newer than every lease. Otherwise a message could leave a queue before its lease, for one
-        // that was declared after the catalog. A source that is still new at the last attempt gets a warning.
+        // that was declared after the catalog. A queue that still lacks its lease after the last attempt gets a
+        // warning.
         let mut leases = OutboxLeases::new(self.link, manifest.id);
         for _ in 0..CATALOG_ATTEMPTS {
             leases.take(self.list_queues()?.iter().filter(|entry| entry.passes_on).map(QueueName::from).collect());
             self.copy_metadata(definitions, manifest)?;
 
-            // What a deleted queue has passed on meanwhile may be in a queue that is newer than this catalog.
+            // Read the catalog again if a deleted queue has passed messages on meanwhile: they may be in a queue that
+            // this catalog lacks.
             let has_arrivals = self.await_drains(&mut manifest.warnings)?;
             if !has_arrivals && leases.cover(&manifest.queues) {
                 break;
@@ -310,7 +320,7 @@ impl Backup<'_> {
             manifest.queues.iter().zip(copies.iter_mut()).partition(|(entry, _)| entry.is_origin && entry.passes_on);
         for (_, copy) in &mut origins {
             self.open_in_cut(copy, &mut leases)?;
-            // A rate would make the shovels wait for this page.
+            // Read a small origin at once, but not under a rate limit, which would prolong the hold on the shovels.
             if self.options.rate.is_none() && copy.scan.lock().found <= Some(FEW_MESSAGES) {
                 self.copy_page(copy).or_else(|error| copy.postpone(error))?;
             }
@@ -329,7 +339,7 @@ impl Backup<'_> {
         copy.was_deleted = opened.as_ref().is_err_and(|error| error.code() == Code::NotFound);
         opened.or_else(|error| copy.postpone(error))?;
 
-        // From here on its scan keeps the messages.
+        // End the lease, since the open scan now keeps the queue's messages.
         copy.gap = match leases.end(&copy.queue) {
             _ if copy.was_deleted => Some(Gap::Deleted),
             _ if !is_open => Some(Gap::Interrupted),
@@ -340,8 +350,8 @@ impl Backup<'_> {
         Ok(())
     }
 
-    /// Waits while deleted queues pass messages on, and returns whether all that was on its way has arrived only now.
-    /// A node that is down is not waited for.
+    /// Waits until deleted queues have passed on their remaining messages, ignoring nodes that are down. Returns true
+    /// if there were such messages and they have now arrived.
     fn await_drains(&self, warnings: &mut Vec<String>) -> Result<bool> {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         let mut drains = self.link.drains()?;
@@ -364,7 +374,8 @@ impl Backup<'_> {
         Ok(was_draining && !drains.is_draining)
     }
 
-    /// Compares the routes after the openings with those of the catalog, which decided their order and their leases.
+    /// Updates the gaps for dead-letter routes that have changed since the catalog was read. The catalog's routes
+    /// decided which queues were leased and which were opened first.
     fn review_routes(&self, manifest: &mut Manifest, copies: &mut [QueueCopy]) -> Result<()> {
         let listed = self.list_queues()?;
         let mut later: BTreeMap<QueueName, &QueueEntry> = listed.iter().map(|entry| (entry.into(), entry)).collect();
@@ -379,7 +390,7 @@ impl Backup<'_> {
         }
         has_new_destination |= later.values().any(|entry| !entry.is_origin && !entry.is_transient);
 
-        // An origin needs no lease as long as all that it can reach was opened after it.
+        // Clear an origin's gap: it needs no lease if every queue that it can reach was opened after it.
         for (entry, copy) in manifest.queues.iter().zip(copies) {
             if entry.is_origin && !has_new_destination {
                 copy.gap.take_if(|gap| *gap != Gap::OldVersion);
@@ -390,7 +401,8 @@ impl Backup<'_> {
 
     fn copy_in_turns(&self, copies: &[QueueCopy]) -> Result<()> {
         let turns = Mutex::new(VecDeque::from_iter(copies));
-        // A queue gets its next turn at once, so that the threads can also share the last one.
+        // Put a queue back in the list as soon as it is taken, so that several threads can work on the last remaining
+        // queue.
         let next = || {
             let mut turns = turns.lock();
             let copy = std::iter::from_fn(|| turns.pop_front()).find(|copy| copy.may_have_more())?;
@@ -439,9 +451,11 @@ impl Backup<'_> {
         self.progress.add(part.messages, page.len())
     }
 
-    /// Enters a copy in the manifest. One that is incomplete starts anew, as of a later moment.
+    /// Records a queue's copy in the manifest. An incomplete copy is first redone from a new scan, which is later than
+    /// the cut.
     fn finish(&self, entry: &mut QueueEntry, copy: &QueueCopy) -> Result<()> {
-        // A node that is down may have thousands of queues, and pauses for each would add up.
+        // With `--skip-unavailable`, retry only a queue whose copy had begun. A node that is down may have thousands of
+        // queues, and the pauses between retries would add up.
         let is_patient = !self.options.skip_unavailable || copy.scan.lock().messages > 0;
         let interrupted = Some(copy.scan.lock()).filter(|scan| !scan.is_complete).and_then(|scan| scan.found);
         let attempt = || {
@@ -456,7 +470,7 @@ impl Backup<'_> {
         let mut is_deleted = false;
         match if is_patient { retry(attempt) } else { attempt() } {
             Ok(()) => {}
-            // It has no messages at this moment.
+            // The queue was deleted, so it is recorded as empty.
             Err(error) if error.code() == Code::NotFound => {
                 is_deleted = true;
                 self.progress.update(|status| status.queues_done += 1);
@@ -466,7 +480,7 @@ impl Backup<'_> {
                 return Err(Error::Unavailable(error.of(&copy.queue).into()));
             }
             Err(error) => {
-                // If the node itself is gone, all queues would be skipped.
+                // Fail if the connected node itself is gone, since every queue would otherwise be skipped.
                 self.link.survey()?;
                 self.progress.warn(format!("the backup lacks the messages of {}: {error}", copy.queue));
                 entry.skipped = Some(error.to_string());
@@ -484,7 +498,8 @@ impl Backup<'_> {
             if entry.is_transient || (is_deleted && !entry.passes_on) {
                 self.progress.notify(finding);
             } else {
-                // They may have gone to queues whose lists were fixed before, or with its node.
+                // Warn, because the missing messages may have moved to queues that were opened earlier, or been lost
+                // with the queue's node.
                 scan.warnings.push(format!("{finding}: repeat the backup"));
             }
         }
@@ -497,7 +512,7 @@ impl Backup<'_> {
         Ok(())
     }
 
-    /// Returns whether the copy was incomplete.
+    /// Resets an incomplete copy and deletes its file. Returns false if the copy was complete.
     fn discard_incomplete(&self, copy: &QueueCopy) -> bool {
         let mut scan = copy.scan.lock();
         if scan.is_complete {
@@ -526,9 +541,10 @@ struct QueueCopy {
     /// Locked while a page is fetched.
     scan: Mutex<ScanState>,
     file: Mutex<PageFile>,
-    /// Why the cut may lack what it has passed on.
+    /// Why the backup may lack messages that this queue has passed on.
     gap: Option<Gap>,
-    /// It was gone when the cut came to it, so a later copy is of a new queue with its name.
+    /// The queue no longer existed when the cut tried to open it. If a later attempt succeeds, it copies a new queue of
+    /// the same name.
     was_deleted: bool,
 }
 
@@ -578,13 +594,13 @@ impl PageFile {
         }
     }
 
-    /// Returns the file whenever it is due to be synced.
+    /// Appends a page. Returns the file if the caller should sync it now.
     fn append(&mut self, page: &[u8]) -> Result<Option<File>> {
         if page.is_empty() {
             return Ok(None);
         }
         let mut file = self.open()?;
-        // Some network file systems report no size at all.
+        // Ignore a free space of 0, which some network file systems always report.
         if warren_files::free_space(&self.path).is_ok_and(|free| (1..RESERVE_BYTES + page.len() as u64).contains(&free))
         {
             return Err(Error::DiskFull { path: self.path.clone() });

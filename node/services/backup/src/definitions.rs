@@ -15,7 +15,7 @@ const MAX_QUEUES: &str = "max-queues";
 
 pub struct Definitions(pub Map<String, Value>);
 
-/// In the order of their import.
+/// The parts of the definitions, in the order in which a restore imports them.
 pub struct Steps {
     pub objects: Value,
     /// Queues that the broker named or declared itself, and that an import refuses.
@@ -25,15 +25,16 @@ pub struct Steps {
     pub links: Value,
 }
 
-/// The limits of the virtual hosts that had more queues than their `max-queues`, which was set afterwards.
+/// The limits of virtual hosts that have more queues than their `max-queues` allows, because the limit was set after
+/// the queues were declared.
 pub struct ExceededLimits {
     pub vhosts: Vec<String>,
-    /// The document that sets them.
+    /// The definitions document that restores the original limits.
     pub original: Value,
 }
 
 impl Definitions {
-    /// Keeps one virtual host. Users belong to the cluster, and go too.
+    /// Removes everything outside `vhost`, including the users, which belong to the whole cluster.
     pub fn keep_vhost(&mut self, vhost: &str) -> Result<()> {
         for section in Vec::from_iter(self.0.keys().cloned()) {
             let field = if section == "vhosts" { "name" } else { "vhost" };
@@ -51,7 +52,8 @@ impl Definitions {
         }
     }
 
-    /// Of a virtual host, keeps a queue, its bindings and their exchanges. None of them replaces anything.
+    /// Narrows one virtual host's definitions to a queue, its bindings and their exchanges. Importing the result
+    /// overwrites nothing in the cluster.
     pub fn keep_queue(&mut self, queue: &QueueEntry, existing: &Survey) {
         self.0.retain(|section, _| ["vhosts", "queues", "bindings", "exchanges"].contains(&section.as_str()));
         self.remove("vhosts", &|_| existing.vhosts.contains(&queue.vhost));
@@ -117,7 +119,7 @@ impl Definitions {
         (!original.is_empty()).then(|| json!({"parameters": original}))
     }
 
-    /// Takes out the limits that these queues exceed.
+    /// Removes and returns the limits of each virtual host in which `queues` exceed `max-queues`.
     pub fn take_exceeded_limits(&mut self, queues: &[QueueEntry]) -> Option<ExceededLimits> {
         let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
         queues.iter().for_each(|entry| *counts.entry(&entry.vhost).or_default() += 1);
@@ -130,8 +132,8 @@ impl Definitions {
             return None;
         }
 
-        // An import sets the limits in a virtual host's own entry before it counts queues, so this also lifts a limit
-        // that the cluster has already.
+        // Lift the limit in the virtual host's own entry. An import applies that entry before it counts queues, so this
+        // also lifts a limit that the cluster already has.
         for vhost in self.0.get_mut("vhosts").and_then(Value::as_array_mut).into_iter().flatten() {
             if let Some(limits) = original.iter().find(|limits| limits["vhost"] == vhost["name"]) {
                 vhost["limits"] = limits["value"].clone();
@@ -158,7 +160,8 @@ fn is_link(parameter: &Value) -> bool {
     [SHOVEL, UPSTREAM, UPSTREAM_SET].iter().any(|name| parameter["component"] == *name)
 }
 
-/// A URI without a host and port means the cluster that runs the link.
+/// Whether a link's definition has a URI of another broker. A URI without a host and port means the cluster that runs
+/// the link.
 fn has_remote_uri(value: &Value) -> bool {
     match value {
         Value::Object(fields) => fields.iter().any(|(key, uris)| key.ends_with("uri") && has_remote_uri(uris)),

@@ -4,7 +4,7 @@ use prost::Message as _;
 
 use crate::format::{line, page, pages};
 
-/// A backup's file of pages: one that is accepted is the one that its summary describes.
+/// Checks that a file of pages is accepted only if it is exactly the file that its summary describes.
 pub fn page_file(data: &[u8]) {
     let [position, change, content @ ..] = data else { return };
     let _ = page::Page::decode(content).map(|page| page.is_readable());

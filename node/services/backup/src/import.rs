@@ -1,7 +1,7 @@
 //! Imports JSON Lines into a queue.
 //!
-//! Each page carries an [`ImportProgress`], which the node records once the queue has confirmed the page. A run that
-//! skips messages answers for them too: they are verified only by a record of the same input that covers them.
+//! Each page carries an [`ImportProgress`], which the node records once the queue has confirmed the page. Messages that
+//! a run skips count as verified only if such a record shows that an earlier run imported them from the same input.
 
 use std::io::BufRead;
 
@@ -58,13 +58,13 @@ pub fn import(
         import.earlier = Some(earlier);
         progress.notify(format!("the first {} messages are left out, since an earlier run imported them", import.skip));
     } else if options.skip > 0 {
-        // Warren 0.3 does not know the question.
+        // Ignore an error, because Warren 0.3 does not support this request.
         let earlier = last_import().ok().flatten();
         import.is_unrecorded = earlier.is_none();
         import.earlier = earlier.filter(|earlier| earlier.messages >= options.skip);
     }
 
-    // Those that `check_lines` has counted. The length of a pipe is not known.
+    // Take the total from the count that `check_lines` made. It is 0 for a pipe, whose length is unknown.
     let checked = progress.status().messages;
     progress.account(|balance| balance.find(checked.saturating_sub(import.skip)));
     progress.begin("importing", 0, None);
@@ -81,9 +81,10 @@ struct Import<'a> {
     queue: &'a QueueName,
     options: &'a ImportOptions,
     progress: &'a Progress,
-    /// The messages to leave out, by either option.
+    /// The number of messages to skip, from `--skip` or `--resume`.
     skip: u64,
-    /// The record of the latest import, if that came at least as far. It may be of another input.
+    /// The record of the queue's latest import, if it covers at least `skip` messages. That import may have had another
+    /// input.
     earlier: Option<ImportProgress>,
     /// Messages are left out, and the node knows of no import at all.
     is_unrecorded: bool,
@@ -95,13 +96,15 @@ impl Import<'_> {
         let mark = link.mark(queue, Marking::Current)?;
         self.announce_missing_route();
         let mut record = ImportProgress { mark, unverified: skip, ..ImportProgress::default() };
-        // Without the flag, a record outlasts no restart. Then the depth has to do.
+        // Without `warren_0.4.0`, a restart loses the import's record. So accept a queue depth of at least `skip` as
+        // evidence that the skipped messages were imported.
         if self.is_unrecorded && mark.is_some_and(|mark| mark.depth >= skip) && !link.survey()?.has_warren_0_4 {
             record.mark = mark.map(|mark| QueueMark { depth: mark.depth - skip, ..mark });
             record.unverified = 0;
         }
         if skip == 0 {
-            // If this run is killed before its first page, `--resume` must not go on with the import before it.
+            // Replace the previous import's record now, so that `--resume` cannot continue from it if this run is
+            // killed before its first page.
             self.send(&Page::default(), &record)?;
         }
 
@@ -134,16 +137,17 @@ impl Import<'_> {
             return Err(Error::SkipBeyondInput { messages: record.messages });
         }
         if record.messages == 0 {
-            // An export that failed leaves such an input.
+            // Warn, because an empty input is often the output of a failed export.
             progress.warn("the input has no messages".to_owned());
         }
         self.send(&page, &record)?;
         self.check(&record, has_transient)
     }
 
-    /// Lines do not tell whether their queue had a route, so a missing one is named but stops nothing.
+    /// Gives a notice if the queue's dead letters have no route. It is not an error, because the input does not say
+    /// whether the exported queue had one.
     fn announce_missing_route(&self) {
-        // Warren 0.3 does not know the question.
+        // Ignore an error, because Warren 0.3 does not support this request.
         for (queue, reason) in
             self.link.check_routes(vec![self.queue.clone()], false).unwrap_or_default().missing_routes
         {
@@ -189,7 +193,8 @@ impl Import<'_> {
         let Import { link, queue, progress, skip, .. } = *self;
         let ImportProgress { mark, unverified, .. } = *record;
         let Some(before) = mark else {
-            // As on Warren 0.3, where a proper `--skip` has to succeed as it always did.
+            // The node reports no mark, as on Warren 0.3. Give only a notice, so that a correct `--skip` still succeeds
+            // there.
             if skip > 0 {
                 progress.notify(format!("{queue} cannot tell whether it has the {skip} messages that are left out"));
             }

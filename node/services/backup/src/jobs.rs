@@ -18,7 +18,7 @@ use crate::{Archive, CreateOptions, Error, Link, Node, Progress, Reply, Request,
 
 /// Exports and imports that run at a time. Each has a thread and a page.
 const MAX_TRANSFERS: usize = 8;
-/// Those of them that only administrators get.
+/// How many of the [`MAX_TRANSFERS`] are reserved for administrators.
 const RESERVED_TRANSFERS: usize = 2;
 /// Ended jobs that are remembered.
 const MAX_JOBS: usize = 100;
@@ -70,11 +70,11 @@ impl Default for Jobs {
     }
 }
 
-/// The link of a tool that has a thread in the node.
+/// The [`Link`] of a tool that runs on a thread inside the node.
 struct Local {
     node: Node,
     runtime: Handle,
-    /// Set while it writes to the node's own disk.
+    /// The directory that the tool writes to, if it creates a backup on the node's own disk.
     fills: Option<PathBuf>,
     account: Option<Account>,
 }
@@ -199,7 +199,7 @@ impl Node {
 
     /// One backup with its latest job. Blocks.
     pub fn backup(&self, name: &str) -> Result<Value> {
-        // The job is read first, so that one that is done never comes with an incomplete backup.
+        // Read the job before the manifest, so that a finished job is never shown with an incomplete backup.
         let path = self.backup_path(name)?;
         let job = self.job(name).map(|job| job.view());
         if job.is_none() && !path.is_dir() {
@@ -242,7 +242,8 @@ impl Node {
         self.broker.config().data.join("backups")
     }
 
-    /// Every use of a backup passes here, so this is where the caller is checked.
+    /// The directory of a backup. Every operation on a backup calls this, so it also checks the caller's rights and the
+    /// name.
     fn backup_path(&self, name: &str) -> Result<PathBuf> {
         self.actor.require_administrator().map_err(NodeError::from)?;
         let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));

@@ -1,5 +1,7 @@
-//! What a tool asks the cluster to keep still. All of it lapses by itself, so a tool that is killed leaves nothing
-//! behind.
+//! Holds and leases, with which a tool keeps messages from being moved and queues from expiring.
+//!
+//! A *hold* suspends moves or queue expiry on all nodes. A *lease* makes one queue keep the messages that it passes on
+//! to other queues. Both expire unless they are renewed, so a killed tool leaves nothing behind.
 
 use std::collections::BTreeSet;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -14,7 +16,7 @@ use crate::{Link, QueueName, Result};
 
 const HOLD_TTL_MS: u32 = 10_000;
 const HOLD_RENEWAL: Duration = Duration::from_secs(1);
-/// Each renewal is an entry in the log of every queue, so these are long.
+/// A lease's lifetime and renewal interval are long, because each renewal is an entry in the log of every leased queue.
 const LEASE_TTL_MS: u32 = 120_000;
 const LEASE_RENEWAL: Duration = Duration::from_secs(40);
 
@@ -27,14 +29,14 @@ pub fn holding(link: &dyn Link, hold: Suspension, work: impl FnOnce() -> Result<
         let (_running, ended) = mpsc::channel::<()>();
         scope.spawn(move || {
             while ended.recv_timeout(HOLD_RENEWAL) == Err(RecvTimeoutError::Timeout) {
-                // If the node is gone, the work fails too.
+                // Ignore a failed renewal: if the node is gone, `work` fails too.
                 let _ = renew();
             }
         });
         work()
     });
 
-    // Concurrent restores share their hold, so none of them ends it.
+    // End only a backup's hold. Concurrent restores share the hold on expiry, so it is left to time out.
     if let Suspension::Moves(_) = hold {
         let _ = link.run(Operation::Hold { hold, ttl_ms: 0 });
     }
@@ -67,11 +69,11 @@ pub enum Gap {
 pub struct OutboxLeases<'a> {
     link: &'a dyn Link,
     backup: u64,
-    /// The queues that were asked for a lease. One that is unavailable is not waited for twice.
+    /// The queues that were asked for a lease. None is asked twice, so an unavailable queue costs only one wait.
     asked: BTreeSet<QueueName>,
-    /// Those whose lease has had no break so far.
+    /// The queues whose lease has been held without interruption.
     held: BTreeSet<QueueName>,
-    /// Those whose machine version is too old for one.
+    /// The queues whose machine version is too old to support leases.
     without_outbox: BTreeSet<QueueName>,
     renewed: Instant,
 }
@@ -88,7 +90,7 @@ impl<'a> OutboxLeases<'a> {
         }
     }
 
-    /// Leases those of the queues that are new to it, and can be reached.
+    /// Requests a lease from each of `queues` that has not been asked before. Unreachable queues are skipped.
     pub fn take(&mut self, queues: BTreeSet<QueueName>) {
         for queue in queues {
             if self.asked.insert(queue.clone())
@@ -111,13 +113,13 @@ impl<'a> OutboxLeases<'a> {
             return;
         }
         let mut held = std::mem::take(&mut self.held);
-        // After an error the lease may still hold, and its end will tell.
+        // Keep a queue whose renewal failed. Its lease may still hold, and `end` finds out whether it did.
         held.retain(|queue| self.set(queue, LEASE_TTL_MS).ok().is_none_or(|reply| reply.unbroken));
         self.held = held;
         self.renewed = Instant::now();
     }
 
-    /// Ends a queue's lease, and returns why it did not have one all the time.
+    /// Ends a queue's lease. Returns a [`Gap`] if the queue was not leased without interruption.
     pub fn end(&mut self, queue: &QueueName) -> Option<Gap> {
         if self.without_outbox.contains(queue) {
             Some(Gap::OldVersion)

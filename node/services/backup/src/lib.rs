@@ -8,7 +8,8 @@
 //! The [command line](cli) runs a tool in its own process, and the HTTP API runs one as a [job](jobs) inside the node.
 //! [`Archive::verify`] and [`salvage`] need no node. `docs/backup-format.md` describes the files.
 
-// Proving a request's future `Send` descends through the whole metadata tree's type.
+// Raise the limit, because proving that a request's future is `Send` recurses through the whole type of the metadata
+// tree.
 #![recursion_limit = "256"]
 #![allow(clippy::disallowed_methods, reason = "the tools work on an operator's real files, on threads of their own")]
 

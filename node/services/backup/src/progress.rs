@@ -20,9 +20,9 @@ pub struct Status {
     pub phase: &'static str,
     /// The queues to work through.
     pub queues: usize,
-    /// Those that are done.
+    /// The queues that are done.
     pub queues_done: usize,
-    /// Those of them that an earlier restore had completed.
+    /// The done queues that an earlier restore had already completed.
     pub queues_restored_before: usize,
     /// Messages so far.
     pub messages: u64,
@@ -36,7 +36,7 @@ pub struct Status {
     pub blocked: bool,
     /// What was left out, in all phases.
     pub warnings: Vec<String>,
-    /// Warnings beyond those.
+    /// The number of warnings that did not fit into `warnings`.
     pub more_warnings: usize,
     /// What the operator should know while the tool still runs. These do not change its exit status.
     pub notices: Vec<String>,
@@ -48,7 +48,7 @@ pub struct Status {
 #[derive(Debug, Default)]
 pub struct Progress {
     status: Mutex<Status>,
-    /// Megabytes per second, and the time that the bytes so far have used up.
+    /// The rate limit in megabytes per second, and the earliest time at which it allows the next page.
     pace: Mutex<Option<(NonZeroU32, Instant)>>,
     cancelled: AtomicBool,
 }

@@ -1,4 +1,5 @@
-//! Enters the result of a queue's [`Receipt`] in the balance of a restore or an import.
+//! Checks a filled queue against its [`Receipt`], and records the result in the message counts of a restore or an
+//! import.
 
 use warren_client::Receipt;
 use warren_management::Code;
@@ -14,7 +15,7 @@ pub const LENGTH_LIMIT: &str = "a length limit";
 pub struct Filled {
     pub queue: QueueName,
     pub receipt: Receipt,
-    /// Those of the confirmed messages that the balance has as arrived.
+    /// The number of confirmed messages that the tool's balance counts as arrived.
     pub arrived: u64,
 }
 
@@ -66,7 +67,8 @@ impl Filled {
     }
 }
 
-/// What else can have removed messages from a queue that has lost none. A client that polls is never ruled out.
+/// Names the ordinary causes that may explain why a queue has fewer messages than it was given. Consumers are always
+/// named, because a client that polls cannot be ruled out.
 fn uncounted_rules(mark: &QueueMark) -> &'static str {
     match (mark.message_ttl_ms, mark.max_length.or(mark.max_length_bytes)) {
         _ if mark.drops.is_some() => "consumers",

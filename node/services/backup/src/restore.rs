@@ -24,9 +24,9 @@ use crate::{Archive, Error, Link, Progress, QueueName, Result};
 const CONCURRENT_QUEUES: usize = 4;
 /// Queues that one request names.
 const QUEUES_PER_REQUEST: usize = 128;
-/// A request costs a write to the metadata and an idle queue, so the pages of a long file are joined up to this size.
-/// With its last page, a request stays below 8 MiB: the allocator reuses no larger buffer, so each would be paged in
-/// anew.
+/// The pages of a long file are joined into requests of about this size, because each request costs a metadata write
+/// during which the queue is idle. Even with its last page a request stays below 8 MiB, the largest buffer that the
+/// allocator reuses.
 const JOINED_BYTES: usize = 5 << 20;
 const LONG_FILE_PAGES: u64 = 32;
 
@@ -90,7 +90,7 @@ struct Restore<'a> {
     declared_limits: BTreeMap<[String; 2], Limits>,
     /// The queues that have got all their messages, from this run or an earlier one.
     filled: Mutex<Vec<(QueueEntry, Filled)>>,
-    /// That of the first queue that could not be filled.
+    /// The error of the first queue that could not be filled.
     failure: Mutex<Option<Error>>,
 }
 
@@ -112,7 +112,7 @@ impl Restore<'_> {
         }
         holding(link, Suspension::Expiry, || {
             let changed = self.change_cluster(definitions, &queues);
-            // Clients get each queue's whole time to come back.
+            // Restart the expiry of all queues, so that clients have the full period to reconnect.
             let renew = |some: &[QueueEntry]| link.run(Operation::Renew(some.iter().map(QueueName::from).collect()));
             let renewed = queues.chunks(QUEUES_PER_REQUEST).try_for_each(renew);
             changed.and(renewed)
@@ -130,7 +130,8 @@ impl Restore<'_> {
         self.fill_all(work.extract_if(.., |(queue, _)| queue.is_stream()).collect())?;
         self.define(&steps.bindings)?;
         let mut work = self.keep_routed(work)?;
-        // What a holding queue releases belongs behind the messages that its targets had.
+        // Fill holding queues last, so that the messages they release come after the restored messages of their
+        // targets.
         self.fill_all(work.extract_if(.., |(queue, _)| queue.holds_for.is_none()).collect())?;
         self.fill_all(work)?;
         quotas.iter().try_for_each(|quotas| self.define(quotas))?;
@@ -139,7 +140,7 @@ impl Restore<'_> {
                 retry(|| link.store_records(options.vhost.clone(), &page, progress))
             })?;
         }
-        // Before the links, which take messages.
+        // Check the queues before starting shovels and federation links, which would remove messages from them.
         let filled = std::mem::take(&mut *self.filled.lock());
         for (entry, queue) in filled {
             queue.check(link, progress, || self.has_transient(&entry))?;
@@ -147,8 +148,8 @@ impl Restore<'_> {
         self.failure.lock().take().map_or_else(|| self.define(&steps.links), Err)
     }
 
-    /// A kill in between leaves the limits lifted. But it also leaves the queues empty, and the repeat that fills them
-    /// takes the limits from the backup again.
+    /// Runs `declare` while the exceeded `max-queues` limits are lifted, and then restores them. If the tool is killed
+    /// in between, the queues are still empty, and the repeated restore that fills them also restores the limits.
     fn without_limits<T>(&self, limits: Option<ExceededLimits>, declare: impl FnOnce() -> Result<T>) -> Result<T> {
         let Some(limits) = limits else { return declare() };
         for vhost in &limits.vhosts {
@@ -159,7 +160,7 @@ impl Restore<'_> {
         }
         let declared = declare();
 
-        // Also after a failure, or the virtual hosts would stay without their limits.
+        // Restore the limits even after a failure, or the virtual hosts would stay without their limits.
         let limited = self.define(&limits.original);
         declared.and_then(|declared| limited.map(|()| declared))
     }
@@ -173,7 +174,8 @@ impl Restore<'_> {
         }
         self.compare_retention(queues)?;
 
-        // All queues are noted before any is filled: a repeat must not refuse one for the dead letters of another.
+        // Mark all queues as being restored before filling any. Otherwise a repeated restore could refuse a queue as
+        // not empty, because it has received another queue's dead letters.
         let mut work = Vec::new();
         for some in queues.chunks(QUEUES_PER_REQUEST) {
             work.extend(some.iter().zip(retry(|| link.begin(backup, some, options.again))?.starts));
@@ -181,7 +183,8 @@ impl Restore<'_> {
         Ok(work)
     }
 
-    /// A queue that exists already keeps its arguments, and the cluster may have policies that the backup lacks.
+    /// Warns of queues that would remove messages sooner than they did at the backup. That can happen because an
+    /// existing queue keeps its arguments, and the cluster may have policies that the backup lacks.
     fn compare_retention(&self, queues: &[QueueEntry]) -> Result<()> {
         if !self.has_warren_0_4 {
             return Ok(());
@@ -193,8 +196,9 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Leaves out the queues that have lost their dead-letter route. One that exists already keeps its arguments, one
-    /// that is restored alone comes without its policy and targets, and the cluster may have policies of its own.
+    /// Leaves out the queues that had a dead-letter route in the backup and have none now. A route can be lost because
+    /// an existing queue keeps its arguments, a queue that is restored alone lacks its policy and targets, or the
+    /// cluster has other policies.
     fn keep_routed<'q>(&self, work: Vec<(&'q QueueEntry, Start)>) -> Result<Vec<(&'q QueueEntry, Start)>> {
         let definitions = Definitions(self.archive.definitions()?);
         let routes = Routes::new(&definitions);
@@ -265,8 +269,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Fills queues, each from the page that stands beside it. The last goes first, since a backup has the queues that
-    /// dead-letter before their targets.
+    /// Fills each queue from its [`Start`]. The list is processed backwards, so that dead-letter targets are filled
+    /// before their sources.
     fn fill_all(&self, work: Vec<(&QueueEntry, Start)>) -> Result<()> {
         let work = Mutex::new(work);
         let worker = |_| {
@@ -279,7 +283,8 @@ impl Restore<'_> {
         warren_env::blocking::map_in_parallel((0..CONCURRENT_QUEUES).collect(), worker).into_iter().collect()
     }
 
-    /// One queue's failure keeps no other from being filled, unless the restore is cancelled or its node is gone.
+    /// Records a queue's failure so that the other queues can still be filled. Returns the error if the restore was
+    /// cancelled or its node is gone.
     fn go_on_after(&self, error: Error) -> Result<()> {
         if self.progress.add(0, 0).is_err() || self.link.survey().is_err() {
             return Err(error);
@@ -293,7 +298,7 @@ impl Restore<'_> {
 
     fn admission(&self, entry: &QueueEntry) -> Admission {
         let RestoreOptions { restart_ttl, allow_overflow, append, .. } = *self.options;
-        // The queue of an exchange has no definition, and no limits of its own.
+        // An exchange's holding queue has no definition, and no limits of its own.
         let declared = self.declared_limits.get(&[entry.vhost.clone(), entry.name.clone()]).copied();
         let declared = SourceLimits::Declared(declared.unwrap_or(Limits { messages: None, bytes: None }));
         let limits = entry.limits.map_or(declared, SourceLimits::Effective);
@@ -311,7 +316,8 @@ impl Restore<'_> {
             given.before = entry.messages;
             self.progress.update(|status| status.queues_restored_before += 1);
         }
-        // The others came with an earlier run, or with one beside this.
+        // Count the messages that this run did not publish as arrived: an earlier or a concurrent run has restored
+        // them.
         self.progress.account(|balance| balance.arrive(entry.messages.saturating_sub(given.now)));
 
         let mut arrived = entry.messages;
@@ -328,7 +334,7 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// A queue's mark from before its first page, whichever run gave it that.
+    /// The queue's mark from before its first page was restored, by this run or an earlier one.
     fn first_mark(&self, queue: &QueueName, from: Start) -> Result<Option<QueueMark>> {
         let mark = match from.pages {
             0 => self.link.mark(queue, Marking::Begin)?,
@@ -345,7 +351,8 @@ impl Restore<'_> {
                 earlier => earlier,
             },
         };
-        // Without `append`, all that it had then was a part of an interrupted page.
+        // Without `append`, count from a depth of 0: any messages at the time of the mark came from an interrupted page
+        // of this backup.
         Ok(mark.map(|mark| QueueMark { depth: if self.options.append { mark.depth } else { 0 }, ..mark }))
     }
 
@@ -362,7 +369,8 @@ impl Restore<'_> {
     fn put_pages(&self, entry: &QueueEntry, first: u64, given: &mut Given) -> Result<()> {
         let file = entry.file_name();
         let admission = self.admission(entry);
-        // It depends on no option, so that a repeat sends all that an interrupted request had.
+        // Joining must not depend on the options, so that a repeated restore resends all pages of an interrupted
+        // request.
         let joins = self.has_warren_0_4 && entry.file.pages > LONG_FILE_PAGES;
 
         let mut pages: Vec<Bytes> = Vec::new();
@@ -376,7 +384,7 @@ impl Restore<'_> {
                 return Ok(());
             }
 
-            // Encoded pages in a row are one page with all their items.
+            // Concatenated protobuf pages decode as one page with all their items.
             let joined = pages.len() as u64 - 1;
             let page = if joined == 0 { pages.remove(0) } else { std::mem::take(&mut pages).concat().into() };
             let put = Put { queue: entry.into(), backup: self.backup, number: number - joined, joined, admission };

@@ -62,7 +62,7 @@ impl<'a> Routes<'a> {
         self.0.get(queue.vhost.as_str()).is_some_and(|vhost| vhost.dead_letter(queue).is_some())
     }
 
-    /// Whether that exchange led anywhere.
+    /// Whether the queue's dead-letter exchange had a route to any queue.
     pub fn had_route(&self, queue: &QueueEntry) -> bool {
         let Some(vhost) = self.0.get(queue.vhost.as_str()) else { return false };
         let Some(DeadLetter { exchange, routing_key }) = vhost.dead_letter(queue) else { return false };
@@ -107,7 +107,7 @@ impl Topology<'_> {
     }
 }
 
-/// An argument outranks the policy's `key`.
+/// The value of an argument or, if it is not set, of the policy's `key`.
 fn setting(argument: &Value, policies: &Applied, key: &str) -> Option<String> {
     argument.as_str().or_else(|| policies.definition()?.get(key)?.as_str()).map(str::to_owned)
 }

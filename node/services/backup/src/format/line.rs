@@ -18,9 +18,9 @@ use warren_proto::stream::{Chunk, Entry};
 
 use super::page::{Item, State};
 
-/// Above the base64 of the largest message that a node can be configured to take.
+/// The longest line. It has room for the base64 form of the largest message that a node can be configured to accept.
 const MAX_LINE: u64 = 1 << 30;
-/// Properties reach a consumer in one frame, which has 128 KiB by default.
+/// The size limit of the encoded properties. They must reach a consumer in one frame, which has 128 KiB by default.
 const MAX_PROPERTIES: usize = 127 << 10;
 const PERSISTENT: u8 = 2;
 
@@ -71,7 +71,7 @@ enum Encoding {
 #[serde(from = "String")]
 struct Payload {
     bytes: Bytes,
-    /// What is yet to be applied to the bytes. One that was read has the text of its line.
+    /// The encoding to apply when `bytes` is written. After parsing, `bytes` is the line's text, still encoded.
     encoding: Encoding,
 }
 
@@ -140,7 +140,7 @@ impl Line {
             payload = bodies.into_iter().find(|body| item.content.ends_with(body)).cloned().unwrap_or_default();
             line = Line::showing(&shown);
         }
-        // JSON takes six bytes for a control character.
+        // Use base64 for text with control characters, each of which would take six bytes in JSON.
         let is_text = |text: &str| text.bytes().all(|byte| byte >= b' ' || byte.is_ascii_whitespace());
         let encoding =
             if std::str::from_utf8(&payload).is_ok_and(is_text) { Encoding::String } else { Encoding::Base64 };
@@ -187,7 +187,7 @@ impl Line {
         }
     }
 
-    /// `queue` is the routing key of a line that has none.
+    /// Converts the line to a message. If the line has no routing key, `queue` is used.
     fn into_item(mut self, queue: &str) -> Result<Item, LineError> {
         let payload = match self.payload_encoding {
             Encoding::String => std::mem::take(&mut self.payload.bytes).into(),
@@ -211,7 +211,8 @@ impl Line {
         Ok(item)
     }
 
-    /// Refuses what a consumer could not read, and a change that would be ignored.
+    /// Checks a line that has a `head`. Fails if consumers could not read the message, or if the readable fields were
+    /// edited, since `head` would silently override the edit.
     fn check_against(&self, item: &Item) -> Result<(), LineError> {
         let stored = message(item);
         let mut rest = &item.content[..];
@@ -275,7 +276,7 @@ pub fn message(item: &Item) -> Option<Message> {
     Message::parse(Record::parse(record).container("", offset, &mut BytesMut::new())).ok()
 }
 
-/// Whether a queue that is not replicated loses it in a restart.
+/// Whether the message is not persistent, so that an unreplicated queue loses it in a restart.
 pub fn is_transient(item: &Item) -> bool {
     message(item).is_some_and(|message| !message.is_persistent())
 }
@@ -286,7 +287,7 @@ fn decode(field: &'static str, text: &str) -> Result<Vec<u8>, LineError> {
     BASE64_STANDARD.decode(text).or_else(unwrapped).map_err(|_| LineError::Base64(field))
 }
 
-/// Equality that outlasts tools such as jq, which pass all numbers through a double.
+/// Compares JSON values, allowing for the rounding of tools such as jq, which convert all numbers to doubles.
 fn is_same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b)),

@@ -20,7 +20,7 @@ pub const RECORDS: &str = "records.pages";
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: u64,
-    /// Random, and small enough for any JSON parser.
+    /// The backup's random id. It has 53 bits, so that any JSON parser reads it exactly.
     pub id: u64,
     pub warren_version: String,
     pub started: String,
@@ -43,18 +43,19 @@ pub struct QueueEntry {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holds_for: Option<String>,
     pub paused: bool,
-    /// Whether it dead-letters or releases messages. Warren 0.3 does not say.
+    /// Whether the queue dead-letters or releases messages to other queues. Warren 0.3 does not report this.
     #[serde(default)]
     pub passes_on: bool,
-    /// It is not durable. This and the next only guide the backup: a manifest lacks them, and Warren 0.4 does not say.
+    /// The queue is not durable. Like `is_origin`, this is used only while the backup runs, and is not written to the
+    /// manifest. Warren 0.4 reports neither.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_transient: bool,
-    /// No queue has a route on which to pass messages to it.
+    /// No dead-letter or release route leads to this queue.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_origin: bool,
-    /// Those of its arguments and policies together. The same goes for this.
+    /// The effective length limits, from the queue's arguments and policies. `None` in a backup of Warren 0.3.
     pub limits: Option<Limits>,
-    /// Likewise.
+    /// The effective retention, from the queue's arguments and policies. `None` in a backup of Warren 0.3.
     pub retention: Option<Retention>,
     /// Why its messages are missing.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,7 +75,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Whether neither is below that of `other`.
+    /// Whether both limits are at least as high as those of `other`.
     pub fn cover(self, other: Limits) -> bool {
         covers(self.messages, other.messages) && covers(self.bytes, other.bytes)
     }
@@ -99,13 +100,14 @@ fn covers(own: Option<u64>, other: Option<u64>) -> bool {
 }
 
 impl QueueEntry {
-    /// Whether a message that the backup answers for can come from another queue, and leave this one again. Only a
-    /// lease keeps such a message in sight.
+    /// Whether this durable queue both receives messages from other queues and passes messages on. Without a lease, the
+    /// backup could miss a message that moves through it.
     pub fn needs_lease(&self) -> bool {
         self.passes_on && !self.is_transient && !self.is_origin
     }
 
-    /// Made of a number, so that no queue's name and no manifest can lead out of the directory.
+    /// The name of the queue's file. It is built from a number, so that neither a queue's name nor a crafted manifest
+    /// can point outside the directory.
     pub fn file_name(&self) -> String {
         format!("queue-{:06}.pages", self.number)
     }

@@ -9,7 +9,7 @@ use warren_queues::{Listed, Standing};
 
 /// A page ends once its content exceeds this size.
 pub const PAGE_BYTES: usize = 2 << 20;
-/// What an item counts besides its content, so that a page of empty ones is bounded too.
+/// The bytes that each item adds to a page's size besides its content, so that a page of empty messages is bounded too.
 pub const ITEM_BYTES: usize = 128;
 
 /// A part of one queue, of one stream, or of the metadata.
@@ -46,12 +46,13 @@ pub struct Item {
     pub expires_at: Option<u64>,
     #[prost(uint64, optional, tag = "5")]
     pub due_at: Option<u64>,
-    /// Set if the content is an entry of a stream instead. A backup has whole chunks, so only an import uses it.
+    /// The stream offset, if `content` is a stream entry and not a queue message. Only imports use it, since a backup
+    /// stores whole chunks.
     #[prost(uint64, optional, tag = "6")]
     pub offset: Option<u64>,
 }
 
-/// What a message waited for.
+/// The state that a message had in its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(i32)]
@@ -60,7 +61,7 @@ pub enum State {
     Unacknowledged = 1,
     Delayed = 2,
     Dead = 3,
-    /// Nothing is known of its time in a queue, so its headers decide its delay.
+    /// The state was not recorded, so the message's headers decide its delay.
     Unknown = 4,
 }
 
@@ -74,7 +75,7 @@ pub struct Retained {
 }
 
 impl Item {
-    /// `to_wall` converts the queue's times.
+    /// Builds an item from a queue's message. `to_wall` converts cluster times to wall-clock times.
     pub fn new(listed: &Listed, content: Bytes, to_wall: fn(u64) -> u64) -> Self {
         let state = match listed.standing {
             Standing::Ready => State::Ready,

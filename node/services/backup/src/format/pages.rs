@@ -7,7 +7,8 @@ use crc32c::{crc32c, crc32c_append};
 use serde::{Deserialize, Serialize};
 
 const HEADER: usize = 8;
-/// Above a full page with the largest message that a node can be configured to take.
+/// The size limit of a page. It has room for a full page plus the largest message that a node can be configured to
+/// accept.
 const MAX_PAGE: u64 = 600 << 20;
 
 /// What the manifest says of a file.
@@ -15,7 +16,8 @@ const MAX_PAGE: u64 = 600 << 20;
 pub struct Summary {
     pub pages: u64,
     pub bytes: u64,
-    /// Of all headers. It tells a file from another intact one, and pages from the same ones in another order.
+    /// The checksum of all page headers. It detects a swapped file and reordered pages, which the pages' own checksums
+    /// cannot.
     pub crc32c: u32,
 }
 

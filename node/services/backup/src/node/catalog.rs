@@ -19,7 +19,8 @@ use crate::protocol::answers::CatalogPart;
 
 const QUEUES_PER_REPLY: usize = 2048;
 
-/// The catalog's parts, each with its page. `None` marks their end, which a reader that failed never reaches.
+/// The catalog's parts, each with its page. `None` marks a complete catalog, so a channel that closes without it means
+/// that the reading thread failed.
 pub type Parts = mpsc::Receiver<Result<Option<(CatalogPart, Bytes)>>>;
 
 /// How much of the metadata is read.
@@ -52,7 +53,8 @@ pub fn read(broker: Arc<Broker>, scope: Scope) -> Result<Parts> {
     Ok(receiver)
 }
 
-/// Sources come before their likely targets. That keeps their leases short, and a restore fills the targets first.
+/// Lists the queues to back up, with those that pass messages on before their likely targets. That keeps leases short,
+/// and a restore, which works backwards, fills the targets first.
 fn queues(broker: &Broker, view: &View) -> Vec<QueueEntry> {
     let mut entries = Vec::new();
     let mut destinations = Destinations::default();
@@ -87,7 +89,7 @@ fn queues(broker: &Broker, view: &View) -> Vec<QueueEntry> {
     entries
 }
 
-/// By a queue's arguments and policies together.
+/// A queue's effective retention, from its arguments and policies.
 pub fn retention(broker: &Broker, queue: &QueueTarget) -> Option<Retention> {
     if queue.kind != QueueKind::Stream {
         return Some(Retention { age_ms: queue_config(broker, queue).message_ttl_ms, bytes: None });

@@ -1,11 +1,12 @@
-//! Finds the queues to which other queues can pass messages. It ignores binding keys, and so errs towards more.
+//! Finds the queues to which other queues can pass messages. It ignores binding keys, so it may include queues that no
+//! message can reach.
 
 use std::collections::{HashMap, HashSet};
 
 use warren_metastore::projections::View;
 use warren_metastore::records::{Binding, DestinationKind};
 
-/// By virtual host.
+/// The reachable queues and exchanges, by virtual host.
 #[derive(Default)]
 pub struct Destinations(HashMap<String, Reached>);
 
@@ -13,12 +14,13 @@ pub struct Destinations(HashMap<String, Reached>);
 struct Reached {
     exchanges: HashSet<String>,
     queues: HashSet<String>,
-    /// Messages go to the default exchange with their own keys, or bindings could not be read.
+    /// Every queue counts as reachable, because dead letters go to the default exchange with their own routing keys, or
+    /// because bindings could not be read.
     has_all_queues: bool,
 }
 
 impl Destinations {
-    /// Adds all that lies behind a dead-letter exchange.
+    /// Adds all queues and exchanges that can be reached from a dead-letter exchange.
     pub fn add(&mut self, view: &View, vhost: &str, exchange: &str, routing_key: Option<&str>) {
         let reached = self.0.entry(vhost.to_owned()).or_default();
         if let ("", Some(queue)) = (exchange, routing_key) {
@@ -28,7 +30,7 @@ impl Destinations {
 
         let mut pending = vec![exchange.to_owned()];
         while let Some(name) = pending.pop() {
-            // Routes have cycles, and many queues share an exchange.
+            // Visit each exchange once: routes may have cycles, and many queues share an exchange.
             if !reached.exchanges.insert(name.clone()) {
                 continue;
             }

@@ -1,8 +1,8 @@
 //! Bounds the memory of exports, on a queue's node and on the node that serves the download.
 //!
-//! A page has at least one message, so its size is known only once it is read. Exports therefore take turns to read,
-//! and none begins while the pages that clients have not taken fill the account. It is exceeded by at most one page
-//! from each node.
+//! A page has at least one message, so its size is known only once it is read. Exports therefore read from a node one
+//! at a time, and no read begins while unsent pages fill the memory budget for exports. That budget is exceeded by at
+//! most one page from each node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,15 +18,17 @@ use crate::protocol::Cursor;
 use crate::protocol::answers::QueuePart;
 use crate::{Error, Reply, Request};
 
-/// Longer than a stalled download keeps its page, and shorter than an idle scan stays open.
+/// The longest wait for permission to read a page. It is longer than a stalled download keeps its page, and shorter
+/// than an idle scan stays open.
 const TURN_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 struct ExportLocks {
-    /// One for each node that is read from. With a single one, two nodes that read from each other would deadlock.
+    /// One lock for each node that is read from. With a single lock, two nodes that read from each other would
+    /// deadlock.
     reading: parking_lot::Mutex<BTreeMap<NodeId, Arc<Mutex<()>>>>,
-    /// Held by the first that waits for room. This lock is fair.
+    /// Held by the export that is first in line for room in the budget. The lock is fair.
     waiting: Mutex<()>,
 }
 

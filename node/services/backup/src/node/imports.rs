@@ -17,10 +17,12 @@ use super::Node;
 use crate::QueueName;
 use crate::protocol::answers::LastImport;
 
-/// Bounds the wait of a page that is sent before this node has noticed the loss of the majority.
+/// The timeout for storing a record. It limits the delay of a page when the metadata has lost its majority and this
+/// node has not noticed yet.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Locked while a page is published. The node finishes a page whose tool has gone, and a question must wait for that.
+/// A queue's import record, if the metadata could not store it. It is locked while a page is published, so that
+/// `LastImport` waits for a page that the node is still finishing for a killed tool.
 type Unstored = Arc<tokio::sync::Mutex<Option<ImportProgress>>>;
 
 #[derive(Default)]
@@ -31,7 +33,8 @@ impl Node {
         self.unstored_import(group).lock_owned().await
     }
 
-    /// Returns the record if the metadata has not taken it.
+    /// Stores an import's record in the metadata. If that is not possible, returns the record for the caller to keep in
+    /// memory.
     pub(super) async fn store_import(&self, queue: &QueueName, record: ImportProgress) -> Option<ImportProgress> {
         let record = ImportProgress { written_ms: warren_env::time::wall_ms(), ..record };
         let metadata = self.broker.metadata();
@@ -53,7 +56,8 @@ impl Node {
         let group = self.target(queue).await?.group;
         let unstored = self.lock_import(group).await;
         let stored = ImportProgress::get(&metadata.tree(), &queue.vhost, &queue.name)?;
-        // Another node may have stored a later one. Each record is true in itself, so a wrong clock hides no loss.
+        // Take the newer record, since another node may have stored one after ours. Both count only confirmed messages,
+        // so a wrong choice due to clock skew hides no loss.
         let imported = stored.into_iter().chain(*unstored).max_by_key(|record| record.written_ms);
         Ok(LastImport { imported })
     }
@@ -61,7 +65,7 @@ impl Node {
     fn unstored_import(&self, group: GroupId) -> Unstored {
         let imports = self.broker.service::<Imports>();
         let mut imports = imports.0.lock();
-        // Deleted queues make room before the table grows.
+        // Before the table grows, remove the entries of deleted queues.
         if imports.len() == imports.capacity() {
             imports.retain(|group, _| self.broker.metadata().has_queue(*group));
         }

@@ -14,7 +14,8 @@ use crate::protocol::answers::{Drains, Leased, Moves, Survey};
 use crate::protocol::{Operation, Suspension};
 use crate::{Error, QueueName, Request};
 
-/// Well below a hold's time, so that one silent peer does not let it lapse on the others.
+/// The timeout for sending a hold to one peer. It is well below a hold's lifetime, so that a silent peer cannot make
+/// the hold expire on the others.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Node {
@@ -28,7 +29,7 @@ impl Node {
             return;
         }
 
-        // A peer that is down has it with the first renewal after its return.
+        // Skip peers that are down. They get the hold with the first renewal after they return.
         for peer in self.broker.peers() {
             let node = NodeId::of_name(&peer.name);
             if node != self.broker.me() && self.is_up(node) {
@@ -39,7 +40,8 @@ impl Node {
     }
 
     pub(super) fn own_moves(&self) -> Moves {
-        // In this order, a message that leaves in between shows in both this reply and the next count.
+        // Read the count before `in_transit`, so that a message that leaves in between shows both in this reply and in
+        // the next count.
         let hold = self.broker.service::<MoveHold>();
         let count = hold.moves();
         let in_transit = hold.in_transit();
@@ -53,8 +55,9 @@ impl Node {
         }
     }
 
-    /// Has no counts if a node is too old to tell. One that does not answer is left out, so its moves show as a change
-    /// if it answers only one of a backup's two questions.
+    /// Gathers the counts of moves from all nodes. Returns no counts if a node is too old to report them. A node that
+    /// does not reply is left out, so if it replies to only one of a backup's two requests, its count looks like a
+    /// change.
     pub(super) async fn cluster_moves(&self) -> Moves {
         let mut total = self.own_moves();
         for Survey { own_moves: peer, .. } in self.survey_peers().await {
@@ -67,16 +70,18 @@ impl Node {
         total
     }
 
-    /// Whether a deleted queue still passes messages on. It has no name to lease or scan it by.
+    /// Finds deleted queues that still pass messages on. A backup must wait for them, because a deleted queue cannot be
+    /// leased or scanned.
     pub(super) async fn drains(&self) -> Drains {
         let view = self.broker.metadata().projections().load();
         let vhosts: Vec<String> = view.vhosts().map(|vhost| vhost.name.to_string()).collect();
 
-        // A node that has yet to apply a deletion counts as draining, and amid queue churn one always would.
+        // First wait for all nodes to apply this revision. A node that has not applied a deletion counts as draining,
+        // and with frequent deletions there would always be one.
         let nodes = view.nodes().map(|node| node.id).collect();
         let _ = self.broker.metadata().await_revision(nodes, view.applied(), HOLD_TIMEOUT).await;
         let report = self.broker.queue_hosts().find_drains(&view, &vhosts).await;
-        // A second survey tells the other nodes, since this one may be down at the next backup.
+        // Survey again to pass the result on to the other nodes, since this node may be down at the next backup.
         self.broker.queue_hosts().find_drains(&view, &vhosts).await;
 
         let queues = report.queues.into_iter().map(|(vhost, name)| QueueName { vhost, name }.to_string());

@@ -1,4 +1,5 @@
-//! Reads the marks of queues for a tool, and stores those that a repeated restore needs.
+//! Reads the marks of queues for a tool, and stores those that a repeated restore needs. Comparing two marks of a queue
+//! shows whether it was deleted, purged or restarted in between.
 
 use warren_broker::moves::queue_mark;
 use warren_management::Result;
@@ -24,7 +25,7 @@ impl Node {
         if let (Marking::Begin, Some(mark)) = (which, mark)
             && self.broker.feature_flags().has_warren_0_4()
         {
-            // A repeated run says so if it finds no mark.
+            // Only log a failure: a repeated restore warns if it finds no mark.
             if let Err(error) = metadata.write(mark.put(&queue.vhost, &queue.name, TOOL)).await {
                 tracing::warn!(%queue, %error, "failed to store queue mark");
             }

@@ -34,7 +34,8 @@ use crate::{Error, METHOD, QueueName, Reply, Request};
 
 pub use take::Take;
 
-/// Longer than a leader waits for its queue, so that its own error arrives.
+/// The timeout of a forwarded request. It is longer than the peer's own wait for its queue, so that the caller gets the
+/// peer's error.
 const PEER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running node, as one caller may use it.
@@ -44,7 +45,7 @@ pub struct Node {
     pub broker: Arc<Broker>,
     /// Who asks.
     pub actor: Actor,
-    /// The largest body that an import may have. A restore takes what the backed-up cluster took.
+    /// The largest body that an import may have. The limit does not apply to restores.
     pub max_message_size: usize,
 }
 
@@ -99,7 +100,8 @@ impl Node {
         Ok(self.broker.check_not_standby(&queue.vhost)?)
     }
 
-    /// Unlike an alarm, a quota is not waited out: nothing may be consuming what a restore or an import has put in.
+    /// Refuses a page if its virtual host has reached its quota. Tools wait for an alarm to end, but not for a quota,
+    /// since the filled queues may have no consumers.
     fn check_quota(&self, request: &Request) -> Result<()> {
         let vhost = match &request.operation {
             _ if request.page.is_empty() => return Ok(()),
@@ -129,12 +131,13 @@ impl Node {
                 self.actor.require_administrator()?;
                 self.broker.topology().check_read(user, &self.target(queue).await?.record())?;
             }
-            // A line can claim any `user_id`, exchange and history, as a put can.
+            // An import needs the same rights as a put, because a line can claim any `user_id`, exchange and history.
             Operation::Import { queue, .. } => {
                 Publisher::new(Arc::clone(&self.broker), Arc::clone(user), queue.vhost.as_str().into())
                     .route_put(&queue.name)?;
             }
-            // A user's requests come from a tool inside the node, which has only the cursors that it was given.
+            // These need no check: a user's requests come from a tool inside the node, which knows only the cursors
+            // that it was given.
             Operation::Read(_) | Operation::Close(_) | Operation::Log { .. } => {}
             _ => self.actor.require_administrator()?,
         }
@@ -180,7 +183,7 @@ impl Node {
             Operation::Records { vhost } => self.restore_records(decoded(page)?, vhost.as_deref()).await?,
             Operation::Log { action, subject, outcome, messages, vhost } => {
                 tracing::info!(actor = %self.actor, action, subject, outcome, messages, "copy of messages");
-                // Without the cause of a failure, which may quote a message.
+                // Leave the cause of a failure out of the history, since it may quote a message.
                 warren_management::history::Operation::new(&action, self.actor.name())
                     .with("vhost", vhost)
                     .with("name", subject)
@@ -205,7 +208,8 @@ impl Node {
         Ok(leader.filter(|node| self.is_up(*node)).ok_or(Error::NoLeader)?)
     }
 
-    /// A backup takes `NotFound` for a deletion, so a node that may be behind does not say it.
+    /// Looks up a queue, and catches up with the metadata leader before it returns `NotFound`. A backup takes that
+    /// error to mean that the queue was deleted.
     async fn target(&self, queue: &QueueName) -> Result<Arc<QueueTarget>> {
         if self.broker.metadata().queue_target(&queue.vhost, &queue.name).is_none() {
             self.fence().await?;

@@ -22,7 +22,7 @@ use crate::{Error, QueueName};
 
 /// An MQTT session's encoded flows when it has none: a packet identifier and three empty lists.
 const NO_FLOWS: [u8; 8] = [0; 8];
-/// Bytes of a write besides its record, at most: it repeats names of up to 255 bytes in its paths.
+/// An upper bound on a write's size without its record. The write's paths repeat names of up to 255 bytes.
 const WRITE_BYTES: usize = 2048;
 
 impl Node {
@@ -38,7 +38,7 @@ impl Node {
         })
     }
 
-    /// What a queue has of this backup, if its restore has begun.
+    /// How far this backup has been restored into the queue, if its restore has begun.
     pub(super) fn progress(&self, queue: &QueueName, backup: u64) -> Result<Option<RestoreProgress>> {
         let progress = RestoreProgress::get(&self.broker.metadata().tree(), &queue.vhost, &queue.name)?;
         Ok(progress.filter(|progress| progress.backup == backup))
@@ -82,7 +82,7 @@ impl Node {
         Ok(Notices { notices: summary.notices })
     }
 
-    /// Only classic queues are named by the server or transient.
+    /// Declares a server-named or transient queue unless it exists. Such a queue is always a classic queue.
     pub(super) async fn declare(&self, definition: &Value) -> Result<()> {
         let [vhost, name] = ["vhost", "name"].map(|field| definition[field].as_str().unwrap_or_default());
         if self.broker.metadata().queue_target(vhost, name).is_some() {
@@ -121,7 +121,8 @@ impl Node {
             if progress.is_some() || entry.file.pages == 0 && !entry.paused {
                 continue;
             }
-            // That of MQTT's delayed messages comes with no definition.
+            // Create a holding queue here if it is missing. The one for MQTT's delayed messages is not created by
+            // importing the definitions.
             let exchange =
                 entry.holds_for.as_ref().and_then(|name| self.broker.metadata().exchange(&queue.vhost, name));
             if let Some((exchange, hold)) = exchange.zip(Hold::of_queue(&queue.name, QueueKind::Quorum)) {
@@ -140,7 +141,8 @@ impl Node {
         Ok(Begun { starts })
     }
 
-    /// What the cluster has is newer than the backup, and stays.
+    /// Restores MQTT sessions and retained messages. Those that the cluster already has are newer than the backup, and
+    /// are kept.
     pub(super) async fn restore_records(&self, page: Page, only: Option<&str>) -> Result<()> {
         self.fence().await?;
         let tree = self.broker.metadata().tree();
@@ -150,8 +152,9 @@ impl Node {
             if !is_wanted(&session.vhost) || MqttSession::get(&tree, &session.vhost, &session.client_id)?.is_some() {
                 continue;
             }
-            // The client has gone on since the backup, so a stored packet identifier would make a new publish look like
-            // a duplicate. The old connection's number may be that of a client that runs now.
+            // Restore the session as disconnected and without flows. The client has kept running since the backup, so a
+            // stored packet identifier could make a new publish look like a duplicate. The old connection's number may
+            // now belong to another client.
             let session = MqttSession {
                 flows: NO_FLOWS.to_vec(),
                 incarnation: 0,
@@ -175,7 +178,7 @@ impl Node {
         self.write(writes).await
     }
 
-    /// Applies writes, each with the size of its record, in commands of many.
+    /// Applies writes in batches. Each write comes with the size of its record.
     pub(super) async fn write(&self, writes: Vec<(Write, usize)>) -> Result<()> {
         let item = |(index, (write, bytes))| Item { index, write, bytes: bytes + WRITE_BYTES };
         let items: Vec<Item> = writes.into_iter().enumerate().map(item).collect();

@@ -25,8 +25,8 @@ use crate::{Error, QueueName};
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
 const TICK: Duration = Duration::from_millis(100);
-/// Bytes of one request to the queue: about what one read of a client's socket yields. A quorum queue reads a whole log
-/// entry for each delivery from it.
+/// Bytes of one request to the queue: about what one read of a client's socket yields. Larger requests would slow down
+/// a quorum queue, which reads a whole log entry to deliver one of its messages.
 const REQUEST_BYTES: usize = 128 << 10;
 
 impl Node {
@@ -66,21 +66,23 @@ impl Node {
         let keeps_nothing = queue_config(&self.broker, target).message_ttl_ms == Some(0);
         let expires =
             |message: &&QueuedMessage| message.attributes.ttl_ms == Some(0) && target.kind != QueueKind::Stream;
-        // The queue's time to live starts only when a message is due.
+        // A queue TTL of 0 does not drop a delayed message yet, because the TTL starts when the message is due.
         let is_dropped = |item: &Item| keeps_nothing && item.due_at.is_none() && target.kind != QueueKind::Stream;
         let expired =
             messages.iter().zip(items).filter(|(message, item)| expires(message) || is_dropped(item)).count() as u64;
         let is_holding = target.record().holds_for().is_some();
         let revived = items.iter().filter(|item| item.state() == State::Dead && !is_holding).count() as u64;
 
-        // A page that cannot fit is not begun, so that the count of the imported messages is exact.
+        // Check that the whole page fits before publishing any of it, so that the count of imported messages stays
+        // exact.
         let mut overflowed: u64 = 0;
         if put != Put::BeyondLimit && !messages.is_empty() {
             let mut room = Room::of(&self.broker, target).await?;
             overflowed =
                 messages.iter().filter(|message| !expires(message) && !room.take(message.body.len())).count() as u64;
         }
-        // Such a queue takes the message that crosses its limit, so its export may have one more than fits.
+        // Allow one extra message: a quorum queue with `reject-publish` accepts the message that crosses its limit, so
+        // its export may have one more than fits.
         if target.kind == QueueKind::Quorum && queue_config(&self.broker, target).overflow == Overflow::RejectPublish {
             overflowed = overflowed.saturating_sub(1);
         }
@@ -163,7 +165,8 @@ impl Node {
             tokio::select! {
                 Some(SessionEvent::Queue(event)) = events.recv() => session.handle(event, &mut Vec::new()),
                 _ = ticks.tick() => session.tick(&mut Vec::new()),
-                // A session that is closed would go on resending, behind the back of the next attempt.
+                // Drop the session without closing it. A closing session keeps resending, which would race with the
+                // next attempt.
                 () = tokio::time::sleep_until(deadline) => return Err(Error::Unconfirmed),
             }
         }
@@ -176,7 +179,7 @@ impl Node {
     }
 }
 
-/// The entry in a `Publish` frame of the stream protocol, which a stream stores byte for byte.
+/// Wraps an entry in a `Publish` frame of the stream protocol, which a stream stores byte for byte.
 fn stream_entry(entry: &[u8], message: Option<&Message>) -> QueuedMessage {
     let filter = message.and_then(|message| message.header("x-stream-filter-value")?.as_long_str());
     let filter = filter.filter(|value| i16::try_from(value.len()).is_ok()).unwrap_or_default();

@@ -1,8 +1,9 @@
 //! Gives a queue each page of a backup once.
 //!
-//! The queue's leader publishes a page and then counts it in the metadata. A tool that is killed cannot come between
-//! the two, but a crash or a timeout can. The page is then *in doubt*: the next attempt looks at what the queue has got
-//! since the page began, and leaves that out. A stream needs no such look, since it knows a chunk by its offset.
+//! The queue's leader publishes a page and then counts it in the metadata. Killing the tool does not separate the two
+//! steps, but a node crash or a timeout can. The page is then *in doubt*: the next attempt scans the messages that the
+//! queue has received since the page began, and skips those. A stream needs no scan, since it recognises a chunk by its
+//! offset.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,10 +25,11 @@ use crate::protocol::answers::Published;
 use crate::protocol::{Operation, Put};
 use crate::{Error, QueueName, Request};
 
-/// Held during a put. In between it has the progress that this process wrote last, unless the next page is in doubt.
+/// Serialises the puts into one queue. It guards the progress that this process wrote last, which is `None` if the next
+/// page is in doubt.
 type PutLock = Arc<tokio::sync::Mutex<Option<RestoreProgress>>>;
 
-/// Beyond this number, the turns that nobody holds are forgotten.
+/// Once there are this many locks, the unused ones are removed.
 const MAX_PUT_LOCKS: usize = 1024;
 
 #[derive(Default)]
@@ -52,8 +54,8 @@ impl Node {
         let queue = &put.queue;
         let me = self.broker.me();
         let target = self.target(&put.queue).await?;
-        // A former leader may still be at this page. It is awaited before the turn is taken, or two could await each
-        // other.
+        // Wait for a former leader that may still be publishing this page. Do so before taking the lock, or two nodes
+        // could wait for each other.
         let former = self.progress(queue, put.backup)?.and_then(|progress| progress.node).map(NodeId);
         if let Some(node) = former.filter(|node| *node != me && self.is_up(*node)) {
             self.forward(node, Request::new(Operation::Await(queue.clone()), Bytes::new())).await?;
@@ -66,7 +68,8 @@ impl Node {
         if stored.pages >= end {
             return Ok(Published::default());
         }
-        // Another run divides the file in other places.
+        // The stored progress ends inside this request's pages, so another run is restoring the file with different
+        // batches.
         if stored.pages > put.number {
             return Err(Error::Superseded.into());
         }
@@ -87,14 +90,16 @@ impl Node {
         Ok(reply)
     }
 
-    /// The progress for a page that this node begins at the queue's present end.
+    /// Returns `progress` with this node as the writer of the next page, and the queue's next message id as that page's
+    /// start.
     async fn at_end(&self, target: &QueueTarget, progress: RestoreProgress) -> Result<RestoreProgress> {
         let id = tokio::time::timeout(QUEUE_TIMEOUT, self.broker.upcoming_message_id(target)).await;
         let (first_id, replicated) = id.ok().flatten().ok_or(Error::NoLeader)?;
         Ok(RestoreProgress { node: Some(self.broker.me().0), first_id, replicated, ..progress })
     }
 
-    /// Makes a page this node's, and returns those of its messages that the queue lacks.
+    /// Records this node as the writer of a page that may be in doubt, and returns the page's messages that the queue
+    /// lacks.
     async fn take_over(
         &self,
         target: &QueueTarget,
@@ -102,7 +107,9 @@ impl Node {
         mut items: Vec<Item>,
     ) -> Result<Vec<Item>> {
         let mut own = self.at_end(target, stored).await?;
-        // Ids of the other kind say nothing. A wrong match would lose a message, where no match only repeats it.
+        // Look for messages that have arrived only if the queue was not converted meanwhile, since the ids of
+        // replicated and unreplicated queues are not comparable. A wrong match would lose a message, while a missed
+        // match only duplicates it.
         if stored.node.is_some() && stored.replicated == own.replicated && stored.first_id < own.first_id {
             own.first_id = stored.first_id;
             let scan = self.scan_queue(target).await?;
@@ -140,7 +147,8 @@ impl Node {
     }
 }
 
-/// The items without those that the queue has from `first_id` on. Equal messages are counted.
+/// Removes the items that the queue already has from `first_id` on. Each message in the queue removes at most one equal
+/// item.
 #[allow(clippy::mutable_key_type, reason = "bytes are hashed by their content, which does not change")]
 fn missing(mut scan: Scan, first_id: u64, mut items: Vec<Item>) -> Result<Vec<Item>, Error> {
     let mut arrived: HashMap<Bytes, usize> = items.iter().map(|item| (item.content.clone(), 0)).collect();

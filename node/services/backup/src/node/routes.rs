@@ -17,7 +17,7 @@ impl Node {
             let missing = check_dead_letter_route(&broker, &target, &[], &[]).err()?;
             (needs_exchange || !matches!(missing, MissingRoute::NotSet)).then(|| (queue, missing.to_string()))
         };
-        // Each check may read all bindings of an exchange.
+        // Use a blocking thread, since each check may read all bindings of an exchange.
         let checked = warren_env::blocking::spawn(move || queues.into_iter().filter_map(check).collect::<Vec<_>>());
         Ok(CheckedRoutes { missing_routes: checked.await.map_err(NodeError::internal)? })
     }

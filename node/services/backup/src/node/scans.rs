@@ -27,12 +27,13 @@ use crate::protocol::answers::{CatalogPart, QueuePart};
 use crate::protocol::{Cursor, Purpose};
 use crate::{Error, QueueName, Reply};
 
-/// A scan keeps consumed messages on disk, so that of a tool that was killed must end.
+/// An idle scan is closed after this time. Its tool may have been killed, and an open scan keeps consumed messages on
+/// disk.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 struct Scans {
-    /// With the timer that closes each.
+    /// The idle scans by cursor id, each with the timer that closes it.
     idle: Mutex<HashMap<u64, (Open, AbortHandle)>>,
 }
 
@@ -45,7 +46,7 @@ enum Source {
     Catalog(catalog::Parts),
     Queue(Box<Scan>),
     Take(Box<Taking>),
-    /// With the stream's status at the scan's moment.
+    /// A stream's reader, and the stream's status when the scan was opened.
     Stream(Reader, Box<StreamReply>),
 }
 
@@ -64,7 +65,7 @@ impl Scans {
 
 impl Node {
     pub(super) async fn open_catalog(&self, scope: catalog::Scope) -> Result<Reply> {
-        // Without a majority, what this node knows is the best that can still be saved.
+        // Without a majority, read this node's metadata anyway and mark it as stale: nothing better can be saved.
         let is_current = self.broker.metadata().has_majority() && self.fence().await.is_ok();
         let charge = self.admit(Purpose::Backup)?;
         let parts = catalog::read(Arc::clone(&self.broker), scope)?;
@@ -87,7 +88,8 @@ impl Node {
         };
 
         let open = Open { source, charge };
-        // Retention does not wait for a stream's copy, so that begins at once.
+        // A stream has no `found` count, and gets its first page at once even with `only_open`, because its retention
+        // keeps deleting during a scan.
         if only_open && found > Some(0) {
             return Ok(Reply::new(QueuePart { found, cursor: Some(self.park(open)), ..QueuePart::default() }));
         }
@@ -132,13 +134,14 @@ impl Node {
         Ok(Source::Stream(Reader::new(router.streams(), target.group, first), Box::new(status)))
     }
 
-    /// Any reader of a queue may export it, and must not keep a backup out by doing so.
+    /// Charges a new scan to the memory budget. Only exports are refused when the budget for scans is spent, so that
+    /// ordinary users cannot block a backup by exporting.
     fn admit(&self, purpose: Purpose) -> Result<Charge> {
         let budget = self.broker.sessions().budget();
         budget.check_room("a copy of a queue")?;
         let memory = &budget.scans;
         match purpose {
-            // It has all queues open, and reads one page at a time.
+            // Charge nothing: a backup keeps all queues open, but reads only a few pages at a time.
             Purpose::Backup => Ok(memory.charge(0)),
             Purpose::Export if memory.is_spent() => Err(Error::Busy.into()),
             Purpose::Export => Ok(memory.charge(PAGE_BYTES)),
@@ -160,7 +163,7 @@ impl Node {
         Ok(Reply::with_page(QueuePart { cursor, found, ..part }, page))
     }
 
-    /// The same for the catalog, whose last part is empty.
+    /// Reads the next part of the catalog, and keeps the scan if it has more. The last part is empty.
     async fn advance_catalog(&self, mut parts: catalog::Parts, charge: Charge, stale: bool) -> Result<Reply> {
         let _page = self.broker.sessions().budget().forwarding.charge(PAGE_BYTES);
         let next = parts.recv().await.ok_or(Error::ScanLost)??;
@@ -220,7 +223,8 @@ async fn read_stream(
     }
     let has_more = reader.offset() < end;
     if !has_more {
-        // They come last, so that a restored stream never has an offset beyond its end.
+        // Stored offsets and sequences go into the last page, so that a restored stream never has an offset beyond its
+        // end.
         (page.offsets, page.sequences) = (std::mem::take(&mut status.offsets), std::mem::take(&mut status.sequences));
     }
     let part = QueuePart { messages, notices, ..QueuePart::default() };

@@ -2,7 +2,7 @@
 //!
 //! A *take* reads them where they are, so pauses, groups and delays are no obstacle, and deletes each once the tool
 //! reports that its copy is confirmed. Nothing keeps a consumer from getting a message in between. So while clients use
-//! the queue, a take leaves out what they could get, and the tool fetches that as they do.
+//! the queue, a take skips the messages that they could receive, and the tool fetches those as an ordinary client.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,16 +31,17 @@ use crate::protocol::answers::Taken;
 use crate::protocol::{Cursor, Operation};
 use crate::{Error, QueueName, Reply, Request};
 
-/// A message that its queue will pass on within this time stays, or both clusters might pass it on.
+/// A take skips a message that its queue will release or expire within this time, since both clusters might otherwise
+/// pass it on.
 const MARGIN_MS: u64 = 2_000;
 
 /// One step of a take.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Take {
-    /// That of the last reply. Without one, a take begins.
+    /// The cursor from the previous reply, or `None` to begin a take.
     pub(super) cursor: Option<Cursor>,
-    /// The positions in that reply of the messages to delete.
+    /// The positions in the previous reply of the messages to delete.
     moved: Vec<usize>,
     /// Messages to read, at most. With 0 the take ends.
     count: u16,
@@ -48,14 +49,15 @@ pub struct Take {
     shared: bool,
 }
 
-/// Which messages stay in the queue for long enough.
+/// Which messages a take may read: those that are expected to stay in the queue until the tool has moved them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reach {
-    /// All that no consumer holds.
+    /// All messages that no consumer holds.
     Waiting,
-    /// The delayed ones of an exchange, which have no order among each other.
+    /// The delayed messages of an exchange's holding queue, which need not keep their order.
     Delayed,
-    /// Delayed ones with nothing ahead of them, which might be of their group.
+    /// Only the delayed messages at the head of the queue. One further back could overtake an earlier message of its
+    /// message group.
     DelayedHead,
 }
 
@@ -79,7 +81,7 @@ impl Taking {
         let mut items = Vec::new();
         self.sent.clear();
         while items.len() < count {
-            // A reply has no more than one read's bytes.
+            // Read from the scan only while the reply is empty, which limits a reply to the size of one read.
             if self.unsent.is_empty() && items.is_empty() {
                 self.unsent = self.scan.read(PAGE_BYTES)?.into();
             }
@@ -120,7 +122,8 @@ impl Node {
                 "due_at": item.due_at,
             })
         };
-        // A node before 0.5.0 knows only whole node ids, and the next step may come through one.
+        // Shorten the node id only with `warren_0.5.0`. The next step may go through an older node, which needs the
+        // whole id.
         let bits = if self.broker.feature_flags().has_warren_0_5() { Cursor::EXACT_BITS } else { u64::MAX };
         let cursor = taken.cursor.map(|cursor| Cursor { node: cursor.node & bits, ..cursor });
         let mut shown = json!({"cursor": cursor, "deleted": taken.deleted, "left": taken.left, "shared": taken.shared});
@@ -171,7 +174,8 @@ impl Node {
             return Err(Error::NotOnPage.into());
         }
 
-        // If messages were gone, somebody else takes or purges, and the rest of the list is out of date as well.
+        // If some moved messages were already gone, another client consumes or purges the queue, so the rest of the
+        // scan is out of date too.
         let is_outdated = taken.deleted < take.moved.len() as u64;
         let stats = self.broker.queue_stats(&target, QUEUE_TIMEOUT).await?;
         let reach = reach(&target, &stats, take.shared || is_outdated);
@@ -189,7 +193,8 @@ impl Node {
         let read =
             move || taking.read(take.count.into(), reach).map(|items| (!items.is_empty()).then_some((items, taking)));
         if let Some((mut messages, taking)) = warren_env::blocking::spawn(read).await.map_err(NodeError::internal)?? {
-            // Without a time, the queue of an exchange would delay a message by its header again.
+            // Give each message of a holding queue a due time. Without one, the target would apply the delay header
+            // again.
             if target.record().holds_for().is_some() {
                 messages.iter_mut().for_each(|item| _ = item.due_at.get_or_insert_with(warren_env::time::wall_ms));
             }
@@ -204,7 +209,8 @@ impl Node {
         if self.broker.sessions().budget().scans.is_spent() {
             return Err(Error::Busy.into());
         }
-        // The cursor comes first: if the queue is converted in between, it refuses the scan's ids.
+        // Open the cursor before the scan, so that if the queue is converted in between, the cursor refuses the scan's
+        // ids.
         let cursor = self.broker.cursor(Arc::clone(target)).await.map_err(Error::from)?;
         let scan = self.scan_queue(target).await?;
         Ok(Box::new(Taking { group: target.group, cursor, scan, unsent: VecDeque::new(), sent: Vec::new() }))

@@ -12,7 +12,7 @@ use warren_metastore::records::{ImportProgress, QueueMark};
 use super::{Cursor, QueueName};
 use crate::format::manifest::QueueEntry;
 
-/// What the head of a reply may be.
+/// A type that can be sent as the JSON head of a reply.
 pub trait Answer: Serialize + DeserializeOwned {}
 
 impl Answer for Alarm {}
@@ -35,7 +35,7 @@ impl Answer for Taken {}
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Done {}
 
-/// Comes in place of the answer to any request with a page.
+/// Replaces the normal answer to a request with a page while a resource alarm is in effect.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Alarm {
@@ -49,9 +49,9 @@ pub struct Alarm {
 pub struct CatalogPart {
     /// Set while the scan has more.
     pub cursor: Option<Cursor>,
-    /// The catalog is from a node that may be behind. Only the first part tells.
+    /// The catalog is from a node that may be behind. It is set only in the first part.
     pub stale: bool,
-    /// The next piece of their JSON text.
+    /// The next piece of the definitions' JSON text.
     pub definitions: String,
     pub queues: Vec<QueueEntry>,
 }
@@ -62,7 +62,7 @@ pub struct CatalogPart {
 pub struct QueuePart {
     /// Set while the scan has more.
     pub cursor: Option<Cursor>,
-    /// All messages of the queue. Only the first part tells, and not for a stream.
+    /// The queue's total number of messages. It is set only in the first part, and never for a stream.
     pub found: Option<u64>,
     /// The messages in the page.
     pub messages: u64,
@@ -77,7 +77,7 @@ pub struct Survey {
     pub vhosts: Vec<String>,
     /// Whether `warren_0.4.0` is enabled.
     pub has_warren_0_4: bool,
-    /// Those of the answering node alone.
+    /// The moves on the answering node alone.
     #[serde(flatten)]
     pub own_moves: Moves,
 }
@@ -86,11 +86,13 @@ pub struct Survey {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Moves {
-    /// How often shovels and jobs have moved messages, for each node on which they have. Warren 0.3 cannot tell.
+    /// By node, how often shovels and jobs have moved messages. Nodes without moves are left out. `None` from Warren
+    /// 0.3.
     pub moves: Option<BTreeMap<String, u64>>,
     /// The messages that shovels and links have acknowledged at their sources, and whose copies are unconfirmed.
     pub in_transit: usize,
-    /// The names of those shovels and links. Warren 0.4 tells neither them nor `latest_movers`.
+    /// The names of the shovels and links with messages in transit. Warren 0.4 reports neither these nor
+    /// `latest_movers`.
     pub carriers: Vec<String>,
     /// By node, the name of the shovel, link or job that has made the last of its `moves`.
     pub latest_movers: BTreeMap<String, String>,
@@ -132,12 +134,12 @@ pub struct Begun {
     pub starts: Vec<Start>,
 }
 
-/// Where a queue's restore goes on.
+/// Where the restore of a queue resumes.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Start {
-    /// The pages that it was given before.
+    /// The number of pages that earlier runs have restored.
     pub pages: u64,
-    /// The messages that it has now, if it was given any.
+    /// The queue's current number of messages, if earlier runs have restored any.
     pub depth: Option<u64>,
 }
 
@@ -146,11 +148,11 @@ pub struct Start {
 #[serde(default)]
 pub struct Published {
     pub messages: u64,
-    /// Those of them whose time to live was over.
+    /// The published messages whose time to live had already ended.
     pub expired: u64,
-    /// Those that were on their way to a dead-letter exchange, and are ready again.
+    /// The messages that were on their way to a dead-letter exchange, and are ready again.
     pub revived: u64,
-    /// Those for which the queue had no room.
+    /// The messages for which the queue had no room.
     pub overflowed: u64,
 }
 

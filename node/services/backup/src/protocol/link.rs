@@ -19,7 +19,7 @@ use crate::{Progress, Result};
 const ATTEMPTS: usize = 3;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A tool's way to a node.
+/// A tool's connection to a node.
 pub trait Link: Sync {
     /// Blocks until the node has replied.
     fn call(&self, request: Request) -> Result<Reply, NodeError>;
@@ -77,7 +77,7 @@ impl dyn Link + '_ {
         self.ask(Operation::LastImport(queue.clone()))
     }
 
-    /// `None` if none is stored, or the release of a node has no marks.
+    /// Asks for a queue's mark. Returns `None` if the requested mark is not stored, or the node's release has no marks.
     pub(crate) fn mark(&self, queue: &QueueName, which: Marking) -> Result<Option<QueueMark>> {
         let admission = Admission::default();
         let Marked { mark } =
@@ -157,7 +157,7 @@ impl dyn Link + '_ {
         }
     }
 
-    /// Does `work` between two lines in the node's log.
+    /// Runs `work`, and has the node log its start and its outcome.
     pub(crate) fn logged(
         &self,
         action: &str,
@@ -168,7 +168,7 @@ impl dyn Link + '_ {
         self.logged_in(None, action, subject, progress, work)
     }
 
-    /// The same for work that may be limited to one virtual host, under which the history then lists it.
+    /// Like `logged`, but the node's history lists the entries under `vhost`, if one is given.
     pub(crate) fn logged_in(
         &self,
         vhost: Option<&str>,
@@ -190,13 +190,13 @@ impl dyn Link + '_ {
         log("started".to_owned(), 0)?;
         let result = work();
         let outcome = result.as_ref().map_or_else(|error| format!("failed: {error}"), |()| "finished".to_owned());
-        // The work counts even if the node has gone since.
+        // Ignore a failure to log: the work's result stands even if the node has stopped since.
         let _ = log(outcome, progress.status().messages);
         result
     }
 }
 
-/// Repeats a step that is safe to repeat while it fails for a reason that may pass.
+/// Runs an idempotent step, and retries it after transient errors.
 pub fn retry<T>(mut step: impl FnMut() -> Result<T>) -> Result<T> {
     for _ in 1..ATTEMPTS {
         match step() {

@@ -57,7 +57,8 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// The bits of the numbers in a take's cursor. Clients send it back as JSON, and JavaScript rounds larger integers.
+    /// A mask that limits the numbers in a take's cursor to 53 bits. Clients send the cursor back as JSON, and
+    /// JavaScript rounds larger integers.
     pub const EXACT_BITS: u64 = (1 << 53) - 1;
 }
 
@@ -72,7 +73,8 @@ pub enum Purpose {
 pub struct Admission {
     pub restart_ttl: bool,
     pub allow_overflow: bool,
-    /// Set if the queue is to become a copy of another one. It takes all messages unless its limits are lower.
+    /// The limits of the original queue, if the target is to become its copy. The target then accepts all messages,
+    /// unless its own limits are lower.
     pub source_limits: Option<SourceLimits>,
 }
 
@@ -80,11 +82,11 @@ pub struct Admission {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum SourceLimits {
     Effective(Limits),
-    /// Those of its arguments, which are all that a backup of Warren 0.3 tells.
+    /// The limits in the queue's arguments. A backup of Warren 0.3 records no effective limits.
     Declared(Limits),
 }
 
-/// What all nodes are to leave undone for a while.
+/// The activity that a hold suspends on all nodes.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum Suspension {
     /// Shovels and jobs remove nothing from their sources, for the backup with this id.
@@ -99,7 +101,7 @@ pub struct Put {
     pub queue: QueueName,
     pub backup: u64,
     pub number: u64,
-    /// Further pages that are joined to it. Needs `warren_0.4.0`.
+    /// The number of following pages that are sent in the same request. Needs `warren_0.4.0`.
     #[serde(default)]
     pub joined: u64,
     pub admission: Admission,
@@ -113,7 +115,7 @@ pub enum Operation {
     Scan {
         queue: QueueName,
         purpose: Purpose,
-        /// The reply need not have a page. Warren 0.3 sends one anyway.
+        /// Asks only to open the scan, without reading its first page. Warren 0.3 sends the page anyway.
         #[serde(default)]
         only_open: bool,
     },
@@ -130,7 +132,7 @@ pub enum Operation {
         append: bool,
         again: bool,
     },
-    /// Imports the definitions that stand in place of the page.
+    /// Imports definitions, which the request carries instead of a page.
     Define,
     /// Declares a queue that only the broker may declare, from its definition.
     Declare(Value),
@@ -140,7 +142,7 @@ pub enum Operation {
         again: bool,
         queues: Vec<QueueEntry>,
     },
-    /// Gives a queue a page unless it has it.
+    /// Publishes a page of a backup into a queue, unless that page was already restored.
     Put(Put),
     /// Returns once this node has no `Put` under way for the queue.
     Await(QueueName),
@@ -153,7 +155,8 @@ pub enum Operation {
         admission: Admission,
         /// What to record once the queue has confirmed this page. Warren 0.3 neither sends nor reads it.
         record: Option<Box<ImportProgress>>,
-        /// Asks only for the queue's mark. Warren 0.3 takes this for an empty page, and tells nothing.
+        /// Asks only for the queue's mark. Warren 0.3 treats the request as the import of an empty page, and returns no
+        /// mark.
         mark: Option<Marking>,
     },
     /// Asks how far the latest import into the queue has come. It is never forwarded.
@@ -161,7 +164,7 @@ pub enum Operation {
     /// Asks which of the queues' dead letters would have no route. It is never forwarded, and Warren 0.3 refuses it.
     CheckRoutes {
         queues: Vec<QueueName>,
-        /// Whether a queue without a dead-letter exchange is among them.
+        /// Whether to also report queues that have no dead-letter exchange at all.
         needs_exchange: bool,
     },
     /// Has the node log a tool's start or end.
@@ -187,7 +190,8 @@ pub enum Operation {
         hold: Suspension,
         ttl_ms: u32,
     },
-    /// The same for the lease under which a queue keeps what it passes on.
+    /// Begins or renews the lease under which a queue keeps the messages that it passes on, or ends it with a `ttl_ms`
+    /// of 0.
     Lease {
         queue: QueueName,
         backup: u64,
@@ -202,9 +206,9 @@ pub enum Operation {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum Marking {
     Current,
-    /// The current one, which the cluster stores for a repeated restore.
+    /// The current mark, which the cluster also stores for a repeated restore.
     Begin,
-    /// The stored one.
+    /// The mark that an earlier `Begin` stored.
     Earlier,
 }
 
@@ -214,7 +218,7 @@ pub struct Request {
     pub(crate) operation: Operation,
     /// The name that the tool expects the node to have.
     pub node: Option<String>,
-    /// Another node took this one for the right one, so the request goes no further.
+    /// The request was forwarded by another node, and must not be forwarded again.
     pub(crate) forwarded: bool,
     #[serde(skip)]
     pub(crate) page: Bytes,
@@ -226,7 +230,7 @@ pub struct Reply {
     /// One of the [`answers`], as JSON.
     head: Bytes,
     pub(crate) page: Bytes,
-    /// Counts the page of an export for as long as the reply or its encoding lives.
+    /// Charges an export's page to the memory budget for as long as the reply or its encoding lives.
     pub(crate) charge: Option<Arc<Charge>>,
 }
 
@@ -261,7 +265,7 @@ impl Request {
         join(&serde_json::to_vec(self).unwrap_or_default(), &self.page)
     }
 
-    /// The other way.
+    /// Decodes the payload of a call of [`METHOD`].
     pub fn decode(bytes: &Bytes) -> Result<Self, NodeError> {
         let (head, page) = split(bytes);
         Ok(Request { page, ..serde_json::from_slice(&head).map_err(NodeError::internal)? })

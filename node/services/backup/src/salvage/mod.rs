@@ -82,7 +82,8 @@ fn named(queue: &Queue) -> (GroupId, QueueName) {
 }
 
 impl Salvage<'_> {
-    /// Makes `--queue` mean one queue, since its lines are imported into one.
+    /// Chooses one virtual host if `--queue` is given without `--vhost`. Queues of the same name must not be mixed,
+    /// since the output is imported into one queue.
     fn choose_vhost(&mut self, queues: Vec<QueueName>) -> Result<()> {
         let (Some(name), None) = (&self.options.queue, &self.options.vhost) else { return Ok(()) };
         let mut vhosts: Vec<String> =
@@ -191,7 +192,7 @@ impl Salvage<'_> {
             }
             let mut lost = 0;
             let read = store.take(group, |entry, content| {
-                // The files do not say which messages consumers held.
+                // Write the state as unknown, because the files do not say which messages consumers held.
                 let item = content.map(|content| Item::new(&entry.listed(Standing::Ready), content, identity));
                 self.write(item.map(|item| Item { state: State::Unknown.into(), ..item }), &mut lost)
             });
@@ -215,7 +216,7 @@ impl Salvage<'_> {
         item.map_or(Ok(()), |item| self.lines.write(Line::of(&item)))
     }
 
-    /// Makes it the queue of the following lines, and returns whether they are wanted.
+    /// Sets the queue of the following lines, and returns whether the options select it.
     fn select(&mut self, queue: QueueName) -> bool {
         let matches = |wanted: &Option<String>, name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
         self.lines.queue = queue;
@@ -231,7 +232,8 @@ impl Salvage<'_> {
         self.lines.queue.name.escape_debug()
     }
 
-    /// A file that cannot be read costs only its own messages.
+    /// Turns a read error into a warning, so that the other files are still salvaged. Output errors and cancellation
+    /// are returned.
     fn go_on(&self, read: Result<()>) -> Result<()> {
         match read {
             Ok(()) | Err(Error::Output(_) | Error::Cancelled) => return read,

@@ -54,7 +54,7 @@ pub fn metadata(logs: &Logs) -> Option<Tree> {
         Some(state) => Migration::restore(state).ok()?,
         None => (Migration::default(), Machine::new()),
     };
-    // The names up to an unreadable entry are better than none.
+    // Ignore a replay that stops at an unreadable entry: the queue names up to there are still useful.
     replay(logs, GroupId::METADATA, &start, &mut |entry, batch, version| {
         for (position, command) in batch.iter().enumerate() {
             let meta = machine::Meta {
@@ -78,7 +78,7 @@ pub fn queues_of(tree: &Tree) -> Option<Vec<records::Queue>> {
     Some(queues.map(|queue| queue.record).collect())
 }
 
-/// A stream's messages are read from its segment files instead.
+/// Whether the log belongs to a stream, whose messages are read from its segment files and not from its log.
 pub fn is_stream(logs: &Logs, group: GroupId) -> bool {
     let arguments = logs.init(group).and_then(|init| FieldTable::decode_bare(&init).ok()).unwrap_or_default();
     arguments.get("x-queue-type").and_then(FieldValue::as_str) == Some(QueueKind::Stream.name())
@@ -140,6 +140,7 @@ pub fn published(logs: &Logs, group: GroupId) -> impl Iterator<Item = Item> {
         state: State::Unknown.into(),
         ..Item::default()
     });
-    // Without its member's record a stream's log looks like a queue's, and some of its commands like publishes.
+    // Drop items that are not valid messages. If its member record is lost, a stream's log is taken for a queue's, and
+    // some of its commands look like publishes.
     items.filter(|item| crate::format::line::message(item).is_some())
 }

@@ -23,7 +23,8 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// A node's quarantine has older copies of its messages, so it is read only if the path leads into it.
+    /// Finds the files at a path. A node's quarantine has older copies of its messages, so it is read only if the path
+    /// leads into it.
     pub fn find(given: &Path) -> Result<Self> {
         let mut path = given.canonicalize().map_err(at(given))?;
         let nodes: Vec<PathBuf> =
@@ -79,7 +80,7 @@ fn group(name: &str) -> Option<GroupId> {
     name.parse().ok().map(GroupId)
 }
 
-/// Sorted, which is the order of segments. A file has none.
+/// The entries of a directory, sorted by name, which puts segments in order. Empty if the path is not a directory.
 fn children(path: &Path) -> Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(Vec::new());
