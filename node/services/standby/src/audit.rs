@@ -1,4 +1,4 @@
-//! What a primary's history says of the calls that it serves.
+//! Records the calls that a primary serves in its history.
 
 use warren_broker::Broker;
 use warren_broker::events::{UNKNOWN_USER, acting_user};

@@ -1,8 +1,9 @@
-//! Decides up to which time a standby lacks nothing.
+//! Decides up to which time a standby has all of the primary's messages.
 //!
-//! A *checkpoint* is a reading of the primary's metadata at which no deleted queue had letters left. Each message was
-//! then in one of its queues. Once all their copies have passed it, its time becomes the *complete time*: each copy has
-//! had those messages, and keeps what has left it for other queues since.
+//! A *checkpoint* is a reading of the primary's metadata at which no deleted queue still had dead letters to pass on.
+//! Each message was then in one of the queues in that reading. Once the copies of all these queues have caught up with
+//! the checkpoint, its time becomes the *complete time*: each copy has received those messages, and retains the ones
+//! that have moved to other queues since.
 //!
 //! The queues and routes that existed at the complete time may hold the only trace of a message. A later deletion of
 //! any of them is therefore deferred, and applied with the next checkpoint that is reached.
@@ -52,19 +53,22 @@ impl Checkpoint {
 
         let mut state = CheckpointState::Reached;
         for queue in queues {
-            // A transfer has skipped departures since the reading.
+            // The checkpoint cannot be reached if this copy has since caught up by a state transfer that skipped
+            // messages which left for other queues.
             if queue.fallback_ms.is_some_and(|until_ms| until_ms >= self.requested_ms) {
                 return CheckpointState::Missed;
             }
 
-            // A copy without a leader does not say whether it has skipped any.
+            // Count a copy as caught up only if it has a leader. Without one, it does not report whether a transfer has
+            // skipped messages.
             if queue.state != CopyState::NoLocalLeader && queue.as_of_ms > self.due_ms[&queue.group] {
                 continue;
             }
             state = CheckpointState::Pending;
 
-            // The copy of a deleted queue gets no further. Its targets pass the deletion in its place, or a steady flow
-            // of short-lived queues would stop the complete time.
+            // The copy of a deleted queue never catches up. Wait instead for the queues that received its dead letters
+            // to reach the time of the deletion. Otherwise a steady flow of short-lived queues would stop the complete
+            // time.
             let targets = match deleted.outflows.get(&queue.group) {
                 None | Some(Some(Outflow { is_pending: true, .. })) => continue,
                 Some(Some(outflow)) => outflow.targets.iter().copied().map(GroupId),

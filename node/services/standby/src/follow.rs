@@ -43,7 +43,8 @@ pub async fn follow(broker: &Broker, actor: &Actor, wanted: Follow) -> Result<Ve
     if primary.role() != StandbyRole::Promoted {
         return Err(Error::Chained);
     }
-    // The command that ends a drill, typed on the wrong side, would replace production with the rehearsal.
+    // Refuse to follow a cluster that is in a drill. `follow` also ends a drill, and if run on the wrong cluster it
+    // would replace production data with the drill's.
     if primary.is_drill {
         return Err(Error::PrimaryInDrill);
     }
@@ -86,8 +87,8 @@ fn begin(broker: &Broker, standby: &mut Standby, wanted: &Follow, primary: &Desc
         StandbyRole::Following | StandbyRole::Yielding | StandbyRole::Promoted => {}
     }
 
-    // Only a promotion turns copies back into queues, so no virtual host can be dropped here. Neither can one of a
-    // drill, whose links would start.
+    // Refuse to leave out a virtual host that is already followed, since only a promotion turns its copies back into
+    // queues. A drill's virtual hosts must stay too, or their shovels and links would start.
     let view = broker.metadata().projections().load();
     let claimed = Standby::vhosts(view.tree());
     let mut drilled = StandbyDrill::get(view.tree())?.unwrap_or_default().vhosts;
@@ -113,7 +114,8 @@ fn begin(broker: &Broker, standby: &mut Standby, wanted: &Follow, primary: &Desc
             } else if has_own_data(&view, vhost) {
                 return Err(Error::OwnData { vhost: vhost.clone() });
             } else {
-                // A client may declare one before the claim is applied.
+                // Check again within the write that the virtual host has no queues, since a client may declare one
+                // before the claim is applied.
                 ops.push(Claim::require_no_queues(vhost));
             }
         }

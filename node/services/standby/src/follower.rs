@@ -113,7 +113,8 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
 
 impl Follower<'_> {
     async fn round(&mut self) -> Result {
-        // The primary's publishers know nothing of this cluster's alarms, and would fill its disks or its memory.
+        // Stop copying during an alarm. The primary's publishers know nothing of this cluster's alarms, and would fill
+        // its disks or its memory.
         if self.broker.alarms().now().contains(Resource::Disk) {
             return Err(Error::DiskAlarm);
         }
@@ -122,14 +123,15 @@ impl Follower<'_> {
         }
 
         let standby = state::read(self.broker)?;
-        // Both calls carry the revision and the heartbeat, so that a primary that was set back changes nothing here.
+        // Both calls carry the revision and the heartbeat, so that a primary that was restored to an older state is
+        // detected before it changes anything here.
         let revision = standby.revision.max(self.image.revision().unwrap_or_default());
         self.metadata_link.revision = revision;
         self.queue_link.revision = revision;
         self.queue_link.raise_heartbeat(self.metadata_link.heartbeat_ms().max(standby.heartbeat_ms));
         self.metadata_link.raise_heartbeat(self.queue_link.heartbeat_ms());
 
-        // An earlier leader has reached that time.
+        // Adopt the stored complete time if an earlier metadata leader got further than this follower.
         if standby.complete_ms > self.complete_ms {
             self.set_complete(standby.complete_ms);
         }
@@ -154,7 +156,8 @@ impl Follower<'_> {
             self.copier.round(&self.queue_link, &groups, self.complete_ms, standby.complete_ms),
         )
         .await;
-        // The primary's clients wait for the end of a planned promotion.
+        // No round counts as quiet during a planned promotion. Polling must not slow down while the primary's clients
+        // wait for it to end.
         let is_quiet = standby.switchover.is_none()
             && progress.as_ref().is_ok_and(|progress| progress.copied_bytes == 0)
             && reading.as_ref().is_ok_and(|(reading, _)| reading.rows.is_empty());
@@ -262,7 +265,8 @@ impl Follower<'_> {
 
     /// Makes the local metadata equal to the image, except for what the returned plan defers.
     async fn apply(&mut self) -> Result<Plan> {
-        // What is younger goes at once, so deleted queues do not pile up while the complete time stands still.
+        // Defer only the deletion of objects that existed at this revision. Newer ones are deleted at once, so that
+        // they do not pile up while the complete time stands still.
         let revision = self.checkpoint.as_ref().map(|checkpoint| checkpoint.revision).or(self.complete_revision);
         let needed_until = revision.unwrap_or(Reference(u64::MAX));
 
@@ -286,7 +290,8 @@ impl Follower<'_> {
                     return Err(Error::Superseded);
                 }
                 standby.revision = revision;
-                // Deferred commands count on this time. The lag is its distance from the measurement.
+                // Store the complete time in the same write, because deferred commands rely on it. Update `measured_ms`
+                // too, since the lag is the difference between the two.
                 standby.complete_ms = complete_ms;
                 standby.measured_ms = clock::now_ms();
                 Ok(ops.clone())

@@ -1,7 +1,8 @@
-//! Shows a standby that its primary was set back, for example to a snapshot of its disks.
+//! Lets a standby detect that its primary was restored to an older state, for example from a snapshot of its disks.
 //!
-//! The primary stores when it last served each standby, and the standby sends the latest such time with each call. Only
-//! a call that passes this check renews it. A restored primary therefore stays behind, whatever else it does meanwhile.
+//! The primary stores when it last served each standby, and the standby sends the latest such time with each call. The
+//! primary refuses a call with a later time than it has stored, and only an accepted call renews the stored time. A
+//! restored primary therefore stays behind, whatever else it does meanwhile.
 
 use std::time::Duration;
 
@@ -27,9 +28,10 @@ pub async fn beat(broker: &Broker, standby: u64) {
         return;
     }
 
-    // Neither a clock that steps back nor a late write may lower it, which would halt the standby.
+    // Always raise the heartbeat, and write it by compare-and-set. If a clock step or a late write lowered it, the
+    // standby would halt.
     let next = StandbyHeartbeat { at_ms: now_ms.max(last_ms + 1) };
     let write = next.replace(standby, last.map(|last| last.mod_revision));
-    // The next one makes up for a failure.
+    // Ignore a failed write, since the next call tries again.
     let _ = broker.metadata().write_within(write, Duration::from_millis(INTERVAL_MS)).await;
 }

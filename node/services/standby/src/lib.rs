@@ -4,13 +4,12 @@
 //! and [`promote_planned`] change its role, and the [`Service`] on the metadata leader does what the role asks for.
 //! After a crash, the next leader therefore goes on from the record.
 //!
-//! | role | work | ends with |
-//! |---|---|---|
-//! | following | copies metadata, and has the queue host copy the queues | promoting |
-//! | promoting | turns the copies into queues that serve | promoted |
-//! | yielding | the primary's part of a planned promotion: stops, and awaits the outcome | following, or promoting |
+//! | role | work | ends with | |---|---|---| | following | copies metadata, and has the queue host copy the queues |
+//! promoting | | promoting | turns the copies into queues that serve | promoted | | yielding | the primary's part of a
+//! planned promotion: stops, and awaits the outcome | following, or promoting |
 //!
-//! A standby calls its primary over a [`Link`], which ends in [`serve`]. The primary stores nothing about it.
+//! A standby calls its primary over a [`Link`], which ends in [`serve`]. The primary needs no configuration for its
+//! standbys.
 
 mod audit;
 mod checkpoint;

@@ -1,8 +1,8 @@
-//! Keeps apart what two clusters share and what each has of its own, also when they swap their roles.
+//! Distinguishes the objects that two clusters share from those that belong to only one, also after they swap roles.
 //!
-//! Claims tell the two apart while a cluster follows, but end with its promotion, and a former primary has none. A
-//! promotion therefore stores a [`StandbyOrigin`]. By it, the new primary keeps its own objects to itself, and the next
-//! standby finds the shared ones that were deleted while neither followed.
+//! While a cluster follows, it has a *claim* record for each shared object. Claims end with the promotion, and a former
+//! primary has none, so a promotion stores a [`StandbyOrigin`]. The new primary uses it to leave its own objects out of
+//! exports. The next standby uses it to find shared objects that were deleted while neither cluster followed.
 
 use warren_broker::definitions::export::IMPORTED_HASH;
 use warren_metastore::projections::View;
@@ -28,7 +28,7 @@ pub fn at_promotion(view: &View, standby: &Standby) -> Result<StandbyOrigin> {
 
     Ok(StandbyOrigin {
         cluster: standby.cluster,
-        // What a first copy had yet to bring must not look deleted.
+        // Store 0 if the first copy was incomplete, so that objects that were never copied are not taken for deleted.
         primary_revision: if standby.complete_ms > 0 { standby.revision } else { 0 },
         own_revision: view.applied().0,
         followed_vhosts: Standby::vhosts(tree),

@@ -36,7 +36,8 @@ async fn handle(broker: &Arc<Broker>, request: Bytes) -> Result<Reply> {
     }
     state::check_supported(broker)?;
 
-    // Queues serve without a metadata majority, so they are copied without one too.
+    // Skip the metadata fence for queue reads unless this node seems behind. Queues serve without a metadata majority,
+    // so copying them must not need one.
     let is_behind = || -> Result<bool> {
         let revision = broker.metadata().projections().peek().applied().0;
         Ok(revision < request.revision || heartbeat::last_ms(broker, request.caller)? < request.heartbeat_ms)
@@ -68,7 +69,8 @@ async fn dispatch(broker: &Arc<Broker>, call: Call, caller: u64) -> Result<Bytes
         Call::ReadQueues(request) => {
             let may_rest = broker.feature_flags().has_warren_0_5();
             let updates = broker.queue_hosts().serve_standby(request, may_rest).await?;
-            // It comes second, so that a disk image with this heartbeat also has these messages.
+            // Write the heartbeat after reading the queues, so that a disk snapshot with this heartbeat also has these
+            // messages.
             heartbeat::beat(broker, caller).await;
             Ok(updates)
         }

@@ -65,7 +65,8 @@ pub async fn promote(broker: &Broker, actor: &Actor, force: bool) -> Result<Prom
             StandbyRole::Following if standby.complete_ms == 0 && !force => return Err(Error::Incomplete),
             StandbyRole::Yielding if !force => return Err(Error::Yielding),
             StandbyRole::Following | StandbyRole::Yielding => {
-                // A primary that yields must not take this for its planned promotion, and give up what it alone has.
+                // Clear the switchover. Otherwise a yielding primary would take this for its planned promotion, and
+                // discard data that was not copied yet.
                 standby.switchover = None;
                 commit(standby);
             }
@@ -101,7 +102,8 @@ pub async fn promote_for_drill(broker: &Broker, actor: &Actor, force: bool) -> R
             StandbyRole::Following if standby.switchover.is_some() => Err(Error::Busy),
             StandbyRole::Following if standby.complete_ms == 0 && !force => Err(Error::Incomplete),
             StandbyRole::Following => {
-                // One command stores both, so no crash can open the virtual hosts without the mark.
+                // Store the promotion and the drill record in one command, so that a crash cannot turn the drill into a
+                // real promotion.
                 commit(standby);
                 Ok(vec![StandbyDrill { vhosts: Standby::vhosts(&tree) }.put()])
             }
@@ -160,7 +162,7 @@ pub(crate) async fn await_completion(broker: &Broker, committed: &Standby, vhost
     }
     warnings.extend(interim_names_warning(broker));
 
-    // A primary that takes its own queues back has kept their messages.
+    // Skip these warnings for a primary that resumes after yielding, since it has kept all its messages.
     if committed.revision > 0 || committed.complete_ms > 0 {
         warnings.extend(uncovered_queues_warning(broker, vhosts)?);
         let others = enumerate(&committed.other_vhosts);
@@ -172,7 +174,7 @@ pub(crate) async fn await_completion(broker: &Broker, committed: &Standby, vhost
 /// Names the queues that were promoted without their messages.
 fn uncovered_queues_warning(broker: &Broker, vhosts: &[String]) -> Result<Option<String>> {
     let view = broker.metadata().projections().load();
-    // The command may be repeated after clients have declared others.
+    // Leave out queues that were declared after the promotion, since the command may be repeated later.
     let origin = StandbyOrigin::get(view.tree())?;
     let promoted_revision = if origin.own_revision > 0 { origin.own_revision } else { u64::MAX };
 
@@ -203,13 +205,15 @@ fn interim_names_warning(broker: &Broker) -> Option<String> {
 /// Promotes every queue, and only then opens the virtual hosts. It may be repeated.
 pub(crate) async fn complete(broker: &Broker, began: &Standby) -> Result {
     let groups = state::groups(broker);
-    // A primary that takes its own queues back has no complete time, and lacks nothing.
+    // A primary that resumes after yielding has no complete time. It lacks no messages, so its promotion does not count
+    // as unplanned.
     let is_unplanned = began.switchover.is_none() && began.complete_ms > 0;
     broker.queue_hosts().promote_queues(&groups, began.epoch, began.complete_ms, is_unplanned).await?;
 
-    // The credentials go. The switchover stays, since the old primary may ask for its outcome at any later time.
+    // Remove the primary's credentials. Keep the switchover, since the old primary may ask for its outcome at any later
+    // time.
     state::advance(broker, began, &|standby| {
-        // A primary that takes its own queues back has copied nothing, and keeps the origin that it had.
+        // A primary that resumes after yielding has copied nothing, and keeps the origin that it had.
         let mut ops = vec![Standby::clear()];
         if standby.revision > 0 && broker.feature_flags().has_warren_0_5() {
             ops.push(origin::at_promotion(&broker.metadata().projections().load(), standby)?.put());

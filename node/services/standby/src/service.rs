@@ -50,7 +50,7 @@ async fn run(broker: Arc<Broker>) {
         upkeep(&broker);
         match assignment(&broker) {
             None => tokio::time::sleep(IDLE_INTERVAL).await,
-            // Cancelling matters: a promotion must not wait for a call to a primary that is gone.
+            // Cancel the work when it is superseded: a promotion must not wait for a call to a primary that is gone.
             Some(began) => tokio::select! {
                 biased;
                 () = superseded(&broker, &began) => {}
@@ -87,7 +87,7 @@ async fn coordinate(broker: &Arc<Broker>, began: &Standby) {
     let Err(error) = outcome else { return };
 
     let text = Some(error.to_string());
-    // The attempt may have cleared the error that it began with.
+    // Compare with the stored error and not with `began`, because the attempt may have cleared it.
     let is_stored = state::read(broker).is_ok_and(|standby| standby.error == text);
     if !is_stored && !matches!(error, Error::Superseded) {
         tracing::warn!(role = ?began.role(), %error, "standby cannot proceed, will retry");

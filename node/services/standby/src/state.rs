@@ -34,7 +34,7 @@ pub async fn fence(broker: &Broker) -> Result {
 
 pub fn check_supported(broker: &Broker) -> Result {
     broker.feature_flags().require_warren_0_4("a warm standby").map_err(BrokerError::from)?;
-    // Legacy tables can diverge, so their revisions order nothing.
+    // Refuse the legacy store: its tables can diverge between nodes, so its revisions cannot be compared.
     if broker.metadata().is_legacy() { Err(Error::LegacyStore) } else { Ok(()) }
 }
 

@@ -84,13 +84,14 @@ pub async fn promote_planned(
         StandbyRole::Following => {}
     }
 
-    // What can be refused before any client is closed.
+    // Run these checks first, so that a refusal comes before any client is disconnected.
     let own_urls = Urls::parse(&own_urls)?;
     let primary = Remote::of(broker, &began)?;
     primary.describe().await?;
     uncovered.check(broker, &began, &primary).await?;
 
-    // This also shows that every queue has a leader on both sides. One without would keep the primary from reopening.
+    // Catch up first. That also proves that every queue has a leader in both clusters: a queue without one would keep
+    // the primary from reopening.
     let timeout = timeout.min(MAX_TIMEOUT);
     tokio::time::timeout(timeout, catch_up(broker)).await.map_err(|_| Error::Behind)??;
 
@@ -111,7 +112,8 @@ pub async fn promote_planned(
 
     let mut promotion = promotion::await_completion(broker, &decided, &vhosts).await?;
 
-    // A load balancer no longer leads to a cluster that follows, but that cluster's calls arrive here.
+    // Also take a call from the old primary as proof that it follows. It may not be possible to ask it, because load
+    // balancers do not route to a standby.
     let has_called = async {
         while !heartbeat::last_ms(broker, began.cluster).is_ok_and(|last_ms| last_ms > heartbeat_ms) {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -153,7 +155,8 @@ async fn prepare(
     let request = Yield { scope, switchover: id, cluster: broker.cluster().id, urls: own_urls.texts() };
     primary.call(Call::Yield(request)).await?;
 
-    // A node of the primary may fail meanwhile. The caller bounds the wait.
+    // Poll until the primary has frozen its queues, ignoring errors, since one of its nodes may fail meanwhile. The
+    // caller bounds the wait.
     loop {
         let switchover = primary.describe().await.ok().and_then(|primary| primary.switchover);
         if switchover.is_some_and(|switchover| switchover.id == id && switchover.is_frozen) {
@@ -166,7 +169,8 @@ async fn prepare(
     uncovered.check(broker, began, primary).await?;
     catch_up(broker).await?;
 
-    // By the next checkpoint all deferred deletions are applied, and no copy keeps a letter that it would send again.
+    // Wait for a second checkpoint. By then all deferred deletions are applied, and no copy keeps a dead letter that it
+    // would send again.
     catch_up(broker).await
 }
 

@@ -44,7 +44,8 @@ async fn check_queues(broker: &Broker, scope: &Scope) -> Result {
         try_join_all(checks).await?;
     }
 
-    // Messages go from a queue to its outbox, so that is looked at second. The queue's length leaves them out.
+    // Check the outboxes too, which a queue's length leaves out. They are checked second, because messages move from a
+    // queue to its outbox.
     for (group, messages) in broker.queue_hosts().outbox_backlogs().await {
         let Some(queue) = broker.metadata().queue_of_group(group) else {
             return Err(Error::DeletedQueueDrains { messages });
@@ -80,7 +81,7 @@ async fn check_empty(broker: &Broker, target: &QueueTarget) -> Result {
 
 /// Claims the virtual hosts, which makes every node close their clients.
 pub async fn begin(broker: &Broker, request: &Yield) -> Result {
-    // Only the standby can release this cluster again, so it must be reachable first.
+    // Check that the standby is reachable before yielding, because only its answer lets this cluster serve again.
     let urls = Urls::parse(&request.urls)?;
     let described = async { Remote::new(broker, &urls, Some(request.cluster))?.describe().await };
     let standby = described.await.map_err(|error| Error::NoWayBack(Box::new(error)))?;
@@ -180,7 +181,8 @@ async fn clear_error(broker: &Broker, began: &Standby) -> Result {
 }
 
 async fn freeze(broker: &Broker, began: &Standby, id: u64) -> Result {
-    // Clients go first: their last acknowledgements then count, and none can fill an unreplicated queue later.
+    // Wait for clients to disconnect before freezing the queues, so that their last acknowledgements count and none can
+    // fill an unreplicated queue later.
     await_no_clients(broker).await?;
     broker.queue_hosts().demote_queues(&state::groups(broker), began.epoch).await?;
 

@@ -1,4 +1,4 @@
-//! The way to another cluster.
+//! Calls to another cluster.
 
 mod http;
 mod urls;
@@ -137,11 +137,12 @@ impl Remote {
             slowest = slowest.max(began.elapsed());
         }
 
-        // The primary may be slow rather than silent, as with its first export of many definitions.
+        // Adapt the timeout after failures too: the primary may only be slow, as in its first export of many
+        // definitions.
         if is_read {
             self.adapt_read_timeout(slowest);
         }
-        // Any of the failures may be the one that the operator has to mend.
+        // Report the failures of all URLs, since any of them may be the one that the operator has to fix.
         Err(Error::AllUrlsFailed(failures.into_values().collect()))
     }
 

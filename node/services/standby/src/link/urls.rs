@@ -13,7 +13,7 @@ pub(crate) struct Urls(Vec<Url>);
 
 pub(super) fn parse(text: &str) -> Result<Url> {
     let url = Url::parse(text).map_err(|_| Error::InvalidUrl)?;
-    // An `@` further on is what a password with an unencoded `/` leaves behind.
+    // Reject an `@` in the path, which suggests that the password has an unencoded `/`.
     let is_valid = matches!(url.scheme(), "http" | "https")
         && url.password().is_some()
         && url.fragment().is_none()

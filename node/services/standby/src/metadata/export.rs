@@ -60,7 +60,8 @@ pub fn vhost_names(view: &View) -> Vec<String> {
 pub async fn export(broker: &Broker, request: ReadMetadata, caller: u64) -> Result<Bytes> {
     let view = broker.metadata().projections().load();
     let origin = StandbyOrigin::get(view.tree())?;
-    // A promotion changes which records are this cluster's own, without changing them.
+    // Use an earlier version as the base only if it has the same origin record. A promotion changes which records are
+    // exported, without changing the records.
     let base = broker.service::<Exports>().exchange(request.since.iter().chain(&request.earlier).copied(), &view);
     let base = base.filter(|(_, base)| StandbyOrigin::get(base).is_ok_and(|earlier| earlier == origin));
 
@@ -89,7 +90,8 @@ pub async fn export(broker: &Broker, request: ReadMetadata, caller: u64) -> Resu
     reading.is_draining = broker.queue_hosts().find_drains(&view, followed).await.replicated.may_have_letters();
     reading.outflows = broker.queue_hosts().outflows(&view, &request.deleted).await;
 
-    // After a restart, that revision may be of another history.
+    // Nothing has changed if the base is the current revision. Compare the base that this process kept, not the
+    // caller's number, which after a restart may stand for different contents.
     if reading.base == Some(reading.revision) {
         return Ok(reading.encode_to_vec().into());
     }
@@ -160,7 +162,8 @@ fn is_copied(tree: &Tree, path: &[Component], payload: &Payload) -> bool {
     }
     match Queue::decode(payload) {
         Ok(queue) => queue.exclusive_owner.is_none() && (queue.durable || queue.is_replicated()),
-        // A tool's progress could be ahead of its queue's copy, and a mark is of the primary's queue.
+        // Do not copy the progress of restores and imports, which could be ahead of the queue's copy, or queue marks,
+        // which describe only the primary's queue.
         Err(_) => ![RestoreProgress::KIND, ImportProgress::KIND, QueueMark::KIND].contains(&payload.kind),
     }
 }

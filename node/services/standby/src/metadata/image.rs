@@ -93,7 +93,7 @@ impl Image {
         let tree = view.tree();
         self.note_local_changes(tree);
 
-        // In the order that the planner asks for.
+        // Sort as the planner requires: other records first, then queues, then deletions.
         let mut paths: Vec<_> = self.dirty.iter().map(|path| (path, self.records.current().get(path))).collect();
         paths.sort_by_key(|(_, record)| (record.is_none(), record.is_some_and(|it| it.payload.kind == Queue::KIND)));
 

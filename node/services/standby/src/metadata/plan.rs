@@ -1,7 +1,7 @@
 //! The commands that make the local tree equal to the primary's records.
 //!
-//! Those that would take away a queue or a route which a promotion needs are *deferred* to a
-//! [checkpoint](crate::checkpoint). A queue whose name is still taken is copied under an interim name meanwhile:
+//! Commands that would remove a queue or a route which a promotion needs are *deferred* to a
+//! [checkpoint](crate::checkpoint). A queue whose name is still taken is copied under an interim name meanwhile: dead
 //! letters may have gone to it, so the checkpoint needs its copy too.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,7 +94,8 @@ impl<'a> Planner<'a> {
     pub fn write(&mut self, path: &Path, watches: &[Watch], wanted: Translated, claim: Option<Op>) {
         let is_queue = wanted.payload.kind == Queue::KIND;
         let keeps_object = !wanted.replaces && (is_queue || wanted.payload.kind == Exchange::KIND);
-        // A holding queue would be deleted with the predecessor of its exchange.
+        // Defer a holding queue while its exchange waits to be replaced: deleting the old exchange would delete the
+        // queue too.
         let awaits_exchange = is_queue && watched(watches).any(|other| self.deferred.replaced.contains(&other));
         let is_deferred = awaits_exchange || (!keeps_object && self.is_needed(path));
 
@@ -231,7 +232,8 @@ fn write(tree: &Tree, path: &Path, watches: &[Watch], wanted: Translated) -> Ste
         _ => Stage::Other,
     };
 
-    // Watches are attached only to a new record: an auto-delete exchange may be without bindings only then.
+    // Attach keep-while conditions only when the record is created, since only a new auto-delete exchange may be
+    // without bindings.
     let put = |keep_while| Op::Put {
         path: path.clone(),
         condition: Condition::always(),
@@ -246,12 +248,14 @@ fn write(tree: &Tree, path: &Path, watches: &[Watch], wanted: Translated) -> Ste
         ops.push(Op::If(exists(path.clone()), vec![put(None)], vec![put(Some(watches.to_vec()))]));
     }
 
-    // A cascade in the same command may take what the record needs. The next plan then restores both.
+    // Write the record only if the records that it needs still exist, since a cascading delete in the same command may
+    // remove them. The next plan then restores both.
     let needed =
         watched(watches).filter(|other| !other.starts_with(path.components())).chain(ends.into_iter().flatten());
     let mut guards: Vec<Guard> = needed.map(exists).collect();
     if wanted.payload.kind == Queue::KIND {
-        // This cluster changes a queue's members by itself, and that must not be undone.
+        // Write the queue only if its local record is unchanged, so as not to undo a change of members that this
+        // cluster has made meanwhile.
         let path = wanted.moves_from.as_ref().unwrap_or(path);
         guards.push(match tree.node(path) {
             Some(node) => {

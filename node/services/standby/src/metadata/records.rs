@@ -1,4 +1,4 @@
-//! The primary's records as of the last reading, and the way back to those of earlier ones.
+//! The primary's records as of the last reading, with undo steps that lead back to earlier readings.
 //!
 //! A node of the primary can only tell what has changed since a reading that it gave itself. Behind a load balancer
 //! that is seldom the last one, so each of the recent readings can be the base of the next.
@@ -60,7 +60,8 @@ impl Records {
 
         match self.revision.replace(reading.revision) {
             Some(previous) if previous != reading.revision => self.earlier.push_back((previous, undo)),
-            // One revision with two contents is of two histories.
+            // The same revision came with different contents, so the primary's history has changed. Discard the earlier
+            // readings.
             Some(_) if !undo.is_empty() => self.earlier.clear(),
             Some(_) | None => {}
         }
@@ -92,7 +93,8 @@ impl Records {
         }
         let Some(base) = reading.base.filter(|base| Some(*base) != self.revision) else { return Ok(Changes::new()) };
 
-        // The rows do not mention a record that has come and gone since the base, so those steps are undone first.
+        // Undo the readings since the base first, because the rows do not mention a record that was created and deleted
+        // since then.
         let first = self.earlier.iter().rposition(|(revision, _)| *revision == base).ok_or(Error::Malformed)?;
         let mut changes = Changes::new();
         for (_, undo) in self.earlier.range(first..).rev() {

@@ -81,7 +81,8 @@ pub fn translate(
             original.clone()
         }
         Parameter::KIND | GlobalParameter::KIND => {
-            // Each encryption gives other bytes, so an equal local record is kept. It changes only with the secret.
+            // Start from the local record if it decrypts to the same value, because encrypting again would give
+            // different bytes each time. It then changes only with the cluster secret.
             let equal = local.filter(|local| decrypted(broker.parameters().uri_cipher(), local) == *original);
             map_value(equal.unwrap_or(original), &|value| Ok(broker.encrypt_uris(value)?))?
         }
@@ -100,7 +101,8 @@ fn is_copy_of(tree: &Tree, own: &Stored<Queue>, original: &Queue) -> bool {
     if original.is_replicated() {
         return own.is_replicated() && own.group == original.group;
     }
-    // One from before the claim may hold messages that the primary does not have.
+    // A local queue from before the virtual host was claimed is not a copy: it may hold messages that the primary does
+    // not have.
     Claim::Vhost(&own.vhost).revision(tree).is_some_and(|claimed| claimed < own.create_revision)
         && own.members.is_empty()
         && own.auto_delete == original.auto_delete
