@@ -1,4 +1,5 @@
-//! A node's part in [placement](crate::placement): it claims its jobs, and replies to claims while it coordinates.
+//! A node's part in [placement](crate::placement): it requests leases for its jobs, and grants the requests of all
+//! nodes while it is the coordinator.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -68,7 +69,8 @@ impl Claimant {
             *self.coordinator.lock() = Coordinator::default();
             rpc::call(&self.broker, coordinator?, Call::Claim { node: self.broker.name().into(), claim }).await?
         };
-        // A leader that was paused or cut off may not know of its successor. A majority does.
+        // Confirm with a majority that the coordinator still leads. A leader that was paused or cut off may not know
+        // that it has been replaced.
         if !jobs.is_empty() && !metadata.is_legacy() {
             metadata.fence(FENCE_TIMEOUT).await.ok()?;
         }

@@ -26,7 +26,8 @@ pub async fn links(broker: &Broker) -> Result<Vec<Status>> {
 async fn all(broker: &Broker) -> Result<Vec<Status>> {
     let service = Service::of(broker)?;
     let mut all = join_all(rpc::running_nodes(broker).into_iter().map(|node| of_node(broker, node))).await.concat();
-    // Of the statuses of one job the first is kept: the newest worker's, or else that it waits for a node.
+    // Keep one status for each job: that of its newest worker or, if it has no worker, a placeholder that says what it
+    // waits for.
     all.sort_by_key(|status| std::cmp::Reverse(status.changed_ms));
     all.extend(service.jobs().values().map(|job| Status::new(job.key.clone(), None, service.obstacle(job))));
     all.sort_by(|a, b| a.key.cmp(&b.key));

@@ -93,7 +93,7 @@ impl Fields {
 
     pub fn table(&mut self, key: &str) -> FieldTable {
         let read = |value: &Value| match value {
-            // RabbitMQ exports an empty object so.
+            // RabbitMQ exports an empty object as an empty array.
             Value::Array(items) if items.is_empty() => Some(FieldTable::new()),
             _ => warren_broker::field_json::table(value).ok(),
         };
@@ -146,7 +146,8 @@ fn parse_uri(text: &str) -> Result<Uri, InvalidUri> {
         return Err(InvalidUri::Undecryptable);
     }
     let uri = Uri::parse_lazy(text)?;
-    // The user would be taken for the host, and the password shown as the port and virtual host.
+    // Reject an `@` outside the credentials, which suggests an unescaped delimiter. The user name would be taken for
+    // the host, and the password shown as the port and virtual host.
     if uri.given.address && !uri.given.user && text.contains('@') {
         return Err(InvalidUri::UnescapedDelimiter);
     }

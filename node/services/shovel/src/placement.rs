@@ -1,8 +1,8 @@
 //! Gives each job to one node.
 //!
-//! Nodes keep sending a [`LeaseRequest`] to the metadata leader, and run the jobs in its reply for at most a [`LEASE`]. A job
-//! stays where it runs; a free one goes to the node with the fewest. The jobs of a silent node are free once its lease
-//! has ended, and those of one that has exited at once. Nothing is stored: a new leader learns from the claims.
+//! Nodes keep sending a [`LeaseRequest`] to the metadata leader, and run the jobs in its reply for at most a [`LEASE`].
+//! A job stays where it runs; a free job goes to the node with the fewest. The jobs of a silent node are free once its
+//! lease has ended, and those of one that has exited at once. Nothing is stored: a new leader learns from the requests.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -52,7 +52,8 @@ pub struct Coordinator {
 impl Coordinator {
     /// The jobs that `node` may run.
     pub fn grant(&mut self, node: NodeId, mut claim: LeaseRequest, nodes: &Nodes, now: Instant) -> HashSet<JobId> {
-        // After a break in all claims, its own included, another node may have coordinated.
+        // Start afresh if no node, not even this one, has sent a request for a whole lease: another node may have
+        // coordinated meanwhile.
         if self.claims.values().all(|(at, _)| now - *at >= LEASE) {
             *self = Coordinator { since: Some(now), claims: HashMap::new() };
         }
@@ -86,7 +87,8 @@ impl Coordinator {
             claim.wants.difference(&claim.holds).copied().filter(|job| self.holder(*job).is_none()).collect();
         free.sort_unstable();
         free.retain(|job| {
-            // A job that is new to this node may not have reached the others yet.
+            // If this node asks for the job for the first time, count all nodes as candidates, since they may not have
+            // seen the job yet.
             let competes = |other: NodeId| {
                 !previous.wants.contains(job) || claim_of(other).is_some_and(|claim| claim.wants.contains(job))
             };

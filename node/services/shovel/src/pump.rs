@@ -4,7 +4,7 @@
 //! source's delivery limit, and a full destination would make the source drop messages.
 //!
 //! Nothing is acknowledged during a backup's [hold](warren_broker::moves::MoveHold), since the backup may have opened
-//! only the destination so far. That goes for every pump, because any host name may lead back to this cluster.
+//! only the destination so far. This applies to remote ends too, because any host name may lead back to this cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -124,7 +124,8 @@ impl Pump {
             forwarded: self.forwarded,
             pending,
             unconfirmed,
-            // After a reconnect, the source delivers again what a backup has kept unacknowledged.
+            // Include the acknowledgements that a backup holds back, since the source redelivers those messages after a
+            // reconnect.
             remaining: self.quota.map(|quota| quota + pending + unconfirmed + self.acks.len() as u64),
         }
     }
@@ -167,7 +168,8 @@ impl Pump {
             return;
         }
         if !self.mover.try_release(self.early_acks.len()) {
-            // Their confirms will acknowledge them.
+            // A backup holds acknowledgements back. Drop the early ones: their messages are acknowledged once they are
+            // confirmed.
             self.early_acks.clear();
             return;
         }
@@ -305,7 +307,8 @@ impl Pump {
     }
 
     pub async fn close(mut self, limit: Duration) {
-        // The source would deliver these again, and a backup that warns is the lesser harm.
+        // Send the remaining acknowledgements even during a backup's hold. The backup then warns, which is better than
+        // the source redelivering these messages.
         if !self.acks.is_empty() {
             self.mover.force_release();
             self.flush_acks();

@@ -158,7 +158,8 @@ impl Service {
         } else if !self.broker.plugins().is_enabled(plugin) {
             Some("its plugin is disabled")
         } else if self.is_off_for_drill(job) {
-            // It is looked at first, since the command that ends a drill makes the cluster a standby again.
+            // Check for a drill before checking for a standby. Ending a drill makes the cluster a standby, so the other
+            // order could miss both.
             Some("this cluster was promoted for a drill")
         } else if self.is_on_standby(job) {
             Some("this cluster is a warm standby")

@@ -101,7 +101,7 @@ impl Worker {
         if let Task::Exchange(upstream) | Task::Queue(upstream) = &task {
             self.report.describe(upstream.uris.first().map(|uri| ("uri".into(), uri.to_string())));
         }
-        // Kept outside the future that a stop cancels, so that it can be drained.
+        // Keep the pump outside the future that a stop cancels, so that it can still be drained afterwards.
         let mut slot = None;
         let stop = tokio::select! {
             biased;

@@ -189,7 +189,8 @@ impl End for Remote {
     fn close(mut self: Box<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if self.consumer.is_some() && self.unsubscribe().await.is_ok() {
-                // Unlike a lost consumer, a nack does not count towards Warren's delivery limit.
+                // Requeue with a nack before closing. Unlike a lost consumer, a nack does not count towards Warren's
+                // delivery limit.
                 self.client.send(BasicNack { delivery_tag: 0, multiple: true, requeue: true });
                 self.client.close_channel().await;
             }

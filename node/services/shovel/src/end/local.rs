@@ -123,7 +123,7 @@ impl Local {
             }
             Ok(())
         });
-        // A watch reports a change once, and a refusal must hold for every later call too.
+        // Reset the watch after a refusal, so that the next call checks again. A watch reports each change only once.
         checked.inspect_err(|_| self.access = Watch::default())
     }
 
@@ -384,7 +384,7 @@ impl End for Local {
                     self.session.tick(&mut self.outputs);
                 }
             }
-            // Each event can bring an eighth of a megabyte.
+            // Handle only one event while the memory budget is spent, since each can bring 128 KiB.
             for _ in 1..if self.broker.sessions().budget().forwarding.is_spent() { 1 } else { BATCH } {
                 let Some(event) = self.receiver.try_recv() else { break };
                 self.handle(event);

@@ -143,7 +143,7 @@ pub async fn connect(worker: &Worker, protocol: Protocol, uris: &[Uri]) -> Resul
     for mut uri in uris {
         uri.heartbeat.get_or_insert(HEARTBEAT);
         match open(worker, protocol, &uri).await {
-            // The login has shown that the URI was read as it was meant.
+            // The login succeeded, so the URI was parsed correctly and its address need no longer be hidden.
             Ok(end) => return Ok((end, Uri { ambiguous: false, ..uri })),
             Err(cause) => error = Error::connect(&uri, cause),
         }

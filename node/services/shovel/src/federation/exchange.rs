@@ -78,7 +78,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
 pub async fn clean_up(worker: &Worker, upstream: &Upstream) -> Result {
     let (mut end, uri) = end::connect(worker, Protocol::Amqp091, &upstream.uris).await?;
     let queue = queue_name(worker, &uri);
-    // A link through another upstream with the same URI shares the queue.
+    // Delete the queue only if it has no consumers: a link through another upstream with the same URI shares it.
     if end.apply(vec![check_queue(&queue)]).await?.consumer_count == 0 {
         end.apply(vec![QueueDelete { queue: short(&queue), ..Default::default() }.into()]).await?;
     }
@@ -168,7 +168,8 @@ impl Mirror<'_> {
             return self.switch(end, &b, &a).await.map(|()| a);
         }
         if exists(end, check_exchange(&b)).await? {
-            // An earlier switch was interrupted, and either may be the incomplete one.
+            // Both exchanges exist, so an earlier switch was interrupted. Either may lack bindings, so complete `a`
+            // first.
             self.switch(end, &b, &a).await?;
         }
         self.switch(end, &a, &b).await.map(|()| b)
@@ -197,7 +198,8 @@ impl Mirror<'_> {
             arguments: self.hop.exchange_arguments().with(INTERNAL_PURPOSE, "federation"),
             ..Default::default()
         };
-        // On a connection of its own, which RabbitMQ 3 closes if it does not know the type.
+        // Try the exchange type on a separate connection, because RabbitMQ 3 closes the connection if it does not know
+        // the type.
         if let Ok((mut probe, _)) = end::connect(self.worker, Protocol::Amqp091, std::slice::from_ref(self.uri)).await {
             let declared = probe.apply(vec![declare("x-federation-upstream").into()]).await.is_ok();
             let _ = timeout(self.worker.settings.exchange_shutdown.close_timeout, probe.close()).await;

@@ -65,7 +65,8 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
     let mut poll = MIN_POLL;
     let mut renewed = Instant::now();
     loop {
-        // The backlog of such a queue comes here at once: upstream, it would not survive without a consumer.
+        // Always consume for an auto-delete or expiring queue. Without a consumer, the upstream would delete it with
+        // its backlog.
         let needs_consumer = queue.record().auto_delete || expires(worker, &queue);
         let demand = needs_consumer || has_demand(&worker.broker.queue_stats(&queue, STATS_TIMEOUT).await?);
         match (subscribed, demand) {
@@ -122,7 +123,7 @@ async fn renew(worker: &Worker, queue: &QueueTarget) -> Result {
 }
 
 fn pool_of(uri: &Uri) -> Arc<Connections> {
-    // Not by the displayed form, which hides the address of an ambiguous URI.
+    // Build the key from the URI's fields, because its displayed form hides the address of an ambiguous URI.
     let key =
         format!("{:?}", (uri.secure, &uri.host, uri.port, &uri.vhost, &uri.user, &uri.password, &uri.tls_options));
     let mut pools = POOLS.lock();

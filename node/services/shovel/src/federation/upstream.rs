@@ -42,15 +42,15 @@ impl Upstream {
         let mut fields = Fields::new(value)?;
         let mut uris = fields.uris("uri");
         uris.iter_mut().filter(|uri| !uri.given.vhost).for_each(|uri| vhost.clone_into(&mut uri.vhost));
-        // Some tools send a zero for what is not set. Neither of these has a meaning of its own for it.
+        // Treat 0 as unset, which is what some tools mean by it. It has no other meaning for these two keys.
         fields.ignore_zero("max-hops");
         fields.ignore_zero("expires");
-        // These two are part of a link's key.
+        // Only validate these two here. They are read when a link's key is built.
         fields.name("exchange");
         fields.name("queue");
-        // This one decides which links there are.
+        // Only validate this key here. It is read when the set of links is derived.
         fields.flag(ALL_QUEUES);
-        // A link always pipelines its bindings, on its one channel.
+        // Accept and ignore these two keys: a link always pipelines its bindings, on a single channel.
         fields.flag("bind-nowait");
         fields.word("channel-use-mode", &["multiple", "single"]);
         let upstream = Upstream {
@@ -88,7 +88,8 @@ fn queue_arguments(fields: &mut Fields) -> FieldTable {
 
 /// A definition with the overrides of a set's element.
 fn overridden(definition: &Value, element: &Value) -> Value {
-    // Only an administrator sets `move`. Whoever may write a set must not point such a link at a broker of their own.
+    // Drop `move` if the element overrides anything. Only administrators may set it, and a user who may write a set
+    // must not point such a link at another broker.
     let overrides = element.as_object().into_iter().flatten().filter(|(key, _)| *key != "upstream");
     let changed = overrides.clone().next().is_some();
     let inherited = definition.as_object().into_iter().flatten().filter(|(key, _)| !(changed && *key == MOVE));

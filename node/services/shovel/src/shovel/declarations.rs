@@ -33,7 +33,7 @@ fn method(object: &Value) -> Parsed<Method> {
     let fields = &mut all;
     let name = |fields: &mut Fields, key: &str| short(&fields.name(key).unwrap_or_default());
     let flag = |fields: &mut Fields, key: &str| fields.flag(key).unwrap_or(false);
-    // The shovel waits for every reply anyway.
+    // Accept and ignore `nowait`: the shovel always waits for the reply.
     fields.flag("nowait");
     fields.number("ticket", 0, u16::MAX.into());
     fields.require("method");
@@ -80,7 +80,7 @@ fn method(object: &Value) -> Parsed<Method> {
 pub fn shovel(mut definition: Map<String, Value>, source: Vec<Method>, destination: Vec<Method>) -> Parsed<Shovel> {
     let declares_queue = source.iter().any(|method| matches!(method, Method::QueueDeclare(_)));
     let unnamed = definition.get_mut("src-queue").filter(|queue| declares_queue && **queue == "");
-    // A dynamic shovel, whose rules check the definition, must name its queue.
+    // Use a placeholder name while parsing, because `Shovel::parse` rejects an empty queue name.
     let is_unnamed = unnamed.map(|queue| *queue = "unnamed".into()).is_some();
     let mut shovel = Shovel::parse(&Value::Object(definition))?;
     if is_unnamed {

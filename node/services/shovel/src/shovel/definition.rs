@@ -105,7 +105,7 @@ impl Side {
 
 fn queue_or_exchange(fields: &mut Fields, prefix: &str) -> Terminus {
     let [queue, name, key] = ["queue", "exchange", "exchange-key"].map(|key| fields.name(&format!("{prefix}-{key}")));
-    // As in RabbitMQ, a key beside a queue means nothing: there is no exchange for it.
+    // As in RabbitMQ, the routing key is ignored if a queue is given.
     let Some(queue) = queue else { return Terminus::Exchange { name, key } };
     if name.is_some() {
         fields.problem(Problem::ExchangeWithQueue { prefix: prefix.to_owned() });

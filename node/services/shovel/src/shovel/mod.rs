@@ -28,7 +28,7 @@ pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> R
     if let Some((from, to)) = shovel.source.uris.first().zip(shovel.destination.uris.first()) {
         worker.report.describe(details(shovel, from, to));
     }
-    // The destination first: nothing is taken from the source unless it has somewhere to go.
+    // Open the destination first, so that nothing is taken from the source unless it has somewhere to go.
     let (destination, to) = open_destination(worker, shovel).await?;
     let (mut source, from, terminus) = open(worker, &shovel.source).await?;
     let queue = source_queue(&mut *source, terminus, &shovel.source.queue_arguments).await?;
