@@ -1,8 +1,8 @@
-//! Keeps a replicated queue to one job, also while a job's node is paused or cut off.
+//! Ensures that only one job works on a replicated queue, also while a job's node is paused or cut off.
 //!
-//! Such a node looks like a lost one, whose job the operator has to start again. So a new job does not wait for it,
-//! but writes its own id into the metadata. Each job reads that id consistently before a batch and at its end. The
-//! only batch that two jobs can share is then the one that the older had begun.
+//! Such a node looks like a lost one, whose job the operator has to start again. So a new job does not wait for it, but
+//! writes its own id into the metadata. Each job reads that id consistently before a batch and at its end. The only
+//! batch that two jobs can share is then the one that the older had begun.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl JobOwnership {
     pub fn check(&self) -> Result<(), JobError> {
         match LatestJob::get(&self.metadata.tree(), &self.queue.vhost, &self.queue.name)? {
             Some(latest) if latest.id != self.id => Err(JobError::Overtaken { by: latest.id, copies: self.exposed }),
-            // The cursor reports a queue that was deleted.
+            // A missing record means that the queue was deleted, which the job's cursor reports.
             _ => Ok(()),
         }
     }

@@ -85,7 +85,7 @@ pub async fn start(broker: &Arc<Broker>, actor: &Actor, vhost: &str, queue: &str
     if let Some(to) = &spec.to {
         sender::target(broker, &source, to).map_err(JobError::from)?;
     }
-    // A job stays on its node when the queue's leader moves.
+    // Look for a running job on all nodes, since a job stays on its node when the queue's leader moves.
     check_idle(&gather(broker, vhost).await.items, vhost, queue)?;
     let leader = broker.router().responsive_leader(&source, LOOKUP_TIMEOUT).await.ok_or(JobError::NoLeader)?;
     Call::Start { queue: queue.to_owned(), owner: Box::new(Owner::of(actor, broker)), spec }
@@ -116,7 +116,7 @@ pub async fn list(broker: &Broker, actor: &Actor, vhost: &str) -> Result<Listing
 pub async fn find(broker: &Broker, actor: &Actor, vhost: &str, queue: &str, id: Option<&str>) -> Result<Job> {
     let Listing { items, unresponsive } = list(broker, actor, vhost).await?;
     let found = items.into_iter().filter(|job| job.queue == queue && id.is_none_or(|id| job.id == id));
-    // The clocks of nodes differ, but a running job is always the latest.
+    // Prefer a running job: it is always the latest, even if the nodes' clocks say otherwise.
     match found.min_by_key(|job| job.finished_at.is_some()) {
         Some(job) if id.is_some() || job.finished_at.is_none() || unresponsive.is_empty() => Ok(job),
         _ if unresponsive.is_empty() => Err(JobError::Unknown.into()),

@@ -2,12 +2,12 @@
 //! [`Job`].
 //!
 //! A job runs on the node that led its queue at the start, and is no consumer. It reads a page of messages where they
-//! are, publishes copies of the selected ones, and deletes an original only once its copy is confirmed. So the others
-//! keep their places and delivery counts, a paused queue is no obstacle, and a job that ends at any point has lost
-//! nothing.
+//! are, publishes copies of the selected ones, and deletes an original only once its copy is confirmed. So unselected
+//! messages keep their places and delivery counts, a paused queue is no obstacle, and a job that ends at any point has
+//! lost nothing.
 //!
-//! Jobs are not stored. One that dies with its node is started again by the operator, and finds what is left.
-//! If the node was only away, its job finds that it has lost its claim on the queue, and stops.
+//! Jobs are not stored. One that dies with its node is started again by the operator, and finds what is left. If the
+//! node was only away, its job finds that it has lost its ownership of the queue, and stops.
 
 mod claim;
 mod cluster;

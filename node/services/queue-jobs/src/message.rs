@@ -42,7 +42,7 @@ impl Candidate {
 
     fn has_header(&self, name: &str, text: &str) -> bool {
         let has = |message: &Message| message.header(name).is_some_and(|value| reads_as(value, text));
-        // Operators take headers from a peek, which shows the messages of all protocols as AMQP 0-9-1.
+        // Also match the AMQP 0-9-1 form. Operators copy headers from a peek, which shows all messages in that form.
         has(&self.message) || has(&self.message.clone().into_amqp091())
     }
 
@@ -53,7 +53,8 @@ impl Candidate {
             _ => self.message.clone(),
         };
         if message.format() == Format::Legacy && message.is_dead_lettered() {
-            // A message with annotations has its history there, and not in its headers.
+            // Move the dead-letter history from the headers to the annotations. The copy gets annotations, and its
+            // history is then read only from there.
             message = adopt_deaths(message.with_annotations(&FieldTable::new())).ok()?;
         }
         let mut noted = message.annotations().to_table().ok()?;

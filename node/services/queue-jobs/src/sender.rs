@@ -29,7 +29,8 @@ pub fn target(broker: &Broker, source: &QueueTarget, name: &str) -> Result<Arc<Q
     match broker.metadata().queue_target(&source.vhost, name) {
         None => Err(Skip::Missing { queue: name.to_owned() }),
         Some(target) if target.group == source.group => Err(Skip::SameQueue),
-        // A mailbox confirms what it drops, and a holding queue would route past the permissions of its exchange.
+        // Refuse internal queues. An MQTT QoS 0 queue confirms messages that it drops, and a holding queue would bypass
+        // the permissions of its exchange.
         Some(target)
             if !matches!(target.kind, QueueKind::Classic | QueueKind::Quorum | QueueKind::Stream)
                 || Hold::of_queue(name, target.kind).is_some() =>
@@ -74,7 +75,7 @@ impl Sender {
         loop {
             self.session.flush();
             let resolved = self.session.take_confirms().unwrap_or_default();
-            // Failures come first: an ack with a failure means that no queue has the message.
+            // Handle failures before acks: a publish that has both is in no queue.
             for failure in resolved.failures {
                 skips.extend(open.remove(&failure.token).map(|target| self.refused(&target, failure.cause)));
             }
@@ -96,7 +97,7 @@ impl Sender {
         let queue = target.name.to_string();
         let skip = match cause {
             Cause::Full => Skip::Full { queue },
-            // The session may have sent it, and may do so again.
+            // The copy may still arrive: the session may have sent it, and may resend it.
             Cause::Unavailable => Skip::Unconfirmed { queue },
             Cause::Deleted => Skip::Missing { queue },
         };

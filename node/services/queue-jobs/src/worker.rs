@@ -58,7 +58,7 @@ pub async fn spawn(broker: &Arc<Broker>, queue: Arc<QueueTarget>, owner: Owner, 
         skip_reasons: Default::default(),
     };
     let running = broker.service::<Registry>().add(job.clone(), owner.is_administrator)?;
-    // After the registry has admitted the job: one that it refuses must not stop another.
+    // Take ownership only after the registry has admitted the job, so that a refused job does not stop a running one.
     let claim = JobOwnership::take(broker, &queue, &job).await?;
 
     let mut worker = Worker {
@@ -113,7 +113,8 @@ struct Worker {
 
 impl Worker {
     async fn run(&mut self) -> Result<State, JobError> {
-        // An earlier job may have moved messages between the opening of the cursor and the claim.
+        // Catch up, because an earlier job may have moved messages after the cursor was opened and before this job took
+        // ownership.
         if self.claim.is_some() {
             self.cursor.catch_up().await?;
         }
@@ -137,7 +138,7 @@ impl Worker {
             }
             let began = Instant::now();
             let quota = per_batch.min(left) as usize;
-            // What a batch leaves of its page is read again, so a page is about as long as the last one had to be.
+            // Size the page by what the previous batch scanned, because the unused rest of a page has to be read again.
             let limit = if self.stalled_since.is_some() { 1 } else { quota }.max(2 * scanned).min(PAGE_MESSAGES);
             let mut charge = self.broker.sessions().budget().forwarding.charge(0);
             let page = self.cursor.page(limit, if charge.is_spent() { 0 } else { PAGE_BYTES }).await?;
@@ -192,7 +193,7 @@ impl Worker {
         }
         self.running.update(|job| {
             job.scanned += batch.scanned as u64;
-            // Consumers may have requeued messages that they held at the start.
+            // Raise the total if needed: consumers may have requeued messages that they held when the job started.
             job.total = job.total.max(job.scanned);
         });
         batch
@@ -245,7 +246,8 @@ impl Worker {
         if self.spec.dry_run || ids.is_empty() {
             self.count(selected, &[]);
         } else if self.spec.action == Action::Delete {
-            // A policy that is set meanwhile saves the rest.
+            // Check before each batch, so that a protecting policy that is set during the job saves the remaining
+            // messages.
             check_unprotected(self.broker.metadata(), &self.queue.record())?;
             let deleted = self.cursor.delete(ids.into_iter().collect()).await?;
             self.count(deleted, &vec![Skip::Taken; (selected - deleted) as usize]);
@@ -257,7 +259,8 @@ impl Worker {
             let copied = confirmed.len() as u64;
             self.count(copied, &skips);
 
-            // A backup may have opened the targets before the copies arrived, and this queue not yet.
+            // Wait for a backup's hold to end before deleting the originals. The backup may have opened the targets
+            // before the copies arrived, and would then miss these messages.
             let name = format!("Job on queue {:?} in vhost {:?}", self.queue.name, self.queue.vhost);
             let mut mover = Mover::new(self.broker.service(), &name);
             while !mover.try_release(0) {
