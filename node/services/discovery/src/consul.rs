@@ -108,7 +108,8 @@ impl Consul {
             client: Client::new(&authority(&settings.host, settings.port), settings.tls.as_ref())?,
             settings: settings.clone(),
             own: own.clone(),
-            // Ids are unique per agent, and several nodes may share one.
+            // Put the node's name in the id: ids must be unique within a Consul agent, and several nodes may share an
+            // agent.
             instance_id: settings.svc_id.clone().unwrap_or_else(|| format!("{}:{}", settings.svc, own.name)),
             instance_address: instance_address(settings, own)?,
         })
@@ -141,7 +142,7 @@ impl Consul {
             return crate::peer(name, service["Meta"][PEER_ADDRESS].as_str(), &self.own);
         }
 
-        // A scheduler registered it, so all that is known is its host.
+        // An instance without Warren's metadata was registered by a scheduler, so derive the node's name from its host.
         let agent = entry["Node"]["Node"].as_str()?;
         let host = match service["Address"].as_str().filter(|address| !address.is_empty()) {
             Some(address) => address.to_owned(),

@@ -1,4 +1,5 @@
-//! Keeps a node's records in the registry, and tells a blank node whom to ask and whether it may form the cluster.
+//! Keeps a node's records in the registry, and tells a blank node (one without a cluster) which peers to contact and
+//! whether it may form the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,7 +113,8 @@ impl Rounds {
     /// Makes one round of requests. Returns a listing if they succeed and the node is blank.
     fn run(&mut self, now: Instant) -> Option<Listing> {
         self.try_run(now).unwrap_or_else(|error| {
-            // Members may have been unable to write, too.
+            // Restart the wait for a missing founder key, since existing members may have been unable to restore it
+            // too.
             self.vacant_since = None;
             if self.may_log(now) {
                 tracing::warn!(%error, "peer discovery failed, retrying");
@@ -123,7 +125,8 @@ impl Rounds {
 
     fn try_run(&mut self, now: Instant) -> Result<Option<Listing>, RegistryError> {
         if self.node.registers && !(self.has_registered && self.registry.renew()?) {
-            // The registry may have lost its data just now, and members need their time again.
+            // Restart the wait for a missing founder key: the registry may just have lost its data, and existing
+            // members need time to restore the key.
             self.vacant_since = None;
             self.registry.register()?;
             self.has_registered = true;
@@ -137,7 +140,8 @@ impl Rounds {
         }
 
         if let Some(own_founder) = &self.node.founder {
-            // Every member restores the same value, so that the last one knows the key as its cluster's.
+            // Restore a missing founder key. All members write the same value, so that the cluster's last node
+            // recognises the key when it is reset.
             if founder.is_none() {
                 self.registry.create_founder(own_founder)?;
             }

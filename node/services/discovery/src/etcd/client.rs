@@ -1,8 +1,8 @@
 //! Calls to the servers of an etcd cluster.
 //!
-//! A login belongs to one connection, and both are given up at the first failure. A token holds an index of etcd's log,
-//! and a server that was rebuilt waits for that index instead of refusing the token. So no error can tell that a token
-//! is the cause.
+//! A login belongs to one connection, and both are given up at the first failure. The reason is that a stale token
+//! causes no recognisable error: it holds an index of etcd's log, and a rebuilt server waits for that index instead of
+//! refusing the token.
 
 use std::error::Error;
 use std::io;
@@ -59,7 +59,8 @@ impl Client {
 
     /// Tries the servers in turn. The request must be safe to repeat.
     pub fn call<C: Call>(&self, request: C) -> Result<C::Reply, RegistryError> {
-        // A task is cancelled when the runtime shuts down, whereas a timer that this thread polled would panic.
+        // Run the call in a task, which is cancelled when the runtime shuts down. A timer that this thread polled would
+        // panic instead.
         let servers = Arc::clone(&self.servers);
         self.runtime.block_on(self.runtime.spawn(async move { servers.call(request).await }))?
     }
@@ -84,7 +85,7 @@ impl Servers {
                 *self.session.lock() = Some((index, session));
                 return Ok(reply);
             }
-            // The server may be at fault as well as the session, so it comes last.
+            // Try this server last, since the fault may lie with the server and not with the session.
             first = (index + 1) % self.addresses.len();
         }
 

@@ -107,7 +107,7 @@ impl Registry for Etcd {
             let record: Value = serde_json::from_str(text).ok()?;
             crate::peer(record["node"].as_str()?, record["peer_address"].as_str(), &self.own)
         };
-        // `0` is the character after `/`.
+        // The range covers all keys that start with `nodes/`, because `0` is the character after `/`.
         Ok(self.range(self.key("nodes/"), self.key("nodes0"))?.iter().filter_map(peer).collect())
     }
 
@@ -129,7 +129,7 @@ impl Registry for Etcd {
         let Some(id) = *self.lease.lock() else { return Ok(false) };
         self.client.call(LeaseKeepAliveRequest { id })?;
 
-        // The key goes with its lease, and can also be deleted without it.
+        // Check that the key still exists. It is deleted when its lease expires, and can also be deleted directly.
         Ok(!self.range(self.own_key(), String::new())?.is_empty())
     }
 
