@@ -67,7 +67,8 @@ impl From<BrokerError> for ApiError {
         let text = error.to_string();
         match error {
             BrokerError::NotFound(_) => ApiError::NotFound(text),
-            // Handlers refuse reserved names before the broker does.
+            // This can only be a missing permission, because handlers refuse reserved names before they call the
+            // broker.
             BrokerError::AccessRefused(_) => ApiError::Unauthorized(text),
             BrokerError::PreconditionFailed(_) => ApiError::Conflict(text),
             BrokerError::NotAllowed(_) => ApiError::Forbidden(text),

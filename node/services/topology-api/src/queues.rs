@@ -40,7 +40,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
         spec.arguments.remove(QUEUE_TYPE);
     }
 
-    // A declare that loses its queue to a concurrent delete takes effect after that delete.
+    // Retry if a concurrent delete removes the queue, so that the declare takes effect after that delete.
     for _ in 0..DECLARE_ATTEMPTS {
         match declare_once(broker, caller, &spec).await {
             Err(ApiError::NotFound(_)) => {}
@@ -55,7 +55,8 @@ async fn declare_once(broker: &Broker, caller: &Context, spec: &QueueSpec) -> Re
     let declared = broker.topology().queue_declare_waiting(caller, spec.clone()).await;
     let target = broker.metadata().queue_target(&caller.vhost, name);
     if let (Err(BrokerError::PreconditionFailed(_)), None) = (&declared, &target) {
-        // Of the reasons not to create a queue, only bad arguments are a conflict.
+        // The queue was not created. Repeat the checks of its flags and of the queue limit, which have their own status
+        // codes. Only bad arguments are reported as a conflict.
         spec.check_flags(&caller.vhost).map_err(ApiError::in_body)?;
         broker
             .topology()
