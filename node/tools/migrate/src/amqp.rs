@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 
 /// The name of this command's connections.
 pub const CONNECTION_NAME: &str = "warren transfer";
-/// How long a broker may be silent while it owes something.
+/// How long to wait for a broker's reply, delivery or confirm.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -76,10 +76,10 @@ impl Channel {
 }
 
 pub struct Amqp {
-    /// With credentials.
+    /// The URI as it was given, including credentials.
     text: String,
     pub uri: Uri,
-    /// To the virtual host in `uri`.
+    /// The open channel to the virtual host in `uri`, if there is one.
     channel: Option<Channel>,
     runtime: Rc<Runtime>,
 }
@@ -98,7 +98,7 @@ impl Amqp {
         if !uri.given.address || uri.given.vhost {
             return Err(Error::usage(option, "expected amqp[s]://USER:PASSWORD@HOST[:PORT], without a virtual host"));
         }
-        // Nothing drives a connection between its uses.
+        // Disable heartbeats, because nothing polls the connection between calls.
         uri.heartbeat = None;
         let runtime = Builder::new_current_thread().enable_all().build().map_err(|error| failed(&uri, error.into()))?;
         Ok(Amqp { text: text.to_owned(), uri, channel: None, runtime: Rc::new(runtime) })
@@ -128,7 +128,7 @@ impl Amqp {
         }
     }
 
-    /// Acts on the connection that is kept, which is dropped if it fails.
+    /// Runs `act` on the cached channel to `vhost`, connecting first if needed. The connection is dropped if it fails.
     pub fn with<T>(&mut self, vhost: &str, act: impl FnOnce(&mut Channel) -> Result<T, amqp091::Error>) -> Result<T> {
         if self.uri.vhost != vhost {
             self.disconnect();

@@ -30,7 +30,7 @@ pub fn name_of(item: &Value) -> Name {
     (text(item, "vhost").to_owned(), text(item, "name").to_owned())
 }
 
-/// Whether a listed queue is one of Warren's. RabbitMQ cannot pause queues.
+/// Whether a listed queue is one of Warren's. Only Warren reports the field `paused`.
 pub fn is_of_warren(queue: &Value) -> bool {
     queue.get("paused").is_some()
 }
@@ -51,14 +51,14 @@ impl Api {
     /// Checks that the user is an administrator.
     pub fn connect(client: http::Api) -> Result<Self> {
         let api = Api(client);
-        // A list, or in old versions a string with commas.
+        // The tags are a list or, in old versions, a comma-separated string.
         if !api.get("whoami")?["tags"].to_string().split(['"', ',']).any(|tag| tag == "administrator") {
             return Err(Error::Unauthorized { url: api.0.url, status: 403 });
         }
         Ok(api)
     }
 
-    /// `None` for 404. All requests are idempotent, and are repeated after a failure.
+    /// Sends a request, and returns `None` for 404. All requests are idempotent, and are repeated after a failure.
     fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Option<Value>> {
         let body = &body.map(Value::to_string).unwrap_or_default();
         let mut reply = self.0.send(method, path, body);
@@ -100,11 +100,11 @@ impl Api {
         self.items(path, self.get(path)?)
     }
 
-    /// [`Self::queues`], where a queue that is empty but for its outbox counts the dead letters in that, and has the
-    /// field [`ONLY_OUTBOX`]. They would be lost with a source that is retired as empty.
+    /// Like [`Self::queues`], but a queue that holds only dead letters in its outbox counts them as its messages, and
+    /// gets the field [`ONLY_OUTBOX`]. Otherwise the source could be retired as empty, and lose them.
     pub fn queues_with_outboxes(&self) -> Result<Vec<Value>> {
         let mut queues = self.queues()?;
-        // Those with `at-least-once` count in `messages`, in RabbitMQ too, though no client can read them.
+        // Both brokers already count `at-least-once` dead letters in `messages`, though no client can read them.
         for queue in &mut queues {
             if queue["messages_dlx"].as_u64() > Some(0) && queue["messages_dlx"] == queue["messages"] {
                 queue[ONLY_OUTBOX] = true.into();
@@ -134,12 +134,13 @@ impl Api {
         }
     }
 
-    /// All queues of the cluster. One that exists throughout the call is among them, whatever happens to others.
+    /// All queues of the cluster. A queue that exists throughout the call is listed even if others are deleted
+    /// meanwhile.
     pub fn queues(&self) -> Result<Vec<Value>> {
         let mut all = BTreeMap::new();
         for page in 1.. {
             let mut reply = match self.get(&format!("queues?page={page}&page_size=500")) {
-                // The last page may have gone with its queues.
+                // The last page may no longer exist if queues were deleted meanwhile.
                 Err(Error::Request { .. }) if page > 1 => break,
                 reply => reply?,
             };
@@ -152,7 +153,8 @@ impl Api {
                 break;
             }
         }
-        // A deletion moves queues to pages that were read already. The names alone are cheap enough for one request.
+        // Fetch the queues that paging missed, because a deletion shifts queues to pages that were already read. A list
+        // of names alone is cheap enough for one request.
         for name in self.list("queues?disable_stats=true&columns=vhost,name")?.iter().map(name_of) {
             if !all.contains_key(&name)
                 && let Some(queue) = self.find(&path(&["queues", &name.0, &name.1]))?

@@ -64,7 +64,7 @@ impl Api {
     ) -> Result<Self> {
         let invalid = || Error::usage(flags.url, "expected http[s]://USER[:PASSWORD]@HOST[:PORT][/PREFIX]");
         let Some((scheme @ ("http" | "https"), rest)) = url.split_once("://") else { return Err(invalid()) };
-        // At the last `@`, so that no part of an unescaped password is taken for the host or path.
+        // Split at the last `@`, so that no part of an unescaped password is taken for the host or path.
         let (credentials, address) = rest.rsplit_once('@').ok_or_else(invalid)?;
         let address = address.trim_end_matches('/').trim_end_matches("/api/definitions").trim_end_matches("/api");
         let url = format!("{scheme}://{address}");
@@ -77,7 +77,7 @@ impl Api {
             .timeout_global(Some(timeout))
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .http_status_as_error(false)
-            // The credentials go to the named host only.
+            // Use no redirects and no proxy, so that the credentials go only to the named host.
             .max_redirects(0)
             .proxy(None);
         let tls = match (scheme, ca_file) {

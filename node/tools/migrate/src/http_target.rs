@@ -65,7 +65,7 @@ impl HttpTarget {
 
 impl Target for HttpTarget {
     fn export(&mut self) -> Result<String, TargetError> {
-        // Swapped URLs must not write to the broker that is in production.
+        // Check that the target is Warren, so that swapping `--from` and `--to` cannot write to the production broker.
         if !self.verified && json(&self.require("GET", "overview", "")?)["product_name"] != "Warren" {
             return Err(Unavailable(format!("{} is not a Warren node", self.api.url)));
         }

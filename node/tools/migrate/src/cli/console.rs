@@ -26,6 +26,6 @@ fn line(out: &mut dyn Write, text: &str) {
         if character.is_control() { line.extend(character.escape_default()) } else { line.push(character) }
     }
     line.push('\n');
-    // A reader that has left must not interrupt an import.
+    // Ignore write errors, so that a closed pipe does not interrupt an import.
     let _ = out.write_all(line.as_bytes());
 }

@@ -46,7 +46,8 @@ impl Options {
         self.destination.deliver(definitions, &Placement::new(), target, console, report)
     }
 
-    /// The first poll must succeed. After it, outages of either side are reported and outlasted.
+    /// Polls the source and applies its changes until stopped. The first poll must succeed. Later outages of either
+    /// cluster are reported, and polling continues.
     pub(super) fn follow(&self, target: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> Result<()> {
         let source = Api::source(&self.source, self.destination.target.timeout)?;
         let mut follower = Follower::new(&self.transform, self.destination.on_conflict, self.state.as_deref())?;
@@ -121,7 +122,8 @@ impl DiffOptions {
         let mut source = self.transform.apply(source, &mut Report::default())?;
         take_cluster_id(&mut source);
         let mut found = sync::export(target)?;
-        // Warren always exports its name, RabbitMQ only one that was set.
+        // Compare the cluster name only if the source exports one. Warren always does, but RabbitMQ only if the name
+        // was set.
         let name = Key::named(Kind::GlobalParameter, "cluster_name");
         found.retain(|key, _| self.transform.includes(key) && (*key != name || source.contains_key(key)));
         let mut differences = 0;

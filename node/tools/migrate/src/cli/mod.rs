@@ -53,7 +53,7 @@ impl Command {
     }
 
     fn try_run(&self, target: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> Result<Status> {
-        // Checked here because clap would print the value, with any password in it.
+        // Validate the `--to` URL here, because clap would print the value, with any password in it.
         let mut http = HttpTarget::new(self.target())?;
         let target: &mut dyn Target = match &mut http {
             Some(http) => http,

@@ -1,8 +1,9 @@
 //! Compares the definitions again before each step that cannot be undone. A cutover takes days, and both clusters
 //! change.
 //!
-//! The state has a digest of each setting in both clusters, from when they last agreed, and so tells who has changed
-//! it. Exchanges, queues and bindings come and go with their clients: those that the target lacks are just imported.
+//! The state has a digest of each setting in both clusters, from when they last agreed, which shows which cluster has
+//! changed it since. Exchanges, queues and bindings come and go with their clients: those that the target lacks are
+//! simply imported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,13 +52,14 @@ impl Difference {
         }
     }
 
-    /// Whether the source's change is surely meant for the target too. Operators also take rights and connections away
-    /// in the source to make its clients move.
+    /// Whether the source's change can safely be applied to the target. Changes to permissions and limits are not
+    /// applied, because operators also restrict the source to make its clients move.
     fn is_carried(&self, own_user: &str) -> bool {
         let fields = self.key.fields();
         let is_meant = match (self.key.kind, &self.source, &self.target) {
             _ if fields["component"] == VHOST_LIMITS => false,
-            // These may have gone with the source's upstreams, which the target gets in the end.
+            // Keep upstream sets and federation policies that the source has deleted. They may have been removed with
+            // the source's upstreams, which the target gets in the last step.
             (_, None, _) if fields["component"] == UPSTREAM_SET => false,
             (Kind::Policy, None, Some(policy)) if federates(policy) => false,
             (_, Some(_), None)
@@ -76,7 +78,7 @@ fn federates(policy: &Value) -> bool {
     policy["definition"].as_object().is_some_and(|keys| keys.keys().any(|key| key.starts_with(UPSTREAM)))
 }
 
-/// RabbitMQ keeps the parameter of a virtual host's limits when the last one is cleared.
+/// Removes empty `vhost-limits` parameters, which RabbitMQ keeps after the last limit is cleared.
 pub(super) fn drop_empty_limits(definitions: &mut Definitions) {
     let is_empty = |value: &Value| *value == json!({}) || *value == json!([]);
     definitions.retain(|key, body| !(is_empty(&body["value"]) && key.fields()["component"] == VHOST_LIMITS));
@@ -96,7 +98,8 @@ fn is_setting(key: &Key) -> bool {
 }
 
 impl Cutover<'_, '_> {
-    /// Carries what has changed in the cluster that messages leave, and returns whether a difference holds them up.
+    /// Returns whether a difference in the definitions blocks moving messages in `direction`. Going forward, it first
+    /// applies the source's changes to the target where that is safe.
     pub(super) fn definitions_differ(&mut self, direction: Direction) -> Result<bool> {
         if direction == Direction::Forward && self.state.done <= Step::Verify as usize {
             self.restore_topology()?;
@@ -106,13 +109,14 @@ impl Cutover<'_, '_> {
             if self.carry(&differences)? {
                 differences = self.differences(false)?;
             }
-            // For new virtual hosts, and for the copies of policies in a Warren 0.3.
+            // Federate again, to cover new virtual hosts and to update the twin policies of a Warren 0.3 target.
             if (Step::Consumers as usize..Step::Cleanup as usize).contains(&self.state.done) {
                 self.federate()?;
             }
         }
 
-        // A change in the cluster that gets the messages is the operator's later word.
+        // Only changes in the cluster that messages leave can block. A change in the receiving cluster is taken as
+        // intended.
         differences
             .retain(|found| if direction == Direction::Forward { found.source_changed } else { found.target_changed });
         differences.iter().for_each(|found| self.console.print(&format!("  {}", found.describe())));
@@ -131,7 +135,8 @@ impl Cutover<'_, '_> {
         self.differences(true).map(drop)
     }
 
-    /// Notes the settings that agree, or all if `accept`, and returns the others.
+    /// Returns the settings that differ, and records the digests of those that agree. With `accept`, all settings are
+    /// recorded as agreed.
     fn differences(&mut self, accept: bool) -> Result<Vec<Difference>> {
         let source = self.definitions(&mut Report::default())?;
         let mut target = sync::export(self.node)?;
@@ -171,7 +176,8 @@ impl Cutover<'_, '_> {
         self.save().map(|()| differences)
     }
 
-    /// Returns whether there was anything to carry. What the target rejects remains a difference.
+    /// Applies the source's safe changes to the target, and returns whether there were any. A change that the target
+    /// rejects remains a difference.
     fn carry(&mut self, differences: &[Difference]) -> Result<bool> {
         let carried: Vec<&Difference> =
             differences.iter().filter(|found| found.is_carried(&self.target.amqp.uri.user)).collect();

@@ -1,4 +1,4 @@
-//! What stands in the way of each step's completion, a line each.
+//! The check of each step, which returns one line for every problem that keeps the step from completing.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl Cutover<'_, '_> {
         Ok(diff::unmatched(&wanted, &found).filter(|line| line.starts_with('+')).collect())
     }
 
-    /// All that the target does not have.
+    /// Describes the messages and definitions that have not reached the target, one line each.
     pub(super) fn remains(&mut self) -> Result<Vec<String>> {
         let mut lines = self.left_in_source()?;
         for queue in self.source.api.queues()?.iter().filter(|queue| Skip::of(queue) == Some(Skip::Exclusive)) {
@@ -78,7 +78,7 @@ impl Cutover<'_, '_> {
         Ok(lines)
     }
 
-    /// Any connection may publish, and so may shovels and links.
+    /// Lists the source's possible publishers: all client connections, shovels and upstreams.
     fn publishers(&self) -> Result<Vec<String>> {
         let clients = self.source.api.list("connections")?.into_iter().filter(is_client);
         let parameters = self
@@ -97,7 +97,7 @@ impl Cutover<'_, '_> {
     }
 
     fn left_in_source(&self) -> Result<Vec<String>> {
-        // First, since a message may fall due in between.
+        // Check delayed exchanges before queues, so that a message that falls due in between is not missed.
         let delayed = self.held_in_exchanges()?;
         let mut left = self.source.api.queues_with_outboxes()?;
         left.retain(|queue| Skip::of(queue).is_none() && depth(queue) != Some(0));

@@ -22,7 +22,8 @@ enum Verdict {
     Keep(String),
 }
 
-/// `is_counted` tells whether the target has counted all that clients have done since the copy was made.
+/// Decides what to do with a copy. `is_counted` says that no target node has restarted since the copy was made, so its
+/// statistics are complete.
 fn verdict(copy: &Value, is_counted: bool) -> Verdict {
     let stats = &copy["message_stats"];
     let uses = [&copy["consumers"], &copy["declarations"], &stats["deliver_get"], &stats["get_empty"]];
@@ -30,7 +31,8 @@ fn verdict(copy: &Value, is_counted: bool) -> Verdict {
         return Verdict::Keep("clients or the drain have used it".to_owned());
     }
 
-    // An auto-delete queue that has had a consumer is gone, so none was missed.
+    // An auto-delete queue is deleted when its last consumer leaves, so one that exists without consumers has never had
+    // any.
     let is_unclaimed = is_counted && copy["declarations"] == 0 && copy["auto_delete"] == true;
     match depth(copy) {
         Some(0) => Verdict::Empty,
@@ -41,7 +43,7 @@ fn verdict(copy: &Value, is_counted: bool) -> Verdict {
 }
 
 impl Cutover<'_, '_> {
-    /// Names each such copy, and deletes those that no client can miss.
+    /// Reports each copy whose source queue is gone, and deletes it if it is unused and empty, or abandoned.
     pub(super) fn clear_copies(&mut self) -> Result<()> {
         let source = self.definitions(&mut Report::default())?;
         let transform = &self.options.transform;
@@ -52,7 +54,7 @@ impl Cutover<'_, '_> {
         for key in follower.created().filter(is_orphan) {
             let name = name_of(&key.fields());
             let Some(copy) = self.target.api.find(&path(&["queues", &name.0, &name.1]))? else { continue };
-            // A node's counts end with it. So the nodes are read after the counts.
+            // Check for restarts after reading the queue's statistics, because a restart resets them.
             let is_counted = Nodes::read(&self.target.api)?.continue_from(&self.state.target_nodes);
             let (obstacle, had) = match verdict(&copy, is_counted) {
                 Verdict::Empty => (sync::try_delete(self.node, key)?, "was empty".to_owned()),
@@ -74,7 +76,7 @@ impl Cutover<'_, '_> {
         Ok(())
     }
 
-    /// Returns why the target has refused.
+    /// Deletes a target queue unless it has consumers. Returns the reason if the target refuses.
     fn delete_unused(&self, (vhost, name): &Name) -> Result<Option<String>> {
         match self.target.api.delete(&format!("{}?if-unused=true", path(&["queues", vhost, name]))) {
             Ok(()) => Ok(None),

@@ -19,7 +19,8 @@ impl Cutover<'_, '_> {
     pub(super) fn federate(&mut self) -> Result<()> {
         self.state.federated.extend(self.state.vhosts.values().cloned());
         self.save()?;
-        // Both come with `warren_0.4.0`. The preflight has named the virtual hosts that the user cannot enter.
+        // Probe for exact puts, which came in `warren_0.4.0` together with upstreams for all queues. Ignore errors: the
+        // preflight has reported the virtual hosts that the user cannot access.
         let mut answers = self.state.vhosts.values().map(|vhost| self.target.amqp.with(vhost, has_exact_puts));
         let needs_no_policy = answers.find_map(Result::ok).unwrap_or(false);
         self.target.amqp.disconnect();
@@ -28,7 +29,8 @@ impl Cutover<'_, '_> {
         for (old, new) in &self.state.vhosts {
             let resource = path(&["parameters", UPSTREAM, new, NAME]);
             let mut upstream = json!({"uri": self.source.amqp.uri_of(old), "consumer-tag": NAME, "move": true});
-            // One that exists keeps its kind: a change restarts its links, which an auto-delete queue does not survive.
+            // An existing upstream keeps its mode. Changing it would restart its links, and the source would delete the
+            // auto-delete queues that they consume from.
             let existing = api.find(&resource)?.map(|parameter| parameter["value"].clone());
             if existing.as_ref().map_or(needs_no_policy, |value| value[ALL_QUEUES] == true) {
                 upstream[ALL_QUEUES] = json!(true);

@@ -1,7 +1,8 @@
 //! Federates the queues of a target without `warren_0.4.0`, whose upstreams cannot ask for all queues.
 //!
-//! It needs a policy for that, and only one applies to a queue. So each policy gets a twin of higher priority that also
-//! names the upstream, and one below all others covers the remaining queues. Each run brings the twins up to date.
+//! Such a target federates queues by policy, and only one policy applies to a queue. So each policy gets a twin of
+//! higher priority that also names the upstream, and a policy with the lowest priority covers the remaining queues.
+//! Each run brings the twins up to date.
 
 use serde_json::{Value, json};
 
@@ -33,7 +34,8 @@ fn twins(mut policies: Vec<Value>) -> Vec<Value> {
     policies.push(
         json!({"name": NAME, "pattern": ".*", "apply-to": "queues", "priority": below, "definition": {UPSTREAM: NAME}}),
     );
-    // Highest first, or a twin would for a moment outrank a policy that outranks its original.
+    // Set the twins in order of falling priority. Otherwise a twin would for a moment outrank a policy that outranks
+    // its original.
     policies.sort_by_key(|policy| (std::cmp::Reverse(priority(policy)), text(policy, "name").to_owned()));
     policies
 }

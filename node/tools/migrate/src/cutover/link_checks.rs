@@ -1,5 +1,5 @@
-//! Checks for the links what the drain checks for itself: that each queue of the target has its source's dead-letter
-//! route, and lets no message expire sooner.
+//! Checks that each federated queue of the target has its source's dead-letter route, and lets no message expire
+//! sooner. The drain makes the same checks for the messages that it moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,12 @@ use crate::error::Result;
 use crate::transfer::{self, Queue, Transfer, pause, show};
 
 impl Cutover<'_, '_> {
-    /// A line for each queue that could lose what its link brings. Those that were accepted once are left out.
+    /// Describes each target queue that could lose the messages from its link. Problems that the operator has already
+    /// accepted are left out.
     pub(super) fn unsafe_links(&mut self) -> Result<Vec<String>> {
         let mut lines = self.check_links()?;
         if !lines.is_empty() {
-            // RabbitMQ shows a queue's new policy only after seconds.
+            // Check again after a pause, because RabbitMQ takes seconds to show a queue's new policy.
             pause(self.stop, self.options.pace.settle)?;
             lines = self.check_links()?;
         }
@@ -38,7 +39,8 @@ impl Cutover<'_, '_> {
         let mut transfer = Transfer::new(&self.source.api, &options, self.stop, self.console);
         transfer.target_api = Some(self.target.api.clone());
 
-        // Thousands of queues share a few settings, and a route takes several requests.
+        // Cache the findings by settings: thousands of queues share a few settings, and checking a route takes several
+        // requests.
         let mut findings: BTreeMap<String, Option<String>> = BTreeMap::new();
         let mut lines = BTreeSet::new();
         for (name, source) in by_name(&self.source.api)? {

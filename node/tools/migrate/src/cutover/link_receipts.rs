@@ -1,7 +1,7 @@
-//! Checks that the target keeps what the links bring.
+//! Checks that the target's queues keep the messages that federation links forward to them.
 //!
-//! Each look settles the time since the last one, and begins a new receipt with those of the messages that the queue
-//! may still have.
+//! Each [look](super::looks) checks the period since the previous one. It then starts a new receipt, which covers the
+//! forwarded messages that may still be in the queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +15,12 @@ use super::looks::Backlogs;
 use crate::api::Name;
 use crate::transfer::{Moved, ask_for_mark, show};
 
-/// What a queue's link has given its counterpart.
+/// The messages that a link has forwarded from one source queue to its target queue.
 #[derive(Default, Serialize, Deserialize)]
 pub struct LinkReceipt {
     source: Name,
     receipt: Receipt,
-    /// Such a queue goes with its last consumer, by its owner's rule.
+    /// An auto-delete queue is meant to vanish with its last consumer, so its deletion is not a loss.
     is_auto_delete: bool,
     counters: Counters,
     /// The queue may have messages of the link, and did not answer the latest look.
@@ -33,28 +33,29 @@ pub struct LinkReceipt {
 pub(super) struct Brought {
     /// By source queue.
     pub moved: BTreeMap<Name, Moved>,
-    /// Those of all their messages so far that the target may have lost since.
+    /// The number of forwarded messages, from any period, that the target may have lost since the last look.
     pub unverified: u64,
 }
 
-/// As of one look.
+/// The counters of one link and its source queue, as of one look.
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 struct Counters {
-    /// By the link. It starts again with the target's queue, and with the link's node.
+    /// Messages that the link has forwarded. The count is reset if the target queue is redeclared or the link's node
+    /// restarts.
     forwarded: u64,
-    /// By the source queue, to the link and to its own consumers.
+    /// Messages that the source queue has delivered, to the link and to its own consumers.
     delivered: u64,
-    /// In the source queue.
+    /// Ready messages in the source queue.
     ready: u64,
 }
 
 impl LinkReceipt {
-    /// For a link whose first messages are accounted for elsewhere.
+    /// A receipt that ignores the link's first `forwarded` messages, which are accounted for elsewhere.
     pub fn after(source: Name, forwarded: u64) -> Self {
         LinkReceipt { source, counters: Counters { forwarded, ..Counters::default() }, ..LinkReceipt::default() }
     }
 
-    /// From here on, the messages that the link has brought are like any others of the target.
+    /// Stops tracking the messages that the link has forwarded so far.
     pub fn close(&mut self) {
         self.receipt = Receipt { before: self.receipt.before, ..Receipt::default() };
     }
@@ -64,7 +65,8 @@ impl LinkReceipt {
     fn record(&mut self, now: Counters, mark: Option<QueueMark>) -> u64 {
         let last = std::mem::replace(&mut self.counters, now);
         if let Some(mark) = mark.filter(|_| self.receipt.before.queue.is_none()) {
-            // The receipt of a new queue goes back to its declaration.
+            // For a queue that is seen for the first time, start from its state when it was declared: empty, with no
+            // purges or drops.
             self.receipt.before = QueueMark { purge: None, depth: 0, drops: Some(DropCounts::default()), ..mark };
         }
 
@@ -74,12 +76,12 @@ impl LinkReceipt {
         let growth = |now: u64, last: u64| now.checked_sub(last).unwrap_or(now);
         let counted = growth(now.forwarded, last.forwarded);
 
-        // A link that has lost its count may have brought all that has left the source.
+        // If the link's counter was reset, assume that it may have forwarded every message that left the source queue.
         let left = growth(now.delivered, last.delivered).max(last.ready.saturating_sub(now.ready));
         let uncounted = if is_reset { left.saturating_sub(counted) } else { 0 };
         self.receipt.confirmed += counted;
         self.receipt.uncounted += uncounted;
-        // It does not tell whether they were persistent.
+        // The link does not report whether its messages were persistent, so assume that some were not.
         self.receipt.has_transient = self.receipt.given() > 0;
         counted
     }
@@ -118,7 +120,7 @@ impl Cutover<'_, '_> {
                 ready: backlogs.get(&name).and_then(Option::as_ref).map_or(link.counters.ready, |now| now.found),
             };
 
-            // The next look catches up on a queue that does not answer.
+            // If the queue does not answer, keep its old counters, so that the next look covers this period too.
             let Ok(mark) = self.target.amqp.with(&to.0, |channel| ask_for_mark(channel, &to.1)) else {
                 link.is_unchecked = link.receipt.given() > 0 || counters != link.counters;
                 self.state.linked.push(link);

@@ -1,7 +1,8 @@
-//! Follows the source's backlogs from the first link to the last verification, and draws the cutover's balance.
+//! Tracks the source's backlogs from the first link to the last verification, and computes the cutover's final message
+//! counts.
 //!
-//! The links run while the command does not. So each *look* reads both clusters, and enters in the ledger what has
-//! happened since the last one.
+//! Federation links keep moving messages between runs of the command. So each *look* reads both clusters, and enters in
+//! the ledger what has happened since the last one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,13 +21,13 @@ use crate::transfer::{Finding, Moved, Nodes, Queue, SourceBacklog, show};
 pub(super) type Backlogs = BTreeMap<Name, Option<SourceBacklog>>;
 
 impl Cutover<'_, '_> {
-    /// Looks if the queues may have links, and their messages are not verified yet.
+    /// Takes a look if the cutover is between its federation and verification steps, when links may be moving messages.
     pub(super) fn watch(&mut self) -> Result<()> {
         let is_watched = (Step::Federation as usize..=Step::Verify as usize).contains(&self.state.done);
         if is_watched { self.look().map(drop) } else { Ok(()) }
     }
 
-    /// Returns the source's queues that have lost messages.
+    /// Reads both clusters and updates the ledger. Returns the source's queues that have lost messages.
     pub(super) fn look(&mut self) -> Result<BTreeSet<Name>> {
         // The links are read before the depths, so whatever is then ready in the source arrives afterwards.
         let links = self.forwarded()?;
@@ -46,7 +47,8 @@ impl Cutover<'_, '_> {
         Ok(losers)
     }
 
-    /// The statistics will do for a source that cannot be asked: an operator may have locked all clients out.
+    /// Reads the backlog of each source queue over AMQP. Falls back to the HTTP statistics if that fails, since an
+    /// operator may have locked all clients out.
     fn read_backlogs(&mut self, sources: &BTreeMap<Name, Value>, nodes: &Nodes) -> Backlogs {
         let mut backlogs = Backlogs::new();
         let mut is_refused = false;
@@ -55,7 +57,8 @@ impl Cutover<'_, '_> {
             let backlog =
                 match (!is_refused).then(|| SourceBacklog::read(&mut self.source.amqp, name, &queue, nodes, 0)) {
                     Some(Ok(Some(backlog))) => Some(backlog),
-                    // RabbitMQ also answers so for a queue whose node is down.
+                    // Treat "not found" as unavailable, because RabbitMQ also gives that reply for a queue whose node
+                    // is down.
                     Some(Ok(None)) => None,
                     Some(Err(_)) | None => {
                         is_refused = true;
@@ -68,7 +71,8 @@ impl Cutover<'_, '_> {
         backlogs
     }
 
-    /// Enters what has `moved` since the last look, and what has become of the rest of its backlogs.
+    /// Records in the ledger the messages that have `moved` since the last look, and what became of the other messages
+    /// that the last look found. Returns the queues with losses.
     fn settle_backlogs(&mut self, now: Backlogs, mut moved: BTreeMap<Name, Moved>, nodes: &Nodes) -> BTreeSet<Name> {
         let mut losers = BTreeSet::new();
         for mut count in std::mem::take(&mut self.state.backlogs) {
@@ -76,7 +80,7 @@ impl Cutover<'_, '_> {
             before.found = count.ready;
             let later = now.get(&count.queue).map(Option::as_ref);
 
-            // What went uncounted is as much as the queue lacks, at most.
+            // Count possibly moved messages as moved, but no more than are missing from the source queue.
             let moved = moved.entry(count.queue.clone()).or_default();
             let lacking = count.ready.saturating_sub(moved.counted + later.flatten().map_or(0, SourceBacklog::depth));
             moved.counted += moved.uncounted.min(lacking);
@@ -115,14 +119,15 @@ impl Cutover<'_, '_> {
         Ok(forwarded)
     }
 
-    /// Has the next look begin anew.
+    /// Discards the results of all earlier looks.
     pub(super) fn forget_looks(&mut self) {
         self.state.backlogs.clear();
         self.state.linked.clear();
         self.state.ledger = Ledger::default();
     }
 
-    /// The ledger with what the drain could not verify.
+    /// A copy of the ledger that also counts the drained messages that are unverified, or that the target's limits have
+    /// removed.
     pub(super) fn ledger_with_doubts(&self) -> Ledger {
         let mut ledger = self.state.ledger.clone();
         for account in &self.state.drained {

@@ -40,7 +40,7 @@ impl Cutover<'_, '_> {
         any
     }
 
-    /// Whether losses hold up this step. Those that it accepts hold up no later one.
+    /// Whether unaccepted losses block this step. Losses that are accepted here do not block later steps.
     pub(super) fn has_losses(&mut self, step: Step) -> Result<bool> {
         let is_held = self.print_losses() && !self.options.accept.contains(&step);
         if is_held {

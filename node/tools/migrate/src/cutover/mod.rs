@@ -158,7 +158,8 @@ impl Cutover<'_, '_> {
         (self.state.vhosts.get(vhost).unwrap_or(vhost).clone(), name.clone())
     }
 
-    /// Where source and target serve `mqtt` or `stream`. Neither is believed if both seem to be at one address.
+    /// Where source and target serve `mqtt` or `stream`. Returns neither if both addresses are the same, since one of
+    /// them must be wrong.
     fn endpoints(&self, protocol: &str) -> Result<(Option<Uri>, Option<Uri>)> {
         Ok(match (self.source.endpoint(protocol)?, self.target.endpoint(protocol)?) {
             (Some(source), Some(target)) if (&source.host, source.port) == (&target.host, target.port) => (None, None),
@@ -168,7 +169,7 @@ impl Cutover<'_, '_> {
 
     fn forward(&mut self) -> Result<Status> {
         let last = self.options.until.unwrap_or(Step::Cleanup);
-        // A late client may have used the source since it was verified.
+        // Repeat the verification before the cleanup, since a late client may have used the source meanwhile.
         if self.state.done == Step::Cleanup as usize && !self.state.begun && last == Step::Cleanup {
             self.reach(Step::Verify as usize, true)?;
         }
@@ -176,7 +177,7 @@ impl Cutover<'_, '_> {
         let first = self.state.done;
         if (Step::Federation as usize..=Step::Cleanup as usize).contains(&first) {
             let differ = self.definitions_differ(Direction::Forward)?;
-            // Afterwards, so that the queues that were just carried get their marks.
+            // Take the look after comparing definitions, so that it reads the marks of queues that were just imported.
             self.watch()?;
             self.save()?;
             if differ {
@@ -225,7 +226,7 @@ impl Cutover<'_, '_> {
             }
             if step == Step::Verify {
                 self.print_counts();
-                // From here on, the messages are like any others of the target.
+                // The messages are verified, so stop tracking them in the target.
                 self.state.drained.iter_mut().for_each(|account| account.receipt = Receipt::default());
                 self.state.linked.iter_mut().for_each(LinkReceipt::close);
             }
@@ -249,7 +250,7 @@ impl Cutover<'_, '_> {
         self.console.note(&format!("Balance of the cutover: {}", self.balance()));
     }
 
-    /// The cutover is complete by now, so a failure here is no error.
+    /// Prints what remains in the source. The cutover is already complete, so a failure here is only a warning.
     fn list_remains(&mut self) {
         match self.remains() {
             Ok(lines) if lines.is_empty() => self.console.print("Nothing remains in the source."),
@@ -261,7 +262,7 @@ impl Cutover<'_, '_> {
         }
     }
 
-    /// What is not copied holds up only the drain.
+    /// Copies new stream messages. Problems are only warnings here, and block the cutover at the drain step.
     fn refresh_streams(&mut self) -> Result<()> {
         self.copy_streams()?.iter().for_each(|problem| self.console.note(&format!("Warning: {problem}")));
         Ok(())
@@ -278,7 +279,7 @@ impl Cutover<'_, '_> {
             let mut problems = self.check(step)?;
             problems.retain(|line| !self.was_accepted(step, line));
             if problems.is_empty() && matches!(step, Step::Consumers | Step::Publishers) {
-                // RabbitMQ lists a new client only after seconds.
+                // Check again after a pause, because RabbitMQ takes seconds to list a new client.
                 pause(self.stop, self.options.pace.settle)?;
                 problems = self.check(step)?;
             }
@@ -316,7 +317,7 @@ impl Cutover<'_, '_> {
         Ok(())
     }
 
-    /// Returns what it could not do.
+    /// Carries out a step, and returns a line for each thing that it could not do.
     fn act(&mut self, step: Step) -> Result<Vec<String>> {
         match step {
             Step::Definitions => {
@@ -341,7 +342,7 @@ impl Cutover<'_, '_> {
                 return Ok(problems);
             }
             Step::Consumers | Step::Publishers => {}
-            // Again, for what a late client has published.
+            // Drain again if a late client has published to the source.
             Step::Verify if !self.check(Step::Drain)?.is_empty() => return self.drain(),
             Step::Verify => {
                 let mut problems = [self.copy_streams()?, self.copy_retained()?].concat();
@@ -383,11 +384,11 @@ impl Cutover<'_, '_> {
         Ok(definitions)
     }
 
-    /// Imports definitions, and deletes the unused objects that an earlier import created and these lack.
+    /// Imports definitions, and deletes the unused objects that an earlier import created and that `definitions` lacks.
     fn sync(&mut self, definitions: &Definitions, on_conflict: OnConflict, mut report: Report) -> Result<()> {
         let ledger = self.options.file("created");
         let mut follower = Follower::new(&self.options.transform, on_conflict, Some(&ledger))?;
-        // It deletes what two polls lack.
+        // Poll twice to delete everything, because the follower deletes an object only after two polls have lacked it.
         let polls = if definitions.is_empty() { 2 } else { 1 };
         let outcome = (0..polls).try_for_each(|_| {
             follower.poll(definitions, self.node, &mut report, &mut |change| self.console.print(&format!("  {change}")))
@@ -401,7 +402,7 @@ impl Cutover<'_, '_> {
             vhost: vhosts.keys().cloned().collect(),
             target_vhost_map: vhosts.into_iter().collect(),
             all_queues: true,
-            // The transformations may have changed them.
+            // The transformations of the definitions may have changed the queues' types or arguments.
             allow_different_queues: true,
             compares_lifetimes: !self.options.accept.contains(&Step::Definitions),
             pace: self.options.pace.clone(),
@@ -415,7 +416,7 @@ impl Cutover<'_, '_> {
         topology.retain(|key, _| matches!(key.kind, Kind::Vhost | Kind::Exchange | Kind::Queue | Kind::Binding));
         self.save()?;
         match self.sync(&topology, OnConflict::Skip, Report::default()) {
-            // The closing list names them.
+            // Ignore rejected objects here. The list at the end of the cutover names them.
             Err(Error::Rejected(_)) => Ok(()),
             outcome => outcome,
         }
@@ -444,7 +445,8 @@ impl Cutover<'_, '_> {
 
         let losses = transfer.into_losses();
 
-        // The transfer has also seen backlogs that are newer than the last look. After a failure the next run looks.
+        // Add the transfer's losses for queues that the look does not report, since the transfer has seen newer
+        // backlogs. If the look fails, the next run repeats it.
         let named = self.look().unwrap_or_default();
         for loss in losses.into_iter().filter(|loss| !named.contains(&loss.queue)) {
             self.lose(format!("the source's {}", loss.line));

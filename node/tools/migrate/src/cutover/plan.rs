@@ -51,8 +51,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Where it serves `mqtt` or `stream`, with the user and the TLS options of its AMQP URI. Its listeners are
-    /// believed only if they have that URI's port: otherwise ports are mapped, and may be another broker's.
+    /// The cluster's URI for `mqtt` or `stream`, with the user and TLS options of its AMQP URI. The ports in the API
+    /// are used only if they include the AMQP URI's port. Otherwise the ports are mapped, and may lead to another
+    /// broker.
     pub fn endpoint(&self, protocol: &str) -> Result<Option<Uri>> {
         if let Some(uri) = self.named.get(protocol) {
             return Ok(Some(uri.clone()));
@@ -97,7 +98,7 @@ pub struct State {
     pub begun: bool,
     /// The source's virtual hosts, and their names in the target.
     pub vhosts: BTreeMap<String, String>,
-    /// The target's virtual hosts that have got the upstream. The source may have lost some since.
+    /// The target's virtual hosts that have got the upstream. Some may have been deleted in the source since.
     #[serde(default)]
     pub federated: BTreeSet<String>,
     /// The settings as they were when the clusters last agreed on each, or its difference was accepted.
@@ -108,29 +109,29 @@ pub struct State {
     /// The source's queues as they were last seen.
     #[serde(default)]
     pub backlogs: Vec<Count>,
-    /// Those that had messages when the drain began.
+    /// The source's queues that had messages when the drain began.
     pub counts: Option<Vec<Count>>,
     /// What the links have given the target's queues.
     #[serde(default)]
     pub linked: Vec<LinkReceipt>,
-    /// What the operator has accepted of queues that could lose their links' messages.
+    /// The warnings about unsafe links that the operator has accepted.
     #[serde(default)]
     pub accepted_links: BTreeSet<String>,
     /// What became of the messages that have left the source.
     #[serde(default)]
     pub ledger: Ledger,
-    /// What Warren 0.4 stored in its place.
+    /// The totals that Warren 0.4 stored instead of `ledger`.
     #[serde(default, skip_serializing)]
     settled: Option<Settled>,
     /// What the drain has given the target's queues.
     #[serde(default)]
     pub drained: Vec<Account>,
-    /// What an unfinished undo has given the source's.
+    /// The messages that an unfinished undo has moved back to the source's queues.
     #[serde(default)]
     pub returned: Vec<Account>,
     #[serde(default)]
     pub losses: Vec<Loss>,
-    /// By `VHOST/NAME`, as in an API path.
+    /// The progress of each stream's copy, by `VHOST/NAME` as in an API path.
     #[serde(default)]
     pub streams: BTreeMap<String, Progress>,
     #[serde(default)]
@@ -151,7 +152,7 @@ impl State {
             state.ledger = settled.into();
         }
 
-        // Earlier releases stopped looking when the drain began, so its counts are their last look.
+        // Earlier releases took no looks after the drain began, so use the drain's counts as the last look.
         for count in state.counts.iter_mut().flatten() {
             if let Some(forwarded) = count.forwarded.take() {
                 state.linked.push(LinkReceipt::after(count.queue.clone(), forwarded));
@@ -181,10 +182,10 @@ pub struct Count {
     /// `None` in the state of a cutover that Warren 0.3 has begun.
     #[serde(default)]
     pub backlog: Option<SourceBacklog>,
-    /// What its counterpart has got since the drain began.
+    /// The messages that the target queue has received since the drain began.
     #[serde(default)]
     pub received: u64,
-    /// What its link had brought, in the state of Warren 0.4.
+    /// The messages that the queue's link had forwarded. Only the state files of Warren 0.4 have this field.
     #[serde(default, skip_serializing)]
     forwarded: Option<u64>,
 }
@@ -220,7 +221,7 @@ impl From<Settled> for Ledger {
     }
 }
 
-/// The parser's message is left out: it quotes the input, which has passwords.
+/// Reads a JSON file. The error leaves out the parser's message, which quotes the input, passwords included.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
     serde_json::from_slice(&file::read(path, file::LARGE)?).map_err(|error| Error::Plan {
         path: path.into(),

@@ -12,7 +12,7 @@ use crate::definitions::normalize::EXACT_ARGUMENTS;
 use crate::error::Result;
 use crate::transfer::{Skip, has_puts, setting, show};
 
-/// Names that one line has. The rest are counted.
+/// The most names in one line. Further names are only counted.
 const MAX_NAMES: usize = 20;
 const MAX_SIZE_PROPERTY: &str = "warren_max_message_size";
 
@@ -29,7 +29,8 @@ pub(super) fn some_of(names: &[String]) -> Option<String> {
     (!names.is_empty()).then(|| format!("{listed}{}", more.unwrap_or_default()))
 }
 
-/// A line about a delayed exchange of a RabbitMQ with so many nodes, unless it is known to be empty.
+/// Describes the messages in a delayed exchange of a RabbitMQ cluster with `nodes` nodes. `None` if the exchange is
+/// known to be empty.
 fn held_in(exchange: &Value, nodes: usize) -> Option<String> {
     let name = show(&name_of(exchange));
     match exchange["messages_delayed"].as_u64() {
@@ -139,7 +140,8 @@ impl Cutover<'_, '_> {
         Ok(problems.into_iter().collect::<BTreeSet<_>>().into_iter().collect())
     }
 
-    /// A user without a record, whose rights come from another backend, is not judged.
+    /// Lists the virtual hosts in which the cutover's users have restricted permissions. A user without a permission
+    /// record is not checked, since its rights may come from another backend.
     fn missing_rights(&self) -> Result<Vec<String>> {
         let mut missing = Vec::new();
         for (side, cluster, right) in [("source", &self.source, "read"), ("target", &self.target, "write")] {
@@ -167,7 +169,7 @@ impl Cutover<'_, '_> {
             |exchange| exchange["type"] == "x-delayed-message",
             "messages that wait in a delayed exchange move only from Warren 0.4 on, so keep any other source until the last is due",
         ));
-        // Only bindings of these exchanges are told apart by their arguments in practice.
+        // Check only headers exchanges. In practice, no other bindings are told apart by their arguments.
         let mut typed = Vec::new();
         for exchange in
             self.source.api.list("exchanges?disable_stats=true")?.into_iter().filter(|found| found["type"] == "headers")
@@ -241,7 +243,7 @@ impl Cutover<'_, '_> {
         Ok(exchanges.iter().filter_map(|exchange| held_in(exchange, nodes)).collect())
     }
 
-    /// Says which retained messages no client can find.
+    /// A warning about the retained messages that the cutover cannot discover in this source, and so does not copy.
     pub(super) fn unlisted_retained(&self) -> Result<Option<String>> {
         let api = &self.source.api;
         let has_mqtt = ["mqtt", "mqtt/ssl", "http/web-mqtt", "https/web-mqtt"].map(|protocol| api.ports(protocol));

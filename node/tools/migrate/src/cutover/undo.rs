@@ -45,7 +45,7 @@ impl Cutover<'_, '_> {
             Step::Publishers | Step::Consumers => {
                 self.console.note(&format!("Move the {} back to the source.", step.name()))
             }
-            // From this step on, the target's queues may hold messages.
+            // Move messages back, because the target's queues may have received some since federation began.
             Step::Federation => return self.move_back(),
             Step::Definitions => {
                 self.forget_looks();
@@ -55,9 +55,11 @@ impl Cutover<'_, '_> {
         Ok(true)
     }
 
-    /// Returns whether every message is accounted for, or the rest is accepted.
+    /// Moves the target's messages back to the source. Returns true if all are accounted for, or the operator has
+    /// accepted the rest.
     fn move_back(&mut self) -> Result<bool> {
-        // The way back is for the virtual hosts that the way there had.
+        // Comparing definitions refreshes `state.vhosts`. Restore it, so that the undo covers the same virtual hosts as
+        // the cutover did.
         let vhosts = self.state.vhosts.clone();
         let differ = self.definitions_differ(Direction::Back);
         self.state.vhosts = vhosts;

@@ -44,7 +44,8 @@ fn differing<'a>(kind: Kind, source: &'a Value, target: &'a Value) -> impl Itera
         let found = &target[field];
         match (kind, *field) {
             _ if wanted == found => false,
-            // Not every broker tells the types of its arguments.
+            // Ignore a binding's body: it has only the exact form of its key and arguments, which not every broker
+            // exports.
             (Kind::Binding, _) => false,
             (Kind::Queue, "arguments") => without_type(wanted) != without_type(found),
             (Kind::Vhost, "protected_from_deletion") => (*wanted == true) != (*found == true),

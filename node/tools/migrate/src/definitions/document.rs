@@ -17,7 +17,7 @@ pub fn parse(bytes: &[u8], origin: &str) -> Result<Definitions> {
     parsed.map_err(|error| Error::Document { origin: origin.to_owned(), line: error.line(), column: error.column() })
 }
 
-/// Whether a document is from a RabbitMQ whose quorum queues deliver two high messages for each normal one.
+/// Whether a document is from a RabbitMQ whose quorum queues deliver two high-priority messages for each normal one.
 pub fn has_fair_priorities(bytes: &[u8]) -> bool {
     is_from_rabbitmq(bytes, &["4.0.", "4.1.", "4.2."])
 }
@@ -48,7 +48,8 @@ pub fn write<'a>(objects: impl IntoIterator<Item = (&'a Key, &'a Value)>, out: &
         while let Some((key, body)) = objects.next_if(|(key, _)| key.kind == kind) {
             let mut object = key.with(body);
             if kind == Kind::Vhost {
-                // RabbitMQ versions differ in where they look.
+                // Write these fields both at the top level and under `metadata`, because RabbitMQ versions read them
+                // from different places.
                 object["metadata"] = body.clone();
             }
             write!(out, "{separator}\n    {object}")?;
@@ -78,7 +79,8 @@ impl<'de> Visitor<'de> for Document {
                 None => drop(map.next_value::<IgnoredAny>()?),
             }
         }
-        // Any other JSON object, such as a proxy's error, would read as "everything was deleted".
+        // Require every section. Otherwise any JSON object, such as a proxy's error, would read as "everything was
+        // deleted".
         missing.first().map_or(Ok(definitions), |(_, section)| Err(A::Error::missing_field(section)))
     }
 }

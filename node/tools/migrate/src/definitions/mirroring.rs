@@ -122,7 +122,8 @@ pub fn convert_queues(definitions: &mut Definitions, original: &Policies, to: Mi
             };
             report.warn(format!("mirrored {key} {outcome}"));
         }
-        // Only one policy applies, so removing it uncovers the next, perhaps one that expires messages.
+        // Warn if a queue's policy changes. Only one policy applies, so removing it activates the next, which might
+        // expire messages.
         for policies in before.into_iter().zip(remaining.effective(key, queue)) {
             match policies {
                 (old, Some(new)) if old.is_none_or(|old| old.key != new.key) => {

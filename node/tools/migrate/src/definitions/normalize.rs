@@ -54,7 +54,7 @@ pub fn insert(definitions: &mut Definitions, kind: Kind, mut object: Value) -> R
             "arguments": object["arguments"],
         }),
         Kind::Queue => json!({
-            // Always explicit: an import would give a queue without a type its virtual host's default.
+            // Always state the type: an import would give a queue without a type its virtual host's default.
             "type": queue_type(&object["type"]).or(queue_type(&object["arguments"]["x-queue-type"])).unwrap_or("classic"),
             "durable": or(&object["durable"], true),
             "auto_delete": or(&object["auto_delete"], false),

@@ -32,7 +32,7 @@ pub fn obfuscate(definitions: Definitions) -> Result<Definitions> {
         if key.kind == Kind::Parameter && fields["component"] == VHOST_LIMITS {
             fields["name"] = "limits".into();
         }
-        // All that a binding has beside its identity is the exact form of that.
+        // Drop a binding's body, which repeats its real routing key and arguments in encoded form.
         let body = if key.kind == Kind::Binding { serde_json::json!({}) } else { body };
         (Key::of(key.kind, &fields), pseudonyms.value(key.kind, "", body))
     };

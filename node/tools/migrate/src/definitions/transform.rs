@@ -9,8 +9,9 @@ use super::{Definitions, Key, Kind};
 use crate::error::{Error, Result};
 use crate::report::Report;
 
-/// Queue arguments without effect, which a redeclaration does not compare. `x-queue-master-locator` is compared, and
-/// RabbitMQ compares `x-queue-version` too: without them, the client that declared the queue would be refused.
+/// Queue arguments that can be dropped, because they have no effect and a redeclaration does not compare them.
+/// `x-queue-master-locator` and, in RabbitMQ, `x-queue-version` are compared, so dropping those would make clients'
+/// declarations fail.
 const OBSOLETE_ARGUMENTS: [&str; 3] = ["x-queue-mode", "x-max-in-memory-length", "x-max-in-memory-bytes"];
 
 #[derive(Debug, clap::Args)]
@@ -89,7 +90,7 @@ impl Transform {
     }
 }
 
-/// RabbitMQ exports the bindings of exclusive queues without the queues.
+/// Removes bindings to missing queues. RabbitMQ exports the bindings of exclusive queues without the queues.
 fn drop_orphan_bindings(definitions: &mut Definitions, report: &mut Report) {
     let is_missing = |end: &Key| end.kind == Kind::Queue && !definitions.contains_key(end);
     let orphans = definitions.keys().filter(|key| key.ends().is_some_and(|[_, end]| is_missing(&end)));

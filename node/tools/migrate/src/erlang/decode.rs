@@ -49,10 +49,10 @@ const MAX_ATOM_CHARS: usize = 255;
 /// Why bytes were not decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// They are truncated, nested too deeply, or no term.
+    /// The bytes are truncated, nested too deeply, or no term.
     #[error("malformed Erlang term")]
     Malformed,
-    /// They may be valid, but exceed the memory limit.
+    /// The bytes may be valid, but exceed the memory limit.
     #[error("an Erlang term needs more than {} MiB", MAX_TERM_BYTES >> 20)]
     TooLarge,
 }
@@ -139,7 +139,7 @@ impl<'a> Reader<'a> {
             tag::NIL => Term::List(Vec::new()),
             tag::STRING => {
                 let bytes = self.counted_bytes(2)?;
-                // Its elements are one level deeper, as they are in any other list.
+                // A string is a list of bytes, so its elements count as one level deeper.
                 if depth == MAX_DEPTH {
                     return Err(Malformed);
                 }

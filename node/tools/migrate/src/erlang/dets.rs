@@ -37,7 +37,7 @@ pub struct Repair {
 pub fn scan(file: &[u8], mut visit: impl FnMut(Term)) -> Repair {
     let indexed = indexed_buckets(file);
     let mut repair = Repair { index_corrupt: indexed.is_none(), lost_bytes: 0 };
-    // The slot count of a file that was not closed may be out of date.
+    // Use the index only if the file was closed properly. Otherwise its slot count may be out of date.
     let indexed = indexed.filter(|_| word(file, header::CLOSED) == Some(1));
     let grouped_by_key = !repair.index_corrupt && word(file, header::TYPE) != Some(SET);
     let mut object = |bytes: &[u8]| match decode(bytes) {
@@ -82,7 +82,8 @@ fn indexed_buckets(file: &[u8]) -> Option<Vec<&[u8]>> {
     if !valid {
         return None;
     }
-    // Buckets do not overlap, which bounds the work.
+    // Valid buckets do not overlap, so their total size cannot exceed the file's. Checking that bounds the work on a
+    // corrupt file.
     let mut unclaimed = file.len();
     let mut buckets = Vec::new();
     for slot in 0..slots {

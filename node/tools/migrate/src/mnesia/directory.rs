@@ -76,7 +76,8 @@ impl Directory {
         Ok(Some(Scanned { lost_bytes, empty: bytes.is_empty(), open: bytes.starts_with(&disk_log::OPEN) }))
     }
 
-    /// Catches a writer that `/proc` does not show, such as one on another host.
+    /// Fails if a file has changed since the directory was opened. This catches a writer that `/proc` does not show,
+    /// such as one on another host.
     pub(super) fn check_unchanged(&self) -> Result<()> {
         if list(&self.path)? == self.files { Ok(()) } else { Err(Error::Changed(self.path.clone())) }
     }
@@ -157,7 +158,8 @@ fn user_of(path: &Path) -> Option<u32> {
     })
 }
 
-/// A descriptor's link in `/proc` has its access mode. A reader, such as a backup, is harmless.
+/// Whether a descriptor is open for writing, which the mode of its link in `/proc` shows. A reader, such as a backup,
+/// is harmless.
 fn is_writable(fd: &Path) -> bool {
     fs::symlink_metadata(fd).is_ok_and(|link| !link.permissions().readonly())
 }

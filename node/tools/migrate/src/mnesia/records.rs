@@ -92,7 +92,8 @@ fn convert(
     let mut arguments = Arguments::default();
     let (kind, object) = convert(record.record(name).ok_or(Skip::Malformed)?, &mut arguments)?;
     let key = normalize::insert(into, kind, object).map_err(|_| Skip::Malformed)?.ok_or(Skip::BuiltIn)?;
-    // A redeclaration treats all integer types alike, but the types are part of a binding's identity.
+    // Warn of widened integers only for bindings, whose identity includes the types. A redeclaration of a queue or
+    // exchange treats all integer types alike.
     if arguments.retyped || (arguments.widened && kind == Kind::Binding) {
         report.warn(format!("{key}: JSON does not keep the AMQP types of its arguments; --typed shows them"));
     }
@@ -162,7 +163,7 @@ fn parameter(fields: &[Term]) -> Result<(Kind, Value)> {
     let [key, value] = fields else { return Err(Skip::Malformed) };
     let Some([vhost, component, name]) = key.as_tuple() else {
         return match text(key)? {
-            // Raw bytes, which would be reported as not UTF-8.
+            // Skip the import hash here, since its raw bytes would cause a warning about invalid UTF-8.
             normalize::IMPORT_HASH => Err(Skip::BuiltIn),
             name => Ok((Kind::GlobalParameter, json!({"name": name, "value": object(value)?}))),
         };

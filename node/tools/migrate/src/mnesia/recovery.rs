@@ -9,7 +9,7 @@ use crate::erlang::{Term, dets, encode};
 use crate::error::{Error, Result};
 use crate::report::Report;
 
-/// Both oldest first.
+/// The decision logs and the transaction logs, each listed oldest first.
 const DECISION_LOGS: [&str; 3] = ["DECISION_TAB.LOG", "PDECISION.LOG", "DECISION.LOG"];
 const TRANSACTION_LOGS: [&str; 2] = ["PREVIOUS.LOG", LATEST_LOG];
 
@@ -27,7 +27,7 @@ pub fn recover(directory: &Directory, unclear: Unclear, report: &mut Report) -> 
     for table in recovery.tables.keys().cloned().collect::<Vec<_>>() {
         recovery.load_table(&table)?;
     }
-    // An outcome follows its transaction, so the logs are read twice.
+    // Collect all outcomes in a first pass over the logs, because an outcome is logged after its transaction.
     for name in DECISION_LOGS {
         recovery.read_log(name, |recovery, item| {
             recovery.note_outcomes(item);
@@ -60,7 +60,7 @@ struct Recovery<'a> {
 impl Recovery<'_> {
     fn load_schema(&mut self) -> Result<()> {
         self.read_dets(SCHEMA, |recovery, entry| recovery.define(entry.record("schema")?.get(1)?))?;
-        // A corrupt schema must not hide a table.
+        // Also load tables that have a file but no schema entry, in case the schema is corrupt.
         for table in self.directory.names().filter_map(|name| name.strip_suffix(".DCD")) {
             self.tables.entry(table.to_owned()).or_default();
         }

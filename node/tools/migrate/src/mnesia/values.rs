@@ -106,7 +106,7 @@ impl Arguments {
             "longstr" | "long" | "double" | "bool" | "void" => {}
             "byte" | "short" | "signedint" | "unsignedbyte" | "unsignedshort" | "unsignedint" => self.widened = true,
             "float" => {
-                // By its shortest text, as Warren exports it: 0.1 stays 0.1.
+                // Convert through the shortest decimal text, as Warren's export does, so that 0.1 stays 0.1.
                 self.retyped = true;
                 let &Term::Float(bits) = value else { return json(value) };
                 return Ok((f64::from_bits(bits) as f32).to_string().parse::<f64>().map_or(Value::Null, Value::from));

@@ -18,9 +18,10 @@ pub struct Follower<'a> {
     state_file: Option<&'a Path>,
     ledger: Ledger,
     on_conflict: OnConflict,
-    /// Objects that the previous poll lacked. An export is no snapshot, so a single one is not believed.
+    /// Objects that the previous poll lacked. An export is not atomic, so one absence does not prove a deletion.
     missing: BTreeSet<Key>,
-    /// Replacements that the target did not accept. Each retry would interrupt the old object's bindings.
+    /// Replacements that the target did not accept. They are not retried, because each attempt would interrupt the old
+    /// object's bindings.
     failed: Definitions,
 }
 
@@ -35,7 +36,7 @@ impl<'a> Follower<'a> {
             missing: BTreeSet::new(),
             failed: Definitions::new(),
         };
-        // Finds an unwritable file before anything is created.
+        // Save now, to detect an unwritable state file before anything is created.
         follower.save()?;
         Ok(follower)
     }
@@ -62,7 +63,7 @@ impl<'a> Follower<'a> {
         self.failed.retain(|key, wanted| source.get(key) == Some(wanted) && before.contains_key(key));
         let is_synced = |key: &Key, found: &_| self.ledger.is_synced(key, found) && !self.failed.contains_key(key);
         let plan = Plan::new(source, &before, self.on_conflict, is_synced, report)?;
-        // From now on a conflict is somebody's change to the target, and stays.
+        // After the first poll, a conflict means that someone has changed the target, so leave that object alone.
         self.on_conflict = OnConflict::Skip;
         let imported = import(&plan, &Placement::new(), target, report)?;
         let mut after = imported.target;
@@ -93,8 +94,8 @@ impl<'a> Follower<'a> {
             }
             unchanged
         });
-        // When its consumers move, an auto-delete queue vanishes from the source while it is in use in the target.
-        // So the bindings of a queue that the source lacks go with the queue or not at all.
+        // When its consumers move, an auto-delete queue vanishes from the source while it is in use in the target. So
+        // if the source lacks a queue, delete its bindings only together with the queue.
         let queues: BTreeSet<Key> = obsolete.iter().filter(|key| key.kind == Kind::Queue).cloned().collect();
         obsolete
             .retain(|key| bound_queue(key).is_none_or(|queue| source.contains_key(&queue) || queues.contains(&queue)));
@@ -125,7 +126,7 @@ fn spare_last_bindings(
         present.keys().filter(|key| !obsolete.contains(key)).filter_map(auto_delete_source).collect();
     let candidates: Vec<(Key, Key)> =
         obsolete.iter().filter_map(|key| Some((key.clone(), auto_delete_source(key)?))).collect();
-    // A spared binding may lead to another auto-delete exchange.
+    // Repeat until nothing changes, since a spared binding may lead to another auto-delete exchange.
     loop {
         let count = obsolete.len();
         for (binding, source) in &candidates {

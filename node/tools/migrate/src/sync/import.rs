@@ -49,12 +49,13 @@ pub fn import(
             by_node.entry(node_for(key, placement)).or_default().push((key, body));
         }
     }
-    // An import of nothing finds an unreachable node before anything is changed.
+    // Send an empty import to each node, to detect an unreachable one before anything is changed.
     for node in placement.values().collect::<BTreeSet<_>>() {
         run.send(&[], Some(node))?;
     }
     run.replace(&replacements, plan.target, placement)?;
-    // `None` comes first, with the virtual hosts and exchanges that the others need.
+    // The objects without a node (`None`) sort first. They include the virtual hosts and exchanges that the others
+    // need.
     for (node, objects) in &by_node {
         for batch in objects.chunks(BATCH_OBJECTS) {
             run.send(batch, *node)?;
@@ -75,7 +76,8 @@ pub fn import(
     Ok(Imported { target: after, rejected, redeclared })
 }
 
-/// A binding goes through its queue's node: another node may not see the queue yet.
+/// The node to import an object through. A binding goes through its queue's node: another node may not see the queue
+/// yet.
 fn node_for<'a>(key: &Key, placement: &'a Placement) -> Option<&'a str> {
     if placement.is_empty() {
         return None;
@@ -133,8 +135,9 @@ impl Import<'_> {
         if objects.is_empty() {
             return Ok(());
         }
-        // An import skips what exists. So restoring brings back the old object only if the new one was not accepted,
-        // and the other end of a binding only if it was auto-deleted.
+        // Collect what to import again after each replacement: the old object, its bindings and their other ends. An
+        // import skips existing objects, so the old object returns only if the new one was rejected, and an other end
+        // only if it was auto-deleted.
         let mut restore: BTreeMap<_, _> =
             objects.iter().map(|(key, _)| (*key, BTreeSet::from([(*key).clone()]))).collect();
         for (binding, ends) in before.keys().filter_map(|key| Some((key, key.ends()?))) {
@@ -144,7 +147,8 @@ impl Import<'_> {
                 }
             }
         }
-        // Topic permissions are deleted with their exchange, and a user without one is unrestricted.
+        // Restore topic permissions too. They are deleted with their exchange, which would leave their users
+        // unrestricted.
         for permission in before.keys().filter(|key| key.kind == Kind::TopicPermission) {
             let parents = permission.parents();
             for keys in restore.values_mut().filter(|keys| parents.iter().any(|parent| keys.contains(parent))) {

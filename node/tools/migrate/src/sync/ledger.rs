@@ -18,7 +18,7 @@ const VERSION: u32 = 1;
 struct Entry {
     /// Whether the follower created the object, rather than found it.
     created: bool,
-    /// Of the target's object when it last matched the source's. A digest keeps credentials out of the file.
+    /// The digest of the target's object when it last matched the source's. A digest keeps credentials out of the file.
     digest: u64,
 }
 
@@ -67,7 +67,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Refuses other clusters than before: a source that was reset looks as if everything had been deleted.
+    /// Fails if the source or the target is not the one that the ledger was made for. A source that was reset would
+    /// look as if everything had been deleted.
     pub fn check(&mut self, clusters: Clusters) -> Result<()> {
         match self.clusters.get_or_insert_with(|| clusters.clone()) {
             known if known.source != clusters.source => Err(Error::OtherCluster("source cluster")),
@@ -85,7 +86,8 @@ impl Ledger {
         self.entries.iter().filter(|(_, entry)| entry.created).map(|(key, _)| key)
     }
 
-    /// Forgets the objects that the target no longer has: one that reappears is somebody else's.
+    /// Forgets the objects that the target no longer has. If one reappears, the follower has not created it, and must
+    /// not delete it.
     pub fn retain_present(&mut self, target: &Definitions) {
         let count = self.entries.len();
         self.entries.retain(|key, _| target.contains_key(key));

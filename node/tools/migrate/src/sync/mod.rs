@@ -27,8 +27,8 @@ pub trait Target {
 
     /// Deletes the object with these identifying fields, and its bindings or permissions. A missing object is no error.
     ///
-    /// What an export does not show must be protected here, by rejecting: a queue with messages or consumers, and an
-    /// exchange or virtual host that an exclusive queue uses.
+    /// The caller sees only exports, so the implementation must refuse to delete a queue with messages or consumers,
+    /// and an exchange or virtual host that an exclusive queue uses.
     fn delete(&mut self, kind: Kind, identity: &Value) -> Result<(), TargetError>;
 }
 

@@ -26,7 +26,8 @@ pub struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// `is_synced` tells the target's objects that are an earlier version of the source's, and so no conflict.
+    /// Plans the writes. `is_synced` says whether a target object is an earlier copy of the source's, which may be
+    /// replaced without a conflict.
     pub fn new(
         source: &'a Definitions,
         target: &'a Definitions,
@@ -63,7 +64,8 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Whether the object is as a first boot creates it. Otherwise every import into a new cluster would conflict.
+/// Whether the object is as a first boot creates it. Such an object may be replaced, since otherwise every import into
+/// a new cluster would conflict.
 fn is_factory_default(key: &Key, body: &Value) -> bool {
     let fields = key.fields();
     match (key.kind, fields["name"].as_str()) {

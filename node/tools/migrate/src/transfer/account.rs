@@ -57,7 +57,8 @@ pub struct Account {
     /// The latest check got no answer.
     #[serde(skip)]
     pub is_unchecked: bool,
-    /// How many messages expire in each second since 1970, for a target whose counts have to add up.
+    /// The number of moved messages that expire in each second, by Unix time. It explains missing messages in a target
+    /// that is checked by its counts.
     #[serde(skip)]
     deadlines: BTreeMap<u64, u64>,
     /// Messages whose deadlines had passed at the latest check.
@@ -157,7 +158,7 @@ pub fn check_all<'a>(
     target: &mut Amqp,
     api: Option<&Api>,
 ) -> Vec<String> {
-    // The node of an idle connection may have restarted.
+    // Reconnect, because the target's node may have restarted while the connection was idle.
     target.disconnect();
     let mut deadline = Instant::now() + STATS_TIMEOUT;
     let mut unchecked = Vec::new();
@@ -166,7 +167,7 @@ pub fn check_all<'a>(
         account.is_unchecked = checked.is_err();
         match checked {
             Err(error) => unchecked.push(format!("queue {} could not be checked: {error}", show(&account.target))),
-            // Queues that have lost messages share one wait.
+            // Renew the deadline only after a queue that passed, so that all queues with losses share one timeout.
             Ok(()) if account.receipt.given() > 0 => deadline = Instant::now() + STATS_TIMEOUT,
             Ok(()) => {}
         }

@@ -1,6 +1,6 @@
 //! Accounts for the messages that a tool has found in a source queue, and that are neither moved nor still there.
 //!
-//! The source's own clients, operators and rules may remove any of them, and the tool does not answer for that. They
+//! The source's own clients, operators and rules may remove any of them, which is not the tool's responsibility. They
 //! are a loss only if the queue was on one node, and that node has stopped or restarted meanwhile.
 
 use serde::{Deserialize, Serialize};
@@ -21,13 +21,13 @@ use crate::error::Result;
 pub struct SourceBacklog {
     /// The messages that no consumer has.
     pub found: u64,
-    /// It releases its messages to other queues, in which they are found again.
+    /// The queue is an exchange's holding queue. The messages that it releases are counted again in other queues.
     is_holding: bool,
-    /// Of RabbitMQ, it has only the depth.
+    /// The queue's mark. For RabbitMQ, only its depth is set.
     mark: QueueMark,
-    /// The messages that no restart keeps.
+    /// The number of messages that a restart would lose.
     transient: u64,
-    /// The node that alone has the queue. Warren 0.4 did not store it.
+    /// The process of the node that hosts the queue, if the queue is not replicated. Warren 0.4 did not store it.
     home: Option<Process>,
 }
 
@@ -60,7 +60,8 @@ impl SourceBacklog {
         }
     }
 
-    /// `None` if the queue is gone. The tool itself has `held` of its deliveries.
+    /// Reads a source queue's backlog, or returns `None` if the queue is gone. `held` is the number of its deliveries
+    /// that the tool has not settled.
     pub fn read(source: &mut Amqp, name: &Name, queue: &Queue, nodes: &Nodes, held: u64) -> Result<Option<Self>> {
         let Some(counts) = source.with(&name.0, |channel| channel.count(&name.1))? else { return Ok(None) };
         let mut backlog =
@@ -68,7 +69,8 @@ impl SourceBacklog {
         backlog.mark.depth = backlog.found;
 
         if let Some(mark) = source.with(&name.0, |channel| marks::ask(channel, &name.1))? {
-            // The depth also has the delayed messages, but cannot tell them from those that consumers hold.
+            // Prefer the mark's depth, which includes delayed messages, but only without consumers, since it also
+            // includes unacknowledged ones.
             if !mark.has_consumers {
                 backlog.found = mark.depth;
             }
@@ -78,7 +80,7 @@ impl SourceBacklog {
         Ok(Some(backlog))
     }
 
-    /// In Warren it has the unacknowledged messages too.
+    /// The queue's depth. In Warren it includes unacknowledged messages.
     pub fn depth(&self) -> u64 {
         self.mark.depth
     }
@@ -98,7 +100,7 @@ impl SourceBacklog {
         let is_deleted = later.is_none() || marks.is_some_and(|mark| mark.queue != self.mark.queue);
         let is_purged = marks.is_some_and(|mark| mark.purge.is_some() && mark.purge != self.mark.purge);
 
-        // After either event, the messages that the queue has now are later ones.
+        // After a deletion or a purge, none of the queue's current messages belongs to the earlier backlog.
         let kept = later.filter(|_| !is_deleted && !is_purged).map_or(0, SourceBacklog::depth);
         let gone = untaken.saturating_sub(kept);
 
@@ -107,7 +109,7 @@ impl SourceBacklog {
             None => self.home.as_ref().is_some_and(|home| nodes.has_ended(home)),
         };
         if has_restarted {
-            // New publishes can make up for the transient ones in the depth.
+            // Count transient messages as lost whatever the depth is, since new publishes can hide their loss.
             let missing = gone.max(self.transient.saturating_sub(taken).min(untaken));
             let line = format!(
                 "queue {} lacks {missing} of its {} messages since its node stopped or restarted: unless its consumers \
@@ -131,7 +133,8 @@ impl SourceBacklog {
         None
     }
 
-    /// Warren counts what a queue's limits remove, so the rest went to consumers. RabbitMQ does not tell.
+    /// Records why `gone` messages left the source. Warren counts those that expired or were evicted, so the rest were
+    /// consumed. For RabbitMQ the cause is unknown.
     fn enter_departures(&self, later: Option<QueueMark>, gone: u64, ledger: &mut Ledger) {
         let Some((old, new)) = self.mark.drops.zip(later.and_then(|mark| mark.drops)) else {
             return ledger.depart(gone, Departure::Other);

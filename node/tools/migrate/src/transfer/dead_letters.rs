@@ -1,7 +1,7 @@
-//! Keeps messages out of a target queue from which they would die into nothing.
+//! Keeps messages out of a target queue that would drop its dead letters for lack of a route.
 //!
-//! What the target lacks of a dead-letter route altogether is created. Its existing exchanges and its policies are the
-//! operator's, so a route that they break only stops the queue.
+//! The exchanges and queues of a route are created if the target lacks them. Existing exchanges and policies are never
+//! changed: if they break a route, the queue is not moved.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
@@ -33,12 +33,13 @@ fn keys_of(bindings: &[Value]) -> Vec<String> {
 fn bindings_from(api: &Api, vhost: &str, exchange: &str) -> Result<Vec<Value>> {
     let found = api.find(&path(&["exchanges", vhost, exchange, "bindings", "source"]))?;
     let mut bindings = found.and_then(|list| list.as_array().cloned()).unwrap_or_default();
-    // Such a queue goes with its client.
+    // Ignore bindings to server-named queues, which disappear with their clients.
     bindings.retain(|binding| !text(binding, "destination").starts_with("amq.gen"));
     Ok(bindings)
 }
 
-/// `None` if dead letters have no route. Otherwise the keys of the bindings that they take, if keys decide that.
+/// Follows a dead-letter route, and returns `None` if it leads to no queue. Otherwise returns the keys of the bindings
+/// that it uses, or no keys if routing does not depend on them.
 fn route(api: &Api, vhost: &str, exchange: &str, key: Option<&str>) -> Result<Option<Vec<String>>> {
     if exchange.is_empty() {
         let Some(queue) = key else { return Ok(Some(Vec::new())) };
@@ -66,7 +67,7 @@ fn alternate_of(api: &Api, vhost: &str, exchange: &Value) -> Result<Option<Strin
     Ok(api.find(&path(&["policies", vhost, policy]))?.and_then(|policy| named(&policy["definition"])))
 }
 
-/// A passive declare. With the exchange of exact puts, its arguments are a question to Warren.
+/// Builds a passive declare. If `exchange` is [`EXACT_PUTS`], Warren treats the arguments as a request.
 pub fn passive(exchange: &str, arguments: FieldTable) -> ExchangeDeclare {
     let kind = ShortStr::from_static("fanout");
     ExchangeDeclare { exchange: ShortStr::truncated(exchange), kind, passive: true, arguments, ..Default::default() }
@@ -124,7 +125,8 @@ impl Transfer<'_, '_> {
             return Ok(());
         }
 
-        // Exclusive queues stay with their clients. Listing them is costly, so it waits until a key is missing.
+        // Check again without the bindings of exclusive queues, which are not moved. Listing queues is costly, so it is
+        // done only after a key was missing.
         let queues = self.api.find(&path(&["queues", vhost]))?.unwrap_or_default();
         for found in queues.as_array().into_iter().flatten().filter(|found| Skip::of(found) == Some(Skip::Exclusive)) {
             bindings
@@ -133,7 +135,7 @@ impl Transfer<'_, '_> {
         check(&keys_of(&bindings))
     }
 
-    /// The same through another target's HTTP API.
+    /// Checks a queue's dead-letter route through the HTTP API, for a target without exact puts.
     pub(super) fn look_up_route(&self, name: &Name, queue: &Queue, api: &Api, found: &Settings) -> Result<(), Unfit> {
         if self.required_route(&name.0, queue)?.is_none() {
             return Ok(());
@@ -156,7 +158,7 @@ impl Transfer<'_, '_> {
         })
     }
 
-    /// Creates the exchanges and queues behind a source queue that the target lacks.
+    /// Creates the exchanges and queues of a source queue's dead-letter route, where the target lacks them.
     pub(super) fn carry_route(&mut self, name: &Name, queue: &Queue, target: &mut Amqp) -> Result<()> {
         let within = |object: &str| (name.0.clone(), object.to_owned());
         match (queue.dead_letter_exchange.as_deref(), &queue.dead_letter_key) {
@@ -174,12 +176,13 @@ impl Transfer<'_, '_> {
         }
     }
 
-    /// Returns whether it can be bound.
+    /// Creates a queue and its dead-letter route in the target, where they are missing. Returns false if the source
+    /// queue is missing or exclusive, and so cannot be bound.
     fn carry_queue(&mut self, name: &Name, target: &mut Amqp) -> Result<bool> {
         let found = self.api.find(&path(&["queues", &name.0, &name.1]))?;
         let Some(found) = found.filter(|queue| Skip::of(queue) != Some(Skip::Exclusive)) else { return Ok(false) };
 
-        // Routes have cycles.
+        // Visit each queue once, because dead-letter routes may have cycles.
         if self.carried.insert(("queue", name.clone())) {
             let queue = Queue::read(&found);
             let to = self.options.target_of(name);

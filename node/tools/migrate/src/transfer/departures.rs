@@ -1,4 +1,4 @@
-//! Follows the [`SourceBacklog`] of each source queue through a run, and on to its repeat.
+//! Tracks the [`SourceBacklog`] of each source queue during a run, and saves it for the next run.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ impl Sources {
 pub struct Watch {
     backlog: SourceBacklog,
     moved: u64,
-    /// After the latest turn.
+    /// The messages that were left after the latest turn.
     left: u64,
 }
 
@@ -47,7 +47,7 @@ impl Watch {
         Watch { moved: 0, left: backlog.found, backlog }
     }
 
-    /// Any growth counts as found, so that it makes up for no earlier loss.
+    /// Records the result of a turn. New messages are added to `found`, so that they cannot hide an earlier loss.
     pub fn record_turn(&mut self, moved: u64, left: Option<u64>) {
         let left = left.unwrap_or(self.left.saturating_sub(moved));
         self.backlog.found += (moved + left).saturating_sub(self.left);
@@ -66,12 +66,14 @@ impl Transfer<'_, '_> {
         }
         self.settle_all_backlogs(snapshot, mover)?;
 
-        // What a killed run has moved would count as consumed.
+        // Keep only the losses and discard the counts, which would show the messages that a killed run moved as
+        // consumed.
         self.history.ledger = Ledger::default();
         Ok(())
     }
 
-    /// Enters the state of these source queues in their accounts, and returns the names of those.
+    /// Copies the backlogs and losses of these source queues into their accounts. Returns the target queues whose
+    /// accounts were updated.
     pub(super) fn remember_sources(&mut self, names: &[Name]) -> BTreeSet<Name> {
         let mut changed = BTreeSet::new();
         for name in names.iter().filter(|_| self.remembers_sources) {
@@ -85,8 +87,8 @@ impl Transfer<'_, '_> {
         changed
     }
 
-    /// Reads the backlogs that are new, also of the queues whose turns are far off, and settles those whose queues have
-    /// gone. Returns the queues of both.
+    /// Starts to watch every queue with a new backlog, even if it gets no turn in this round, and settles the backlogs
+    /// of queues that are gone. Returns both sets of queues.
     pub(super) fn update_backlogs(&mut self, snapshot: &Snapshot, mover: &mut Mover) -> Result<Vec<Name>> {
         let is_due = |name: &Name| match snapshot.queues.get(name) {
             Some(queue) => queue.messages > Some(0) && !self.history.watches.contains_key(name),
@@ -115,13 +117,13 @@ impl Transfer<'_, '_> {
         if names.is_empty() {
             return Ok(());
         }
-        // The source may have room for only one connection.
+        // Close idle connections first, since the source's limits may allow only one.
         mover.iter_mut().for_each(|mover| mover.rest());
 
         let nodes = Nodes::read(self.api)?;
         for name in names {
             let later = match (snapshot.queues.get(name), &mut mover) {
-                // It is unavailable, which fails the run anyway.
+                // Skip an unavailable queue, which makes the run fail anyway.
                 (Some(queue), _) if queue.messages.is_none() => continue,
                 (Some(queue), Some(mover)) => mover.backlog(name, queue, &nodes),
                 (Some(queue), None) => Some(SourceBacklog::estimate(queue, &nodes)),
@@ -142,7 +144,7 @@ impl Transfer<'_, '_> {
         let history = &mut self.history;
         if let Some(Watch { backlog, moved, .. }) = history.watches.remove(name) {
             let depth = later.as_ref().map_or(0, SourceBacklog::depth);
-            // The statistics may still have those that have gone.
+            // Record the exact depth, because the statistics may still count messages that have left.
             if let Some(trend) = history.queues.get_mut(name).filter(|_| depth + moved < backlog.found) {
                 trend.counted = Some(depth);
             }

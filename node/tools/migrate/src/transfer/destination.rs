@@ -1,7 +1,8 @@
 //! Publishes moved messages into a target queue, with as little change as the target allows.
 //!
-//! Warren lets an administrator *put* a message as it is. Elsewhere the routing key is kept by publishing through a
-//! fanout exchange that is bound to the queue alone, and a message that would lose something that decides its fate is
+//! Warren lets an administrator *put* a message as it is. An *exact put* also keeps the message's state, such as its
+//! delivery count and due time. On other brokers the routing key is kept by publishing through a fanout exchange that
+//! is bound to the queue alone, and a message that would lose a property that affects its routing or delivery is
 //! refused.
 
 use std::collections::BTreeMap;
@@ -35,9 +36,10 @@ pub struct Outgoing {
 
 /// Why a message is not published.
 pub enum Obstacle {
-    /// The target can never take it.
+    /// The target can never accept the message.
     Unmovable(String),
-    /// It would lose something that decides its fate, which the operator can prevent or allow.
+    /// Publishing would drop a property that affects the message's routing or delivery. The operator can prevent or
+    /// allow that.
     Change(String),
 }
 
@@ -53,7 +55,7 @@ pub struct Route<'a> {
 pub struct Destination {
     channel: Channel,
     pub has_puts: bool,
-    /// It keeps each put that it confirms, with its state.
+    /// The target supports exact puts: it keeps every message that it confirms, with the message's state.
     pub is_exact: bool,
     allow_changes: bool,
     published: u64,
@@ -67,7 +69,7 @@ pub fn has_puts(channel: &mut Channel) -> Result<bool, Error> {
     offers(channel, PUT_EXCHANGE)
 }
 
-/// The same for exact puts.
+/// Whether the broker has exact puts, and lets this user use them.
 pub fn has_exact_puts(channel: &mut Channel) -> Result<bool, Error> {
     offers(channel, EXACT_PUTS)
 }
@@ -109,7 +111,7 @@ impl Destination {
         if self.has_puts {
             return Ok(route);
         }
-        // The name follows from the queue's, so a repeated command cleans up after a killed one.
+        // Derive the exchange's name from the queue's, so that a repeated command cleans up after a killed one.
         let name = format!("warren-transfer.{:x}", bytes::Bytes::from_owner(Sha256::digest(queue)).slice(..8));
         let exchange = ShortStr::truncated(&name);
         let bind = QueueBind { queue: ShortStr::truncated(queue), exchange: exchange.clone(), ..Default::default() };
@@ -142,8 +144,8 @@ impl Destination {
         }
     }
 
-    /// The form in which a message is published, or why it cannot be. One that `follows` another is sent before that
-    /// one's confirm.
+    /// The form in which a message is published, or why it cannot be. `follows` means that it is sent before the
+    /// previous message is confirmed.
     pub fn prepare(&self, delivery: &Delivery, route: &Route<'_>, follows: bool) -> Result<Outgoing, Obstacle> {
         let is_ahead = |due_at: u64| due_at > jiff::Timestamp::now().as_millisecond().unsigned_abs();
         let outgoing = if self.is_exact {
@@ -189,7 +191,7 @@ impl Destination {
         if refused_user.is_some() || (through.is_none() && has_header("CC")) {
             let mut changed = located.to_properties().map_err(|error| Obstacle::Unmovable(error.to_string()))?;
             changed.user_id.take_if(|_| refused_user.is_some());
-            // The default exchange would take its keys for the names of further queues.
+            // Rename the `CC` header, because the default exchange would also route to the queues that it names.
             if let Some(headers) = changed.headers.as_mut().filter(|_| through.is_none())
                 && let Some(keys) = headers.remove("CC")
             {
@@ -206,8 +208,8 @@ impl Destination {
         })
     }
 
-    /// Whether the target may close the channel over it. Such a message is sent alone: the confirms of those before it
-    /// would be lost, and they would be sent twice.
+    /// Whether the target may refuse this message by closing the channel. Such a message is sent alone, since a close
+    /// would lose the confirms of earlier messages, and they would be sent twice.
     pub fn is_doubtful(&self, message: &Outgoing) -> bool {
         message.body.len() > self.largest_accepted
             || message.user_id.as_ref().is_some_and(|user| !self.users.contains_key(user))
@@ -246,7 +248,8 @@ impl Destination {
         while resolved.contains(&false) {
             let exchanged = self.channel.exchange(REPLY_TIMEOUT);
             while let Some(event) = self.channel.client.events().pop_front() {
-                // A return does not say which message it is, and precedes its confirm: no later confirm is believed.
+                // After a return, treat all later confirms as failures. A return precedes its message's confirm, but
+                // does not identify the message.
                 returned |= matches!(event, Event::Returned(_));
                 let Event::Confirm { tag, multiple, accepted } = event else { continue };
                 let covered = (first..).zip(resolved.iter_mut().zip(&mut *confirmed));

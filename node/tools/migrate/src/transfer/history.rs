@@ -1,4 +1,5 @@
-//! What successive rounds have seen of each queue. A new run starts without it, and only takes longer to be sure.
+//! What successive rounds have seen of each queue. This is not saved, so a new run must observe a queue again before it
+//! counts as drained.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,10 +26,10 @@ pub struct Trend {
     pub problem: Option<String>,
     /// The messages that were left after its last turn, or before that the ready ones in the statistics.
     pub left: u64,
-    /// What was left when that was found to have shrunk, unless it had a turn or statistics since.
+    /// The exact depth, if the backlog was found to have shrunk. The next turn or reading of the statistics clears it.
     pub counted: Option<u64>,
     messages: Option<u64>,
-    /// Since `messages` was read.
+    /// The messages that were moved since `messages` was read.
     moved_since_read: u64,
     empty_since: Option<Instant>,
     failing_rounds: u32,

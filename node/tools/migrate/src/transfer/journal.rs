@@ -18,7 +18,8 @@ pub enum Journal<'a> {
     Source,
     /// Stores all accounts.
     Cutover(&'a mut dyn FnMut(Vec<Account>) -> Result<()>),
-    /// The source takes no parameters, as without a majority. That must not keep its messages there.
+    /// The accounts are not stored, because the source refuses parameters, for example without a majority. The transfer
+    /// continues anyway.
     Unavailable,
 }
 
@@ -36,7 +37,7 @@ impl Transfer<'_, '_> {
         }
     }
 
-    /// Those of the selected queues that the source has.
+    /// The accounts of the selected queues that earlier runs have stored in the source.
     pub(super) fn stored_accounts(&self) -> Result<Vec<Account>> {
         let parameters = self.api.list("global-parameters")?;
         let ours = parameters.iter().filter(|parameter| text(parameter, "name").starts_with(ACCOUNTS));
@@ -52,7 +53,8 @@ impl Transfer<'_, '_> {
         let account = self.accounts.entry(to.clone()).or_insert_with(|| Account::new(name, &to));
         if account.receipt.given() == 0 {
             let mut before = marks::read(target, self.target_api.as_ref(), &to)?.ok_or(Unfit::Deleted)?;
-            // Unlike a put, a publish can push a message out, so no length limit excuses an eviction.
+            // Clear the length limits, so that any eviction counts as a loss: unlike an exact put, the transfer's own
+            // publish can push a message out.
             if self.has_exact_puts == Some(false) {
                 before.max_length = None;
                 before.max_length_bytes = None;
@@ -68,7 +70,8 @@ impl Transfer<'_, '_> {
         match &mut self.journal {
             Journal::Cutover(save) => save(self.accounts.values().cloned().collect())?,
             Journal::Source => {
-                // As text, since brokers differ in what they make of large numbers and nulls.
+                // Store each account as a string, because brokers differ in how they treat large numbers and nulls in
+                // parameters.
                 let saved = changed.iter().try_for_each(|name| match self.accounts.get(name) {
                     Some(account) if !account.is_blank() => {
                         self.api.set(&parameter_of(name), &serde_json::json!(account).to_string().into())
@@ -89,7 +92,8 @@ impl Transfer<'_, '_> {
     pub(super) fn audit(&mut self, target: &mut Amqp) -> Result<()> {
         let names: Vec<Name> = self.accounts.keys().cloned().collect();
         if let Some((vhost, _)) = names.first() {
-            // A run that has moved nothing has not looked for the target's API yet. A failure shows in the check.
+            // Find the target's HTTP API, which a run that has moved nothing has not done yet. Ignore an error, since
+            // the check below reports it.
             let _ = self.is_exact(vhost, target);
         }
         for line in check_all(self.accounts.values_mut(), target, self.target_api.as_ref()) {
@@ -114,7 +118,7 @@ impl Transfer<'_, '_> {
         if matches!(self.journal, Journal::Cutover(_)) {
             return Ok(());
         }
-        // A source that has refused one account may have others.
+        // Try the source even if it refused a write earlier, since it may still hold other accounts.
         self.journal = Journal::Source;
         let closed = self.accounts.extract_if(.., |_, account| !account.is_unchecked);
         let closed: Vec<Name> = closed.map(|(name, _)| name).collect();

@@ -8,7 +8,8 @@ use crate::api::{Name, SHOVEL, name_of, parameter};
 use crate::error::Result;
 
 impl Transfer<'_, '_> {
-    /// Returns once they have stopped.
+    /// Deletes the shovels of release 0.2, and waits until they have stopped. A shovel stays if its auto-delete queue
+    /// still has messages.
     pub(super) fn delete_legacy_shovels(&mut self, snapshot: &Snapshot) -> Result<()> {
         let holds_queue =
             |name: &Name| snapshot.queues.get(name).is_some_and(|q| q.auto_delete && q.messages != Some(0));

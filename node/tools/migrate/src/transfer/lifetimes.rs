@@ -1,6 +1,7 @@
 //! Keeps messages out of a target queue that a policy would expire sooner than the source does.
 //!
-//! Such a queue confirms them all, so by the time that they are missed, the source has let go of them.
+//! This must be checked in advance: such a queue confirms the messages, so the source has deleted them before they
+//! expire.
 
 use serde_json::{Value, json};
 use warren_client::amqp091::Error::ChannelClosed;
@@ -15,7 +16,8 @@ use crate::api::Name;
 use crate::error::Error;
 
 impl Transfer<'_, '_> {
-    /// Has a target with exact puts compare its queue `to` with the source's.
+    /// Asks a target with exact puts whether its queue `to` has a shorter `message-ttl` or `expires` than the source
+    /// queue.
     pub(super) fn ask_for_lifetimes(&self, to: &Name, queue: &Queue, target: &mut Amqp) -> Result<(), Unfit> {
         if self.options.lifetimes_may_differ() {
             return Ok(());
@@ -30,7 +32,7 @@ impl Transfer<'_, '_> {
         }
     }
 
-    /// The same with what another target's HTTP API has shown.
+    /// Compares `message-ttl` and `expires` using the settings from the HTTP API, for a target without exact puts.
     pub(super) fn look_up_lifetimes(&self, queue: &Queue, found: &Settings) -> Result<(), Unfit> {
         if self.options.lifetimes_may_differ() {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Finds out, before each turn, whether a target queue would keep its source's messages.
 //!
-//! A target with exact puts refuses what it has no room for. Any other confirms a message and may drop it or another
-//! one, under a policy that only its HTTP API shows.
+//! A target with exact puts refuses what it has no room for. Any other target may confirm a message and then drop it or
+//! an older one, under a policy that only its HTTP API shows.
 
 use fancy_regex::Regex;
 use serde_json::Value;
@@ -16,14 +16,15 @@ use crate::http::{self, Flags};
 
 pub const TARGET_API: Flags = Flags { url: "--target-api", password_file: "HTTP_TARGET_CLUSTER", ca_file: "--ca-file" };
 
-/// What a turn has to mind for its target.
+/// The checks that a turn must make so that its target queue drops no messages.
 #[derive(Clone, Copy, Default)]
 pub struct Precautions {
     /// The length beyond which the queue drops messages.
     pub max_length: Option<u64>,
-    /// It may drop them for reasons that are not known, so its depth is checked before the source lets go of a batch.
+    /// The queue may drop messages for unknown reasons, so its depth is checked before a batch is removed from the
+    /// source.
     pub watch_depth: bool,
-    /// Nothing but that check shows that a confirmed message has stayed.
+    /// Confirmed messages count as unverified unless the depth check shows that the queue has kept them.
     pub needs_proof: bool,
 }
 
@@ -59,7 +60,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The policies are matched here, since RabbitMQ shows a queue's own only with its next statistics.
+    /// Reads a queue's settings. Policies are matched here, because RabbitMQ shows a queue's effective policy only
+    /// after its next statistics update.
     fn read(api: &Api, (vhost, name): &Name) -> Result<Settings> {
         let queue = api.get(&path(&["queues", vhost, name]))?;
         let applies = |policy: &Value| {
@@ -73,7 +75,7 @@ impl Settings {
         for kind in ["policies", "operator-policies"] {
             let mut matching = api.list(&path(&[kind, vhost]))?;
             matching.retain(applies);
-            // Of several with the same priority, any may be the one.
+            // Keep all policies with the highest priority, since the broker may apply any of them.
             let highest = matching.iter().filter_map(|policy| policy["priority"].as_i64()).max();
             matching.retain(|policy| policy["priority"].as_i64() == highest);
             policies.extend(matching.iter().map(|policy| policy["definition"].clone()));
@@ -129,7 +131,7 @@ impl Transfer<'_, '_> {
             }
         };
 
-        // AMQP tells no bytes, so all of the queue has to fit.
+        // Require room for the whole source queue, because AMQP does not report a queue's bytes between batches.
         let max_bytes = settings.dropping_limit("max-length-bytes");
         if let Some(limit) = max_bytes.filter(|limit| settings.ready_bytes + queue.bytes > *limit) {
             return Err(Unfit::Bytes(limit));
@@ -155,7 +157,7 @@ impl Transfer<'_, '_> {
         }
     }
 
-    /// Whether the target has exact puts. The first call looks for the HTTP API of one that has none.
+    /// Whether the target has exact puts. If it has none, the first call also looks for its HTTP API.
     pub(super) fn is_exact(&mut self, vhost: &str, target: &mut Amqp) -> Result<bool> {
         if let Some(is_exact) = self.has_exact_puts {
             return Ok(is_exact);
@@ -173,8 +175,8 @@ impl Transfer<'_, '_> {
     }
 }
 
-/// The HTTP API of a broker on the standard ports. Behind a tunnel that may be another broker's, so it must pass a
-/// probe.
+/// Guesses the target's HTTP API from the standard ports. Behind a tunnel that port may belong to another broker, so
+/// the API must list a probe queue that is declared over AMQP.
 fn standard_api(target: &mut Amqp, vhost: &str) -> Option<Api> {
     let uri = &target.uri;
     let (scheme, port) = match (uri.secure, uri.port) {

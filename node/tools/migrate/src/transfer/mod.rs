@@ -1,7 +1,8 @@
 //! `warren transfer`: drains queues into another cluster.
 //!
 //! A federated queue's upstreams are disabled first, or it could refill for ever. All that a new run needs is in the
-//! source cluster: each round reads it, and gives some queues a turn with the `mover`.
+//! source cluster: each round reads it, and gives some queues a *turn*, in which the `mover` moves batches of that
+//! queue's messages.
 
 mod account;
 mod backlog;
@@ -77,7 +78,8 @@ pub struct Transfer<'a, 'c> {
     /// By queue of the target.
     accounts: BTreeMap<Name, Account>,
     pub journal: Journal<'a>,
-    /// Whether the accounts also keep the backlogs. A cutover follows them itself, and gives the notices.
+    /// Whether the accounts also store the source's backlogs. It is false in a cutover, which tracks and reports them
+    /// itself.
     pub remembers_sources: bool,
     /// Whether the source may be left with disabled upstreams.
     under_way: bool,
@@ -105,7 +107,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
         }
     }
 
-    /// Without `source`, it looks for the source's AMQP listener.
+    /// Runs the transfer. If `source` is `None`, the source's AMQP listener is found through its HTTP API.
     pub fn run(&mut self, source: Option<Amqp>, target: &mut Amqp) -> Result<Status> {
         let vhosts = self.api.list("vhosts")?;
         if let Some(missing) =
@@ -121,7 +123,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
         let outcome = self.rounds(&mut mover, target);
         if outcome.as_ref().is_err_and(|error| !matches!(error, Error::GaveUp(_))) {
             if let Some(mover) = mover.as_mut().filter(|_| !matches!(outcome, Err(Error::Request { .. }))) {
-                // The run has failed already.
+                // Ignore a further error, since the run has already failed.
                 let _ =
                     Snapshot::read(self.api, self.options).and_then(|now| self.settle_all_backlogs(&now, Some(mover)));
             }
@@ -129,7 +131,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
         }
         drop(mover);
 
-        // A run that has drained its queues says it in its summary.
+        // Print the balance only for a failed or unfinished run. A finished run prints it in its summary.
         if matches!(outcome, Err(_) | Ok(Status::Unfinished)) && self.history.rounds > 0 && !self.options.dry_run {
             self.console.note(&self.history.balance(&self.accounts));
         }
@@ -180,7 +182,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
             let had_work = snapshot.queues.values().any(|queue| queue.messages != Some(0));
             if is_drained || gives_up || (self.options.once && had_work) {
                 self.settle_all_backlogs(&snapshot, mover.as_mut())?;
-                // Before the upstreams return, which may take messages from the target.
+                // Check the target before restoring the upstreams, whose links may take messages from it.
                 self.audit(target)?;
                 if is_drained {
                     return self.finish(&snapshot, target);
@@ -202,7 +204,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
         self.close_accounts().map(|()| status)
     }
 
-    /// Not finding it is an error only if there are messages to move or to account for.
+    /// Finds the source's AMQP listener. A failure is an error only if there are messages to move or to account for.
     fn look_for_source(&self, snapshot: &Snapshot) -> Result<Option<Amqp>> {
         let has_backlogs = self.accounts.values().any(|account| !account.sources.is_empty());
         match (snapshot.orphaned().next(), snapshot.queues.keys().next()) {
@@ -242,7 +244,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
         if snapshot.remaining() > 0 {
             self.disable(snapshot)?;
         }
-        // Deleting a shovel would delete an auto-delete queue with its messages, so that one stays until the end.
+        // Delete the shovels of release 0.2, except those of auto-delete queues, which would be deleted with their
+        // messages when the shovel stops consuming.
         for name in snapshot.shovels.iter().filter(|name| snapshot.queues.get(name).is_some_and(|q| !q.auto_delete)) {
             let api = self.api;
             let shovel = shovel_name(name);
@@ -251,7 +254,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
         let mut active: Vec<_> = snapshot.orphaned().map(|(name, _)| name.clone()).collect();
         active.sort_by_key(|name| (self.history.queues[name].last_turn, Reverse(snapshot.queues[name].messages)));
         active.truncate(self.options.pace.max_active());
-        // By virtual host, which saves connections.
+        // Sort by virtual host, so that consecutive turns share a connection.
         active.sort_by(|a, b| a.0.cmp(&b.0));
         let begun: Vec<_> = active.iter().filter(|name| self.history.queues[*name].last_turn == 0).cloned().collect();
         begun.iter().try_for_each(|name| self.change(format!("move queue {}", show(name)), || Ok(())))?;
@@ -266,7 +269,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
         Ok(())
     }
 
-    /// Returns the queues that it emptied.
+    /// Gives each of the `active` queues a turn, and returns the queues that were emptied.
     fn take_turns(
         &mut self,
         snapshot: &Snapshot,
@@ -324,7 +327,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
 
         self.accounts.values_mut().for_each(|account| account.pending = 0);
         let closed = self.settle_backlogs(&emptied, snapshot, Some(mover));
-        // Their depths may still have what was just acknowledged. The next round finds any new backlog.
+        // Stop watching the emptied queues, whose depths may still include the messages that were just acknowledged.
+        // The next round finds any new backlog.
         emptied.iter().for_each(|name| _ = self.history.watches.remove(name));
         self.remember_sources(active);
         self.save_accounts(&opened)?;
@@ -341,7 +345,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
             .filter(|(name, upstream)| snapshot.feeding.contains(name) && !upstream.is_disabled())
             .collect();
         if !live.is_empty() && !options.interrupt_exchanges {
-            // Deleting an upstream deletes the queue in which an exchange's messages would wait.
+            // Look for federated exchanges that would lose messages: deleting their upstream also deletes the queue
+            // that buffers messages for the link.
             let loses = |name: &Name| {
                 live.get(name)
                     .and_then(|upstream| upstream.live.as_ref())
@@ -462,7 +467,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
     }
 }
 
-/// Asks the queues that the statistics call empty, which may be seconds old.
+/// Counts over AMQP the queues that the statistics show as empty, since the statistics may be seconds old.
 fn recount(snapshot: &mut Snapshot, mover: &mut Mover) {
     for (name, queue) in snapshot.queues.iter_mut().filter(|(_, queue)| queue.messages == Some(0)) {
         queue.messages = mover.ready(name).or(queue.messages);
@@ -470,7 +475,7 @@ fn recount(snapshot: &mut Snapshot, mover: &mut Mover) {
     mover.rest();
 }
 
-/// Sleeps, unless a signal has arrived or does.
+/// Sleeps for `time`. Fails with `Interrupted` if a signal arrives before or during the sleep.
 pub fn pause(stop: &Receiver<()>, time: Duration) -> Result<()> {
     if stop.recv_timeout(time).is_ok() { Err(Error::Interrupted) } else { Ok(()) }
 }

@@ -26,13 +26,15 @@ const MAX_WAITING_BYTES: usize = 256 << 20;
 /// What one turn at a queue did.
 #[derive(Default)]
 pub struct TurnStats {
-    /// What it has taken, and whether the target has confirmed that or the source keeps it.
+    /// The messages that the turn has taken, and how many of them the target confirmed or the source kept.
     pub ledger: Ledger,
-    /// The confirmed messages that had left the source by their confirm, so that a client may have got them too.
+    /// The confirmed messages that were already gone when the source was told to delete them, so a client may have
+    /// received them too.
     pub raced: u64,
-    /// Those of them that the target may have dropped unseen.
+    /// The confirmed messages that the target may have dropped without notice.
     pub unverified: u64,
-    /// The rest, by the second since 1970 in which they expire at the earliest. Empty for a target with exact puts.
+    /// The other confirmed messages, counted by the Unix second in which they expire at the earliest. Empty for a
+    /// target with exact puts.
     pub deadlines: BTreeMap<u64, u64>,
     pub has_transient: bool,
     /// The messages that are still ready or held by this command, if the queue could be asked.
@@ -42,7 +44,7 @@ pub struct TurnStats {
     pub without_puts: bool,
 }
 
-/// A connection to a virtual host of the source, and what it holds by queue.
+/// A connection to a virtual host of the source, with its unsettled deliveries by queue.
 struct Session {
     source: Source,
     held: BTreeMap<String, Held>,
@@ -59,16 +61,16 @@ impl Session {
 }
 
 pub struct Mover {
-    /// That of the source.
+    /// The source's HTTP API.
     api: Api,
     findings: BTreeMap<Name, Findings>,
     source: Amqp,
     target: Amqp,
     allow_changes: bool,
     sessions: BTreeMap<String, Session>,
-    /// The virtual hosts of the source in which a reading has failed since the last rest.
+    /// The source's virtual hosts in which reading a backlog has failed since the last call of `rest`.
     unreachable: BTreeSet<String>,
-    /// With its virtual host.
+    /// The open connection to the target, with the name of its virtual host.
     destination: Option<(String, Destination)>,
 }
 
@@ -103,14 +105,14 @@ impl Mover {
             match SourceBacklog::read(&mut self.source, name, queue, nodes, held) {
                 Ok(backlog) => return backlog,
                 Err(Error::Amqp { source: ChannelClosed(..), .. }) => {}
-                // Each further queue could cost a timeout.
+                // Stop asking in this virtual host, since each further queue could cost a timeout.
                 Err(_) => _ = self.unreachable.insert(name.0.clone()),
             }
         }
         Some(SourceBacklog::estimate(queue, nodes))
     }
 
-    /// Closes the connections that hold nothing.
+    /// Closes the connections that have no unsettled deliveries.
     pub fn rest(&mut self) {
         self.unreachable.clear();
         self.source.disconnect();
@@ -164,7 +166,8 @@ impl Mover {
                 moved: Vec::new(),
             };
             let moved = turn.run(&name.1, queue, take, go_on);
-            // After a failure of the connection, closing it would only wait.
+            // Close the route and keep the connection, unless the connection has failed: closing would then only wait
+            // for a timeout.
             if !matches!(&moved, Err(Failure::Target(error)) if !matches!(error, ChannelClosed(..)))
                 && destination.close_route(&route).is_ok()
             {
@@ -176,7 +179,7 @@ impl Mover {
         outcome.ledger.assert_settled();
 
         outcome.problem = match moved {
-            // All that it held is back in the queues.
+            // Drop the session. Its channel has failed, so the source has requeued all of its deliveries.
             Err(failure @ Failure::Source(_)) => return TurnStats { problem: Some(failure.to_string()), ..outcome },
             Err(failure) => Some(failure.to_string()),
             Ok(()) => held.problem().or(outcome.problem.take()),
@@ -184,7 +187,7 @@ impl Mover {
         if self.waiting_bytes(&session) > MAX_WAITING_BYTES {
             held.waiting.drain(..).for_each(|delivery| session.source.requeue(delivery.tag));
         }
-        // Also sends the last acknowledgements.
+        // This call also flushes the last acknowledgements.
         if let Ok(Some(counts)) = session.source.channel.count(&name.1) {
             outcome.left = Some(outcome.left.unwrap_or(counts.message_count.into()) + held.len() as u64);
             session.held.extend((held.len() > 0).then(|| (name.1.clone(), held)));

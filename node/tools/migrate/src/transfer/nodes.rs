@@ -16,7 +16,7 @@ const START_TOLERANCE_MS: u64 = 60_000;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Process {
     node: String,
-    /// In a container it can be the same after a restart.
+    /// The operating system's process id. In a container it can be the same after a restart.
     pid: String,
     started_ms: u64,
     uptime_ms: u64,
@@ -56,7 +56,8 @@ impl Nodes {
 
     /// Whether these are the nodes of an `earlier` reading, and each has run without a break since.
     pub fn continue_from(&self, earlier: &Nodes) -> bool {
-        // A node that was young then can have restarted within the tolerance, but not before it was read.
+        // Also require that the node started before the earlier reading. If it had only just started then, `has_ended`
+        // could miss a restart within its tolerance.
         let has_lasted = |old: &Process| {
             let read_ms = old.started_ms.saturating_add(old.uptime_ms);
             !self.has_ended(old) && self.process(&old.node).is_some_and(|now| now.started_ms <= read_ms)

@@ -109,8 +109,8 @@ pub struct Options {
     pub once: bool,
     #[command(flatten)]
     pub pace: Pace,
-    /// It is the drain of a cutover, which copies streams itself. The source has no clients then, so a queue that does
-    /// not shrink is failing: a link holds what the target cannot take.
+    /// The transfer is the drain of a cutover, which copies streams itself. The source has no clients then, so a queue
+    /// that does not shrink counts as failing: its link holds messages that the target refuses.
     #[arg(skip)]
     pub is_cutover: bool,
     /// Times to live are compared although the queues may differ otherwise.

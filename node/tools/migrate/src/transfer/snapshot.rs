@@ -31,9 +31,9 @@ pub struct Queue {
     /// Ready and unacknowledged; `None` while the source has no statistics of it.
     pub messages: Option<u64>,
     pub unacknowledged: u64,
-    /// Those of its messages that no restart keeps.
+    /// The number of messages that a restart would lose.
     pub transient: u64,
-    /// That of its leader.
+    /// The node of the queue's leader.
     pub node: String,
     pub is_replicated: bool,
     pub arguments: Value,
@@ -45,12 +45,12 @@ pub struct Queue {
     pub has_only_outbox: bool,
     pub is_paused: bool,
     pub has_delivery_rate: bool,
-    /// It holds the messages of an exchange, which stands as its dead-letter exchange.
+    /// The queue is an exchange's holding queue. That exchange is treated as its dead-letter exchange.
     pub is_holding: bool,
     pub has_groups: bool,
     pub message_ttl_ms: Option<u64>,
     pub expires_ms: Option<u64>,
-    /// Of the bodies of its messages.
+    /// The total size of its message bodies.
     pub bytes: u64,
     pub has_single_consumer: bool,
     pub dead_letter_exchange: Option<String>,
@@ -183,13 +183,13 @@ fn own_shovel(parameter: &Value) -> Option<Name> {
     (is_marked && name == shovel_name(&queue)).then_some(queue)
 }
 
-/// A queue's messages. An unavailable queue's count is not believed.
+/// A queue's number of messages, or `None` if the queue is unavailable and its count may be stale.
 pub fn depth(queue: &Value) -> Option<u64> {
     queue["messages"].as_u64().filter(|_| !matches!(text(queue, "state"), "down" | "stopped" | "crashed" | "minority"))
 }
 
 fn in_scope(queue: &Value, options: &Options) -> bool {
-    // Without statistics, RabbitMQ does not show the policy either.
+    // Assume that a queue without statistics may be federated, because RabbitMQ does not show its policy either.
     let may_be_federated = match queue.get("effective_policy_definition") {
         Some(policy) => [UPSTREAM, SET, PATTERN].iter().any(|key| policy.get(key).is_some()),
         None => depth(queue).is_none() && Skip::of(queue).is_none(),

@@ -22,11 +22,11 @@ pub struct Delivery {
     pub tag: u64,
     pub exchange: String,
     pub routing_key: Vec<u8>,
-    /// Empty if `terms` has its head.
+    /// The encoded properties. Empty if `terms` has the message's stored head instead.
     pub properties: Bytes,
     pub body: Bytes,
     pub is_persistent: bool,
-    /// What only a take tells.
+    /// The message's state in its queue, such as its due time. Only a take reports it, not an AMQP delivery.
     pub terms: PutTerms,
 }
 
@@ -77,7 +77,8 @@ impl Source {
     }
 
     /// Takes up to `count` messages with a consumer, for which a quorum queue needs one commit rather than one each.
-    /// Its prefetch is used up before it ends, so nothing is on its way then that would go back as a failed delivery.
+    /// The consumer is cancelled once its prefetch is used up, so no message is in flight that would be requeued as a
+    /// failed delivery.
     pub fn consume(&mut self, queue: &str, count: u16) -> Result<Vec<Delivery>, Error> {
         self.consumers += 1;
         let tag = ShortStr::truncated(&format!("{CONSUMER}-{}", self.consumers));
@@ -85,7 +86,8 @@ impl Source {
         self.channel.call(BasicConsume {
             queue: ShortStr::truncated(queue),
             consumer_tag: tag.clone(),
-            // Below clients' consumers, and no demand for a federation link.
+            // A negative priority lets clients' consumers go first, and does not make a federation link fetch more
+            // messages.
             arguments: FieldTable::new().with("x-priority", -1_i64),
             ..Default::default()
         })?;
@@ -99,7 +101,8 @@ impl Source {
         Ok(taken)
     }
 
-    /// A late delivery for an earlier consumer may be of another queue, and goes back.
+    /// Moves the deliveries for the consumer `tag` into `taken`. A late delivery for an earlier consumer is requeued,
+    /// since it may be from another queue.
     fn collect(&mut self, tag: &str, taken: &mut Vec<Delivery>) {
         while let Some(event) = self.channel.client.events().pop_front() {
             match event {
@@ -114,7 +117,7 @@ impl Source {
         self.channel.client.send(BasicAck { delivery_tag, multiple: false });
     }
 
-    /// Unlike a lost connection, a nack does not count towards Warren's delivery limit.
+    /// Requeues a delivery. Unlike a lost connection, a nack does not count towards Warren's delivery limit.
     pub fn requeue(&mut self, delivery_tag: u64) {
         self.channel.client.send(BasicNack { delivery_tag, multiple: false, requeue: true });
     }

@@ -1,4 +1,5 @@
-//! Reads the messages of a Warren's queue where they are, with their state, and deletes those that have moved.
+//! A *take*: reads the messages of a Warren queue and their state through the HTTP API, without delivering them, and
+//! deletes those that have moved.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,9 +19,9 @@ pub struct Page {
     cursor: Value,
     /// How many of the moved messages were still there.
     pub deleted: u64,
-    /// Those that wait in the queue.
+    /// The ready and delayed messages that remain in the queue.
     pub left: u64,
-    /// Clients use the queue, so its ready messages have to be fetched as theirs are.
+    /// Clients use the queue, so its ready messages must be fetched over AMQP instead.
     pub shared: bool,
     pub messages: Vec<Taken>,
 }
@@ -45,8 +46,8 @@ impl<'a> Take<'a> {
         Take { api, resource: path(&["queues", vhost, name, "take"]), cursor: Value::Null, is_shared }
     }
 
-    /// Deletes the messages at these positions of the last page, and reads up to `count` more. A cursor serves once, so
-    /// the request is not repeated.
+    /// Deletes the messages at these positions of the last page, and reads up to `count` more. A cursor is valid only
+    /// once, so a failed request is not retried.
     pub fn step(&mut self, moved: &[u64], count: u16) -> Result<Page> {
         let request = json!({"cursor": self.cursor, "moved": moved, "count": count, "shared": self.is_shared});
         let failed = |reason: String| Error::Request { request: format!("POST /api/{}", self.resource), reason };
@@ -65,7 +66,8 @@ impl<'a> Take<'a> {
 }
 
 impl Taken {
-    /// In its stored form for a target with exact puts, or else as a consumer would get it. `None` if it is malformed.
+    /// Converts the message to a delivery: in its stored form for a target with exact puts, or else as a consumer would
+    /// get it. `None` if it is malformed.
     pub fn into_delivery(self, tag: u64, is_exact: bool) -> Option<Delivery> {
         let Taken { content, delivery_count, expires_at, due_at } = self;
         let mut message = Message::parse(Bytes::from(STANDARD.decode(content).ok()?)).ok()?;

@@ -33,7 +33,8 @@ impl Transfer<'_, '_> {
         }
     }
 
-    /// Equal names do not settle it, because a migration copies the name: the source must also see a probe queue.
+    /// Whether the target is the source cluster itself. Equal cluster names are not proof, because a migration copies
+    /// the name, so the source must also list a probe queue that is declared in the target.
     fn is_source(&self, target: &mut Amqp, vhost: &str) -> Result<bool> {
         let name = target.server_property(vhost, "cluster_name")?;
         if self.api.get("cluster-name")?["name"].as_str() != name.as_ref().and_then(FieldValue::as_str) {
@@ -47,7 +48,7 @@ impl Transfer<'_, '_> {
     }
 
     /// Finds the source's AMQP listener on the host of its API. Behind a proxy or a tunnel that port may be another
-    /// broker's, so it must pass a probe. A password that went over TLS does not go without.
+    /// broker's, so it must pass a probe. If the API uses TLS, only TLS listeners are tried, to protect the password.
     pub(super) fn find_source(&self, vhost: &str) -> Result<Amqp> {
         let http = &self.api.0;
         let (scheme, protocol) = if http.url.starts_with("https:") { ("amqps", "amqp/ssl") } else { ("amqp", "amqp") };
@@ -80,7 +81,7 @@ impl Transfer<'_, '_> {
             routed.push((name, queue));
             let depth = target.depth(&counterpart)?;
             match depth {
-                // It comes with its exchange.
+                // A holding queue is created together with its exchange.
                 _ if queue.is_holding => {}
                 Some(_) => self.compare(&counterpart, queue, target)?,
                 None => missing.push((counterpart.clone(), queue)),
@@ -99,7 +100,8 @@ impl Transfer<'_, '_> {
         routed.into_iter().try_for_each(|(name, queue)| self.carry_route(name, queue, target))
     }
 
-    /// Compares by declaring. A queue that differs may have limits that drop the backlog.
+    /// Checks that an existing target queue matches its source, by declaring it with the source's arguments. A queue
+    /// that differs may have limits that drop the backlog.
     fn compare(&mut self, counterpart: &Name, queue: &Queue, target: &mut Amqp) -> Result<()> {
         let may_differ = self.options.queues_may_differ();
         match create(target, counterpart, queue) {
@@ -120,7 +122,8 @@ impl Transfer<'_, '_> {
     }
 }
 
-/// Declares a queue as the source has it, so that its clients can declare it again. A lasting one will also do.
+/// Declares a queue as the source has it, so that its clients can declare it again. If that fails for a transient or
+/// auto-delete queue, declares a durable queue without auto-delete instead.
 pub(super) fn create(target: &mut Amqp, name: &Name, queue: &Queue) -> Result<()> {
     match target.create(name, queue.durable, queue.auto_delete, &queue.arguments) {
         Err(_) if !queue.durable || queue.auto_delete => target.create(name, true, false, &queue.arguments),

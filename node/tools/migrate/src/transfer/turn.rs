@@ -19,9 +19,9 @@ use super::take::Take;
 const FIRST_BATCH: u16 = 8;
 const MAX_BATCH: u16 = 512;
 const BATCH_BYTES: usize = 32 << 20;
-/// Messages that cannot be moved after which their queue is given up.
+/// A queue is given up once this many of its messages cannot be moved.
 const MAX_UNMOVABLE: usize = 10_000;
-/// How long a target's count may lag behind its confirms. That of a stream in RabbitMQ does for five seconds.
+/// How long a target's count may lag behind its confirms. A RabbitMQ stream's count lags by five seconds.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(7);
 const COUNT_POLL: Duration = Duration::from_millis(50);
 
@@ -31,7 +31,7 @@ pub struct Held {
     /// To be published, oldest first.
     pub waiting: VecDeque<Delivery>,
     pub unmovable: Vec<u64>,
-    /// Why the first of those cannot be moved.
+    /// Why the first unmovable message cannot be moved.
     reason: Option<String>,
 }
 
@@ -77,7 +77,7 @@ pub enum Failure {
          time to live and deduplication"
     )]
     Dropped(u64),
-    /// The next message would change. Those behind it wait, so that all can still move in order.
+    /// Publishing would alter the next message. The messages behind it wait, so that all can still move in order.
     #[error("they wait behind one that would change: {0}")]
     Change(String),
 }
@@ -85,11 +85,12 @@ pub enum Failure {
 /// What earlier turns have found out about a queue.
 #[derive(Default)]
 pub struct Findings {
-    /// Messages went while a take had read them.
+    /// Messages left the queue after a take had read them, so another client uses it.
     pub is_shared: bool,
-    /// Its counterpart lacked so many that it had confirmed. Each further batch could cost more.
+    /// The number of confirmed messages that the target queue has dropped. Once this is set, no further batch is sent,
+    /// since it could be dropped too.
     dropped: Option<u64>,
-    /// Its counterpart has got messages that expire or wait, so its count says nothing.
+    /// The target queue has received expiring or delayed messages, so its depth cannot show whether it drops any.
     is_uncountable: bool,
 }
 
@@ -117,13 +118,14 @@ impl QueueTransfer<'_> {
             return Err(Failure::Dropped(count));
         }
 
-        // A delivery keeps clients from the same message, so a take is worth it only where it keeps or reaches more.
+        // Prefer deliveries, which keep other clients from getting the same message. Use a take only if it preserves
+        // more state (exact puts), or if the queue is paused or rate-limited.
         let is_useful = queue.is_warren && (self.destination.is_exact || queue.is_paused || queue.has_delivery_rate);
         let is_owned = queue.has_single_consumer && self.count(name)?.consumer_count > 0;
         if is_useful && !is_owned && self.held.waiting.is_empty() {
             let delivered = std::mem::take(self.held);
             let is_done = self.take(take, go_on);
-            // What a take has not moved is where it was.
+            // Messages that the take has not moved are still in the source queue, and need no requeue.
             let unmoved = std::mem::replace(self.held, delivered);
             self.outcome.ledger.give_back(unmoved.len() as u64);
             self.outcome.problem = unmoved.problem();
@@ -134,16 +136,17 @@ impl QueueTransfer<'_> {
 
         match queue {
             Queue { is_paused: true, .. } => Err(Failure::Paused),
-            // It takes no consumers. What it releases is moved from the queues behind it.
+            // A holding queue accepts no consumers. The messages that it releases are moved from the queues that
+            // receive them.
             Queue { is_holding: true, .. } => Ok(()),
             _ => self.fetch(name, queue, go_on),
         }
     }
 
-    /// Returns whether it has reached all that deliveries would.
+    /// Moves messages with a take. Returns false if the caller must still fetch messages over AMQP.
     fn take(&mut self, mut take: Take<'_>, go_on: &mut dyn FnMut() -> bool) -> Result<bool, Failure> {
         let mut batch = FIRST_BATCH;
-        // Warren 0.3 has no takes.
+        // Fall back to deliveries if the first step fails, as it does on Warren 0.3, which has no takes.
         let Ok(mut page) = take.step(&[], self.fitting(batch)?) else { return Ok(false) };
         self.outcome.left = Some(page.left);
 
@@ -157,14 +160,16 @@ impl QueueTransfer<'_> {
             }
             batch = MAX_BATCH.min(batch * 4);
             let next = self.publish(usize::MAX).and_then(|()| {
-                // Each turn meets the messages that cannot move again, and has to get past them.
+                // Ignore the time limit until a message has moved, because each turn must first read past the same
+                // unmovable messages.
                 let has_time = self.outcome.ledger.arrived() == 0 || go_on();
                 if has_time && self.held.unmovable.len() < MAX_UNMOVABLE { self.fitting(batch) } else { Ok(0) }
             });
 
-            // What was confirmed is deleted after a failure too.
+            // Delete the confirmed messages from the source even if publishing the rest has failed.
             let moved = std::mem::take(&mut self.moved);
-            // If the queue disappears before this step, these have not gone with it.
+            // Subtract the moved messages now, so that they are not counted as lost if the queue disappears before the
+            // next step.
             self.outcome.left = Some(page.left.saturating_sub(moved.len() as u64));
             page = take.step(&moved, next.as_ref().map_or(0, |count| *count)).map_err(Failure::Take)?;
             let gone = (moved.len() as u64).saturating_sub(page.deleted);
@@ -195,7 +200,8 @@ impl QueueTransfer<'_> {
 
     fn fetch(&mut self, name: &str, queue: &Queue, go_on: &mut dyn FnMut() -> bool) -> Result<(), Failure> {
         self.outcome.left = None;
-        // One by one: a target that is still full then gets no later message ahead of a rejected one.
+        // Resend the waiting messages one at a time, so that a target that is still full gets no later message ahead of
+        // a rejected one.
         self.forward(1)?;
         let mut batch = FIRST_BATCH;
         let mut quota = u32::MAX;
@@ -205,9 +211,11 @@ impl QueueTransfer<'_> {
             let count = self.fitting(batch.min(quota.try_into().unwrap_or(u16::MAX)))?;
             let taken = match (count, counts.consumer_count) {
                 (0, _) => return Ok(()),
-                // Its active consumer relies on getting every message, in order.
+                // Take nothing from a queue with a single active consumer, which relies on getting every message in
+                // order.
                 (_, 1..) if queue.has_single_consumer => return Ok(()),
-                // A consumer would wait in vain for the counted messages that their groups block.
+                // Do not consume from a queue with message groups: the consumer would wait in vain for messages that
+                // are counted but blocked by their group.
                 (_, 0) if queue.is_quorum && !queue.has_groups => self.source.consume(name, count),
                 _ => self.source.get(name, count),
             };
@@ -254,7 +262,8 @@ impl QueueTransfer<'_> {
         Ok(())
     }
 
-    /// The depth of the target queue, if it has to grow by each of the next `count` messages that it keeps.
+    /// The target queue's depth, if it is watched and can show whether the next `count` messages were kept. It cannot
+    /// if the queue has consumers, or messages that expire or are delayed.
     fn watched_depth(&mut self, count: usize) -> Result<Option<u64>, Failure> {
         if !self.precautions.watch_depth {
             return Ok(None);
@@ -267,7 +276,8 @@ impl QueueTransfer<'_> {
         Ok(counts.filter(|counts| counts.consumer_count == 0).map(|counts| counts.message_count.into()))
     }
 
-    /// Waits for the target queue to reach a depth. Returns false if its depth has ceased to say anything.
+    /// Waits for the target queue to reach a depth. Returns false if the depth can no longer be used as a check, for
+    /// example because a consumer has appeared.
     fn await_depth(&mut self, expected: u64) -> Result<bool, Failure> {
         let deadline = Instant::now() + COUNT_TIMEOUT;
         while let Some(depth) = self.watched_depth(0)? {
@@ -327,7 +337,7 @@ impl QueueTransfer<'_> {
     }
 }
 
-/// Whether a message may be missing from a queue's count by a rule of its own.
+/// Whether a message is delayed or can expire, and so may be missing from a queue's depth without being lost.
 fn is_timed(delivery: &Delivery) -> bool {
     is_delayed(delivery) || deadline(delivery, 0).is_some()
 }

@@ -1,6 +1,6 @@
-//! Disabling and restoring upstreams. A disabled one is saved in an upstream set that no policy selects: only those who
-//! could read the upstream can read that, whereas every policymaker can read a global parameter.
-//! Each move writes, reads back and only then deletes, so a definition always exists in at least one place.
+//! Disabling and restoring upstreams. A disabled upstream is saved in an upstream set that no policy selects. That
+//! protects its credentials: a set has the same readers as the upstream, whereas every policymaker can read a global
+//! parameter. Each move writes, reads back and only then deletes, so a definition always exists in at least one place.
 
 use std::collections::BTreeMap;
 

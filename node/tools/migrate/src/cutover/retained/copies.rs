@@ -1,4 +1,4 @@
-//! Tells a cutover's own copies of retained messages from what clients have set in the target.
+//! Distinguishes a cutover's own copies of retained messages from what clients have set in the target.
 //!
 //! A retained message shows neither its publisher nor its age, so the values of earlier passes are remembered.
 
@@ -31,14 +31,14 @@ pub enum Action {
     Keep,
     /// Sets the source's message in the target, or clears the topic if there is none.
     Write,
-    /// Both have changed since the last pass, and nothing tells which is newer.
+    /// Source and target have both changed since the last pass, and nothing tells which is newer.
     Conflict,
 }
 
 /// What earlier passes saw of one topic.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct History {
-    /// The source's value when a pass last had nothing left to do.
+    /// The source's value when a pass last finished with this topic.
     settled: Option<Digest>,
     /// The copies that the target may have. There are several while a write is in doubt.
     copies: BTreeSet<Digest>,
@@ -55,7 +55,7 @@ impl History {
             _ if source.is_none() || source == self.settled => Action::Keep,
             None => Action::Write,
             Some(_) if target == self.abandoned => Action::Write,
-            // Its publisher has moved before the first pass.
+            // The target had its own value before the first pass, so the publisher has already moved there.
             Some(_) if self.settled.is_none() => Action::Keep,
             Some(_) => Action::Conflict,
         }
@@ -66,7 +66,8 @@ impl History {
         source != target && self.action(source, target) != Action::Write
     }
 
-    /// Must be saved before the write, or a pass after a crash would take the copy for a client's message.
+    /// Records the value that is about to be copied. The state must be saved before the write, or a pass after a crash
+    /// would take the copy for a client's message.
     pub fn begin_write(&mut self, source: Option<Digest>) {
         self.copies.extend(source);
     }
@@ -77,7 +78,8 @@ impl History {
         self.abandoned = self.abandoned.filter(|_| source.is_none());
     }
 
-    /// After an undo the source's value wins, also if the target loses its virtual host meanwhile.
+    /// Records the target's value at an undo, so that a later cutover overwrites it with the source's. That also works
+    /// if the target's virtual host is deleted meanwhile.
     pub fn abandon(&mut self, target: Option<Digest>) {
         self.settled = None;
         self.abandoned = target;

@@ -1,4 +1,4 @@
-//! Copies retained MQTT messages, and on the way back names those that only the target has.
+//! Copies retained MQTT messages, and during an undo lists those that only the target has.
 
 mod copies;
 mod mqtt;
@@ -83,7 +83,7 @@ fn about(topics: &[&String], vhost: &str, what: &str) -> Option<String> {
     Some(format!("retained messages in vhost {vhost:?} {what}: {}", some_of(&names)?))
 }
 
-/// A failure of MQTT concerns one virtual host and becomes a line. Any other ends the run.
+/// Turns an MQTT failure into a problem line for its virtual host. Any other error ends the run.
 fn lines_of(outcome: io::Result<Vec<String>>, vhost: &str, failure: &str) -> Result<Vec<String>> {
     outcome.or_else(|error| match error.downcast::<Error>() {
         Ok(error) => Err(error),
@@ -134,12 +134,14 @@ impl Cutover<'_, '_> {
         Ok(pairs.collect())
     }
 
-    /// The topics of earlier passes. They are asked for again, or one that lost its subscriber would seem cleared.
+    /// The topics of earlier passes. Each pass reads them again, since a topic that has lost its subscriber would
+    /// otherwise seem cleared.
     fn remembered_topics(&self, vhost: &str) -> BTreeSet<String> {
         self.state.retained.0.get(vhost).into_iter().flat_map(|topics| topics.keys().cloned()).collect()
     }
 
-    /// Those, the plan's, and the ones that a session of the source subscribes to.
+    /// The topics to read from the source: those of earlier passes, those in the plan, and those that its sessions
+    /// subscribe to.
     fn known_topics(&self, source: &Store) -> Result<BTreeSet<String>> {
         let vhost = &source.vhost;
         let bindings = if source.uri.is_some() { source.api.list(&path(&["bindings", vhost]))? } else { Vec::new() };
@@ -162,7 +164,7 @@ impl Cutover<'_, '_> {
         let mut problems = Vec::from_iter(about(&Vec::from_iter(&wanted.refused), vhost, "cannot be subscribed to"));
         let mut topics = self.remembered_topics(vhost);
         topics.extend(wanted.topics());
-        // A source that cannot be read has not cleared its topics.
+        // Skip topics that could not be read in the source, so that they are not taken for cleared.
         topics.retain(|topic| source.uri.is_some() && !wanted.may_hide(topic));
         if topics.is_empty() {
             return Ok(problems);
@@ -192,7 +194,8 @@ impl Cutover<'_, '_> {
         }
 
         mqtt::retain(uri, &writes, &wanted).await?;
-        // A message over the target's limits is acknowledged all the same. A third value is a client's, and newer.
+        // Read the topics back, because the target also acknowledges a message that exceeds its limits. A value that is
+        // neither the old one nor the copy was just set by a client, and counts as success.
         let after = target.read(&topics).await?;
         let (written, refused): (Vec<_>, Vec<_>) = writes.into_iter().partition(|topic| {
             let now = after.digest(topic);
@@ -222,7 +225,7 @@ impl Cutover<'_, '_> {
 
         let mut ahead = Vec::from_iter(&topics);
         ahead.retain(|topic| self.topic_history(vhost, topic).is_ahead(original.digest(topic), present.digest(topic)));
-        // Otherwise the undo stops, and its repetition has to find the same.
+        // Record the undo only if it will proceed. If it stops here, a repeated undo must find the same differences.
         if ahead.is_empty() || self.options.accept.contains(&Step::Federation) {
             topics.iter().for_each(|topic| self.topic_history(vhost, topic).abandon(present.digest(topic)));
         }

@@ -15,7 +15,8 @@ use super::copies::Digest;
 
 /// Bytes of one virtual host's retained messages, which are held in memory.
 const MAX_BYTES: usize = 512 << 20;
-/// Replies to pings in a row, without a message between them, after which a broker has sent all.
+/// A broker is assumed to have sent all retained messages once it answers this many pings in a row with no message in
+/// between.
 const QUIET_PINGS: u32 = 3;
 /// Seconds by which the lifetimes of a message and its copy may differ, since they are read one after the other.
 const EXPIRY_SLACK: u32 = 5;
@@ -45,7 +46,7 @@ impl Retained {
         Some(publish)
     }
 
-    /// Covers the payload and the properties that no broker changes, in an order that is the same for all brokers.
+    /// A hash of the payload and the properties that no broker changes, in an order that is the same for all brokers.
     pub fn digest(&self, topic: &str) -> Option<Digest> {
         let publish = self.get(topic)?;
         let mut encoded = Vec::new();
@@ -54,7 +55,7 @@ impl Retained {
                 properties::put(&mut encoded, wanted, value);
             }
         }
-        // No property has the identifier 0, so it ends them.
+        // A zero byte separates the properties from the payload, since no property has the identifier 0.
         let hash = Sha256::new().chain_update(encoded).chain_update([0_u8]).chain_update(publish.payload).finalize();
         Some((&hash[..]).get_u64())
     }
@@ -68,7 +69,8 @@ impl Retained {
     }
 }
 
-/// Gives a Warren the messages that `wanted` has for these topics, and clears the others. No subscriber gets them.
+/// Sets each of `topics` in a Warren cluster to its message in `wanted`, or clears it if there is none. Subscribers do
+/// not receive these publishes.
 pub async fn retain(uri: &Uri, topics: &[&String], wanted: &Retained) -> io::Result<()> {
     let mut client = Client::open(uri).await?;
     for topic in topics {

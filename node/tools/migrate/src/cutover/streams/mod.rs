@@ -41,13 +41,15 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 const OFFSET_POLL: Duration = Duration::from_millis(20);
 
 impl Progress {
-    /// Whether a stream with chunks from the offset `first` to the offset `last` is another than the one read so far.
+    /// Whether the source stream was replaced since the last pass, judged by the last chunk that was read. `first` and
+    /// `last` are the offsets of its current first and last chunks.
     async fn is_of_another(&self, uri: &Uri, name: &Name, first: u64, last: u64) -> io::Result<bool> {
         let Some((offset, time)) = self.last_chunk.filter(|_| first < self.next) else { return Ok(false) };
         let mut source = End::open(uri, name).await?;
         source.subscribe(offset.min(last).max(first)).await?;
         let chunk = source.next_chunk().await?;
-        // A replica that lags is shorter too, but has nothing newer.
+        // A shorter stream without newer chunks may only be a lagging replica, so fail instead of reporting a
+        // replacement.
         if last < offset && chunk.time <= time {
             return Err(io::Error::other("the source has fewer messages than were copied"));
         }
@@ -111,7 +113,7 @@ impl End {
         Ok(End { client, stream: stream.clone() })
     }
 
-    /// Without the stats that an empty stream lacks.
+    /// The stream's statistics by name. Negative values, which an empty stream reports, are left out.
     async fn stats(&mut self) -> io::Result<BTreeMap<Bytes, u64>> {
         let mut reply = self.client.call(key::STREAM_STATS, Code::Ok, |frame| frame.string(&self.stream)).await?;
         let mut stats = BTreeMap::new();
@@ -134,7 +136,7 @@ impl End {
         Ok(reply.try_get_u64()?)
     }
 
-    /// Tracking chunks are asked for too: the last chunk, which a pass waits for, may be one.
+    /// Subscribes from `offset`, including tracking chunks: a pass waits for the stream's last chunk, which may be one.
     async fn subscribe(&mut self, offset: u64) -> io::Result<()> {
         let fields = |frame: FrameWriter| {
             frame.u8(0).string(&self.stream).u16(FROM_OFFSET).u64(offset).u16(0).map(&[("chunk_selector", "all")])
@@ -196,7 +198,7 @@ impl End {
         Ok(())
     }
 
-    /// Storing has no reply, so it asks until the offset is there.
+    /// Stores a consumer's offset. The command has no reply, so this polls until the offset can be read back.
     async fn store_offset(&mut self, name: &str, offset: u64) -> io::Result<()> {
         self.client.send(FrameWriter::new(key::STORE_OFFSET).string(name).string(&self.stream).u64(offset));
         let deadline = Instant::now() + REPLY_TIMEOUT;
@@ -210,7 +212,8 @@ impl End {
     }
 }
 
-/// The value that an AMQP publisher gave. One given over the stream protocol is not stored with its message.
+/// The filter value that an AMQP publisher set. A filter value from the stream protocol is not stored with its message,
+/// and cannot be copied.
 fn filter_value(entry: Entry<'_>) -> Option<&str> {
     let message = entry.messages().next().filter(|_| entry.records() == 1)?;
     match Sections::locate(message).ok()?.annotations.get("x-stream-filter-value")? {
@@ -219,7 +222,7 @@ fn filter_value(entry: Entry<'_>) -> Option<&str> {
     }
 }
 
-/// `None` if the cluster does not list them.
+/// A stream's stored offsets by consumer name, or `None` if the cluster does not list them.
 fn stored_offsets(api: &Api, (vhost, stream): &Name) -> Result<Option<BTreeMap<String, u64>>> {
     let offsets = |tracking: Value| {
         let all = tracking["offsets"].as_object().cloned().unwrap_or_default();
@@ -264,7 +267,7 @@ impl Cutover<'_, '_> {
         let runtime = self.source.amqp.clone();
         let counterpart = self.counterpart(name);
         let id = path(&[&name.0, &name.1]);
-        // Read first: the copy then covers every offset.
+        // Read the stored offsets before copying, so that the copy covers all of them.
         let offsets = stored_offsets(&self.source.api, name).map_err(io::Error::other)?;
         let source_retention = retention_of(&self.source.api, name).map_err(io::Error::other)?;
         let target_retention = retention_of(&self.target.api, &counterpart).map_err(io::Error::other)?;
@@ -278,7 +281,7 @@ impl Cutover<'_, '_> {
 
             let mut progress = self.state.streams.get(&id).copied().unwrap_or_else(|| Progress::new(first, sequence));
             let is_copy_replaced = sequence < progress.copied;
-            // An empty one is not copied from its start yet: it may only be waiting for its replicas.
+            // Report a stream that has become empty, but keep its progress: it may only be waiting for its replicas.
             let is_emptied = last.is_none() && progress.last_chunk.is_some();
             if let Some(last) = last
                 && progress.is_of_another(source_uri, name, first, last).await?
@@ -318,7 +321,8 @@ impl Cutover<'_, '_> {
                     "it is not copied while the target keeps less: its {limit}; raise that or add --accept definitions"
                 )
             }));
-            // Equal limits trim at different segment boundaries, so only a copy without any must be whole.
+            // Report trimmed copies only if the target has no limits now. Even equal limits trim the two streams at
+            // different segment boundaries.
             let is_unlimited = target_retention == Retention::default() && progress.accepted.is_none();
             if is_unlimited && progress.trimmed > 0 && progress.copied - progress.trimmed < progress.next - first {
                 problems.push(format!("an earlier limit of the target has removed {} copies", progress.trimmed));
@@ -362,7 +366,8 @@ impl Cutover<'_, '_> {
             let mut bytes = 0;
             while progress.next <= last && bytes < FRAME_BYTES {
                 let chunk = source.next_chunk().await?;
-                // A reader that retention overtakes goes on at the oldest chunk, and is not told.
+                // Record any gap. If retention deletes unread chunks, the broker silently continues at its oldest
+                // chunk.
                 progress.skip_to(chunk.first_offset);
                 progress.next = chunk.next_offset();
                 progress.last_chunk = Some((chunk.first_offset, chunk.time));
@@ -384,7 +389,8 @@ impl Cutover<'_, '_> {
         (!parts.is_empty()).then(|| format!("Copies: {}", parts.join("; ")))
     }
 
-    /// A line for each stream of the target with messages that are no copies. Nothing takes those to the source.
+    /// A line for each target stream to which clients have published. An undo does not copy those messages back to the
+    /// source.
     pub(super) fn streams_ahead(&self) -> Result<Vec<String>> {
         let mut streams = self.target.api.queues()?;
         streams.retain(|queue| {
@@ -412,7 +418,8 @@ impl Cutover<'_, '_> {
         self.save().and_then(|()| pause(self.stop, Duration::ZERO)).map_err(io::Error::other)
     }
 
-    /// An offset is only raised, and never past a message that a client may have published to the target.
+    /// Stores the translated offsets in the target. An offset is only raised, and never past a message that a client
+    /// may have published to the target.
     async fn store_offsets(
         &mut self,
         target: &mut End,

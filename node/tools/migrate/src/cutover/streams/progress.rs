@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::retention::Retention;
 
-/// Kept in the cutover's state, so that a loss is named by every later pass too.
+/// The progress of one stream's copy. It is saved in the cutover's state, so that later passes report earlier losses
+/// too.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {
@@ -17,15 +18,16 @@ pub struct Progress {
     pub unmixed: u64,
     /// The source's retention has removed messages before they were copied.
     overtaken: bool,
-    /// The offsets that those had. Warren 0.3 did not count them.
+    /// The number of offsets that retention removed before they were copied. Warren 0.3 did not count them.
     skipped: u64,
     /// The first offset and the time of the last chunk that was read, by which the stream is recognised.
     pub last_chunk: Option<(u64, u64)>,
     /// The source's stream was deleted and declared again between two passes.
     pub replaced: bool,
-    /// Offsets that only the copy still had when it was deleted.
+    /// The number of offsets that were lost when the target stream was deleted, because the source no longer had them.
     deleted: u64,
-    /// Copies that the target had before the first pass. It drops as many as repeats, whatever they contain.
+    /// The messages that another cutover had copied before the first pass. The target drops that many publishing ids as
+    /// duplicates, whatever the messages contain.
     inherited: u64,
     /// Copies that the target's retention has removed.
     pub trimmed: u64,
@@ -36,7 +38,8 @@ pub struct Progress {
 impl Progress {
     /// For a source that begins at the offset `first`, and a target that has had `sequence` copies.
     pub fn new(first: u64, sequence: u64) -> Self {
-        // Publishing ids repeat those of an earlier copy only if both count from the stream's very beginning.
+        // Start the publishing ids at 0 only if the source is untrimmed. Only then can they match the ids of an earlier
+        // copy.
         let copied = if first == 0 { 0 } else { sequence };
         Progress { start: first, next: first, copied, inherited: sequence, ..Progress::default() }
     }
@@ -68,7 +71,7 @@ impl Progress {
         }
     }
 
-    /// The lines have counts, so that accepting one loss does not accept the next.
+    /// Describes the known losses. The lines include counts, so that accepting one loss does not accept the next.
     pub fn losses(&self) -> Vec<String> {
         let Progress { skipped, deleted, inherited, .. } = *self;
         let extent = if skipped > 0 { format!(" by up to {skipped} messages") } else { String::new() };
