@@ -198,7 +198,7 @@ impl Ledger {
 
 impl fmt::Display for Ledger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The source keeps a taken message until its confirm.
+        // Count taken messages as left behind, because the source keeps them until the target confirms.
         write!(f, "found {}, arrived {}, left behind {}", self.found, self.arrived, self.left_behind + self.taken)?;
         if self.unverified > 0 {
             write!(f, ", unverified {}", self.unverified)?;

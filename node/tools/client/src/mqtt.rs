@@ -54,7 +54,7 @@ impl Client {
 
     /// Waits for the socket, then writes and reads once. Cancel safe.
     pub async fn exchange(&mut self) -> io::Result<()> {
-        // The wire alone would settle for a quarter of this, and need more reads under load.
+        // Reserve the full read size. The wire would accept a quarter of it, and need more reads under load.
         self.wire.input.reserve(READ_BYTES);
         self.wire.exchange(READ_BYTES).await
     }

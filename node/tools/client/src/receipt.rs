@@ -3,10 +3,11 @@
 //! A depth cannot show that while other clients use the queue. But apart from its clients and its own rules, only three
 //! events take a confirmed message: a deletion of the queue, a purge, and a restart of its only node. Each changes the
 //! queue's [`QueueMark`]. So a tool reads the mark before its first message, stores it where a repeated run finds it,
-//! and compares at its end. Where a broker tells neither deletions nor purges, its counts have to add up too.
+//! and compares at its end. If a broker reports neither deletions nor purges, the tool also checks that the queue's
+//! depth matches its counts of publishes and deliveries.
 //!
-//! The mark also counts what the queue's limits remove. That is [`Removed`] by its owner's rule if the limit stayed as
-//! the tool found it, and a [`Loss`] otherwise.
+//! The mark also counts what the queue's limits remove. Such messages count as [`Removed`] if the limit stayed as the
+//! tool found it, and as a [`Loss`] otherwise.
 
 use serde::{Deserialize, Serialize};
 use warren_metastore::records::QueueMark;
@@ -75,14 +76,15 @@ impl Receipt {
 
         let expected = before.depth.saturating_add(self.confirmed);
         if self.spans_restart(after) {
-            // The system keeps what a process has written. But the queue has forgotten its purges, and may have met
-            // corrupt files, so it must also have just what it would have if nobody else had used it.
+            // Persistent messages survive a restart of the process if the host did not reboot. But a restart forgets
+            // purges and may find corrupt files, so also require exactly the expected depth.
             let is_written = !self.has_transient && self.uncounted == 0 && after.boot.is_some();
             let is_kept = is_written && after.boot == before.boot && after.depth == expected;
             return if is_kept { Ok(()) } else { Err(Loss::Restarted) };
         }
 
-        // Its owner's rules may remove messages, but the tool has checked only those that they had before.
+        // Messages that a changed limit has removed count as lost, because the tool checked only the limits that the
+        // queue had at the start.
         let limited = self.removed_by_changed_limits(after);
         if limited > 0 {
             return Err(Loss::Limited(limited));
@@ -107,14 +109,16 @@ impl Receipt {
         let has_lower_ttl = is_lower(|mark| mark.message_ttl_ms);
 
         let Some((old, new)) = before.drops.zip(after.drops) else {
-            // Only the depth tells. An operator can allow a shorter time to live also in a queue that is in use.
+            // Without drop counts, infer the loss from the depth. Do not blame a lower TTL if the queue has consumers,
+            // which also reduce the depth.
             let is_consumed = before.has_consumers || after.has_consumers;
             let short = before.depth.saturating_add(self.confirmed).saturating_sub(after.depth).min(self.confirmed);
             return if has_lower_length || (has_lower_ttl && !is_consumed) { short } else { 0 };
         };
 
-        // A limit that was lower in between is either lower still, or was raised. The queue hears of a raise a moment
-        // after the metadata, but an eviction from a queue that had no limit needs no such proof.
+        // Find out whether a limit was lower at any time between the marks: it is then either still lower, or the queue
+        // has counted a raise. That count lags behind the metadata, but if the queue began without a limit, any
+        // eviction proves a change.
         let was_unlimited = before.max_length.or(before.max_length_bytes).is_none();
         let has_other_length = was_unlimited || has_lower_length || new.length_raises != old.length_raises;
         let Removed { evicted, expired } = self.removed(after);
@@ -126,7 +130,7 @@ impl Receipt {
     fn check_counts(&self, after: &QueueMark, expired: u64) -> Result<(), Loss> {
         let before = &self.before;
         let published = match after.published.checked_sub(before.published) {
-            // The counters start again with the queue, and with a node.
+            // The counter went down although the node did not restart, so the queue was deleted and declared again.
             None if after.process == before.process => return Err(Loss::Deleted),
             published => published.unwrap_or(0).clamp(self.confirmed, self.given()),
         };

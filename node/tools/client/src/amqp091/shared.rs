@@ -189,7 +189,8 @@ impl Task {
 
     async fn close(&mut self) -> Result<(), Error> {
         self.wire.paused = false;
-        // RabbitMQ may drop the last acknowledgements of a channel that ends with its connection.
+        // Wait for all channels to close first: RabbitMQ may drop the last acknowledgements of a channel that ends with
+        // its connection.
         while !self.channels.is_empty() {
             self.wire.exchange(FRAME_MAX as usize).await?;
             self.dispatch()?;
