@@ -217,7 +217,7 @@ async fn load(protocol: Protocol, plan: &Plan) -> io::Result<Measurements> {
     };
     let watched = plan.pids.iter().zip(&before).map(|(pid, before)| process::usage(*pid).since(before)).collect();
     let own_cpu = process::usage(std::process::id()).since(&own_before).cpu_seconds;
-    // Latencies of the drain are not part of the measured load.
+    // Stop measuring latencies, since the final drain is not part of the load.
     run.measure_from.store(u64::MAX, Relaxed);
 
     run.stop_publishing.store(true, Relaxed);
@@ -249,7 +249,7 @@ async fn measured(plan: &Plan, run: &Run, producers: &mut JoinSet<()>, consumers
         let produced = !publishing || producers.is_empty();
         match plan.messages {
             Some(messages) if produced => {
-                // What was never confirmed need not arrive.
+                // Do not wait for messages that were never confirmed, since they may not arrive.
                 let confirmed = messages.saturating_sub(run.totals.unknown.load(Relaxed));
                 let expected = if publishing { confirmed * plan.copies() } else { messages };
                 if plan.consumers.is_empty() || consumed >= expected {

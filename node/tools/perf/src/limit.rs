@@ -1,4 +1,5 @@
-//! The most that a machine allows a publisher who waits for each confirm of three replicas.
+//! Measures this machine's upper bound on the rate of a publisher that waits for each confirm from a queue with three
+//! replicas.
 //!
 //! A client sends a message over loopback and waits. The leader sends it to two followers, writes it into zeroed space
 //! and syncs, and confirms once one follower has done the same. Each is a thread that does nothing else.
@@ -47,7 +48,7 @@ pub fn run(options: Options) -> Result<Report, Error> {
     let (acks, from_first) = socket_pair()?;
     let from_second = from_first.try_clone()?;
     let before = process::usage(std::process::id());
-    // Each thread owns its sockets, so the end of one ends the others.
+    // Each thread owns its sockets, so when one thread exits, its sockets close and the others exit too.
     let (confirms, elapsed) = std::thread::scope(|scope| {
         let replicas = [
             scope.spawn(|| leader.lead([to_first, to_second], acks)),
@@ -100,7 +101,7 @@ impl Replica {
         let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         let mut log = File::create_new(&path).map_err(with_path)?;
         fs::remove_file(&path)?;
-        // Page by page: the kernel caches a larger write in larger units, which make each sync dearer.
+        // Zero the file page by page: the kernel caches a larger write in larger units, which make each sync slower.
         (0..LOG_BYTES / PAGE).try_for_each(|_| log.write_all(&[0; PAGE]))?;
         log.sync_all()?;
         let (socket, upstream) = socket_pair()?;

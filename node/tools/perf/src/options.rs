@@ -216,7 +216,7 @@ impl Options {
             prefetch: self.prefetch,
             polls: self.get,
             replays: self.queue_type == QueueKind::Stream,
-            // More than half the prefetch would let the broker run dry.
+            // Acknowledge after half the prefetch at the latest, so that the broker never has to stop delivering.
             ack_every: match self.prefetch {
                 0 => self.ack_every,
                 prefetch => self.ack_every.min((u64::from(prefetch) / 2).max(1)),

@@ -114,7 +114,8 @@ impl Producer<'_> {
             return true;
         }
 
-        // The confirms of all producers count, because a busy broker can serve one connection long before another.
+        // Keep waiting while any producer gets confirms, because a busy broker can serve one connection long before
+        // another.
         let totals = &self.run.totals;
         let settled = totals.confirmed.load(Relaxed) + totals.nacked.load(Relaxed);
         let drain = self.drain.get_or_insert(Drain::new(self.now, settled));

@@ -117,7 +117,7 @@ impl Publication {
         out.extend_from_slice(&self.head);
         self.headers.fill(&mut out[headers_at..], number);
         if self.has_id {
-            // It is the last property, before the frame's end byte.
+            // The message id is the last property, before the frame's end byte.
             for (place, digit) in out.iter_mut().rev().skip(1).take(ID_DIGITS).enumerate() {
                 *digit = b"0123456789abcdef"[(number >> (4 * place)) as usize & 15];
             }

@@ -50,7 +50,7 @@ async fn growth(uri: &Uri, options: &Options) -> io::Result<u64> {
     }
     tokio::time::sleep(SETTLE).await;
     let after = resident();
-    // The result is wrong if the broker has dropped any.
+    // Check that all connections are still open, since the result is wrong if the broker has dropped any.
     for client in &mut clients {
         client.exchange(Duration::ZERO, |_| {}).await?;
     }

@@ -62,7 +62,7 @@ fn settle(event: Event<'_>, producer: &mut Producer<'_>) {
     let Event::Outcome(first, last, state) = event else { return };
     let now = producer.run.clock.now();
     let oldest = producer.window.first;
-    // The window counts from 1, and does not wrap.
+    // Convert delivery ids, which start at 0 and wrap, to the window's numbers, which start at 1 and do not wrap.
     let [first, last] =
         [first, last].map(|id| oldest.saturating_add_signed(id.plus(1).since(DeliveryId(oldest as u32)).into()));
     let outcome = if state == DeliveryState::Accepted { Confirmation::Confirmed } else { Confirmation::Refused };

@@ -61,7 +61,7 @@ async fn measure(options: &Options) -> io::Result<(Duration, Option<u64>)> {
         tokio::time::sleep(SETTLE).await;
         growth = Some(resident().saturating_sub(before));
     }
-    // The result is wrong if the broker has dropped any.
+    // Check that all connections are still open, since the result is wrong if the broker has dropped any.
     for client in clients.iter_mut().flatten() {
         client.ping().await?;
     }

@@ -15,7 +15,8 @@ use crate::publication::STAMP;
 pub async fn session(uri: &Uri, plan: &ConsumerPlan, run: &Run, latencies: &mut Latencies) -> io::Result<()> {
     let mut client = Client::open(uri).await?;
     subscribe(&mut client, plan);
-    // Of each subscription, the last message that is not acknowledged, with its place among all such.
+    // For each subscription, its latest unacknowledged message and that message's position among all unacknowledged
+    // ones.
     let mut latest: Vec<Option<(u64, Frame)>> = vec![None; plan.queues.len()];
     let mut unsettled = 0;
     let mut stopping = false;

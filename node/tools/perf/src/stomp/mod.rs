@@ -51,7 +51,7 @@ fn destination(queue: &str) -> String {
 
 /// Writes and reads once. Returns false if the socket was not ready within `wait`.
 async fn exchange(client: &mut Client, wait: Duration) -> io::Result<bool> {
-    // All workers share a thread, and a socket that is always ready does not yield.
+    // Yield explicitly: all workers share a thread, and a socket that is always ready does not yield.
     tokio::task::yield_now().await;
     Ok(timeout(wait, client.exchange()).await.ok().transpose()?.is_some())
 }
