@@ -221,7 +221,8 @@ pub fn parse(words: impl IntoIterator<Item = String>) -> Result<Arguments, Usage
             match OPTIONS.iter().find(|(long, short, _)| is_option(&name, long, *short)) {
                 Some((long, _, true)) => {
                     let mut value = value()?;
-                    // Dropping an earlier condition would select more than was meant. No argument has a NUL.
+                    // Join repeated `--header` values with a NUL, which no argument can contain. Keeping only the last
+                    // would select more messages than was meant.
                     if let Some(earlier) = arguments.options.get(long).filter(|_| *long == "header") {
                         value = format!("{earlier}\0{value}");
                     }
