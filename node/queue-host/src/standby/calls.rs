@@ -19,15 +19,16 @@ pub(super) const LIST_DRAINS: &str = "standby/drains";
 pub(super) const LIST_OUTFLOWS: &str = "standby/outflows";
 const COUNT_OUTBOXES: &str = "standby/outboxes";
 
-/// Long enough for the largest message.
+/// The timeout of a call, which is long enough to transfer the largest message.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a call looks whether its node has fallen silent, which must not hold up the queues of the others.
+/// How often a call checks that its peer is still reachable. The call ends early if not, so that it does not hold up
+/// the queues on other nodes.
 const LIVENESS_POLL: Duration = Duration::from_millis(200);
 
 /// The outboxes that one node drains.
 #[derive(Message)]
 struct Outboxes {
-    /// By group, without empty ones.
+    /// The number of messages in each non-empty outbox, by group.
     #[prost(btree_map = "fixed64, uint64", tag = "1")]
     messages: BTreeMap<u64, u64>,
 }

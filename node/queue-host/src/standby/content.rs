@@ -1,4 +1,4 @@
-//! What copying asks of the machine of a queue or stream.
+//! The interface that a queue's or stream's machine implements so that it can be copied to a standby.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub struct Image {
     pub state: Bytes,
     /// A queue's live entries.
     pub entries: Vec<RangeInclusive<u64>>,
-    /// Keeps those in this member's log until it is dropped.
+    /// Keeps `entries` in this member's log until it is dropped.
     pub _pin: Option<Arc<dyn Send + Sync>>,
     /// A stream's segments.
     pub segments: Vec<StreamSegment>,
@@ -29,9 +29,10 @@ pub struct Image {
 /// How the state of a transfer relates to the copy's.
 #[derive(Default)]
 pub struct Comparison {
-    /// The entries that it needs, ascending. With each, whether the copy has all of these messages.
+    /// The log entries that the transferred state needs, ascending. Each flag says whether the copy already has all the
+    /// needed messages of that entry.
     pub entries: Vec<(u64, bool)>,
-    /// Whether messages may have left for other queues between the two.
+    /// Whether messages may have left for other queues between the copy's state and the transferred one.
     pub skips_departures: bool,
     /// The offset that a stream has to reach.
     pub next_offset: Option<u64>,
@@ -42,13 +43,14 @@ pub trait Content: StateMachine<Request = GroupRequest> {
     /// Whether the machine compares the terms of its entries, which then must rise across a promotion.
     const COMPARES_TERMS: bool;
 
-    /// Takes a request that is not for every type of queue. `out` is `None` if this member must not append.
+    /// Handles a request that only some queue types support. `out` is `None` if this member must not append.
     fn request(&mut self, _request: MemberRequest, _out: Option<&mut BatchBuilder>, _cx: &GroupCx<'_>) {}
 
     /// Replies to a request for statistics, which appends nothing.
     fn report(&mut self, to: ToQueue, out: &mut BatchBuilder, cx: &GroupCx<'_>);
 
-    /// False once the queue is deleted, and while its messages are in the classic store.
+    /// Whether a standby can copy from this machine. False once the queue is deleted, and while its messages are in the
+    /// classic store.
     fn is_source(&self) -> bool {
         true
     }
@@ -56,7 +58,7 @@ pub trait Content: StateMachine<Request = GroupRequest> {
     /// Bytes of the messages that it holds.
     fn backlog_bytes(&self) -> u64;
 
-    /// Where those bytes are. It visits each message of a queue.
+    /// How the backlog's bytes are spread over log indexes or stream offsets. This visits each message of a queue.
     fn backlog(&self) -> SizeIndex;
 
     fn image(&self) -> Image;
@@ -70,10 +72,11 @@ pub trait Content: StateMachine<Request = GroupRequest> {
     /// Ends the primary's sessions and adds `shift_ms` to all times, in place of applying `entry`.
     fn promote(&mut self, entry: &Applied, kept: Kept, shift_ms: i64);
 
-    /// Keeps the letters that are owed or overdue from being dropped for want of a route.
+    /// Makes the letters in the outbox, and messages that are already overdue, wait for a route instead of being
+    /// dropped without one.
     fn await_routes(&mut self, _promotion: &Applied) {}
 
-    /// Applies an entry of the primary, and keeps what it passes on to other queues.
+    /// Applies an entry of the primary, and records in `kept` the messages that the entry passes on to other queues.
     fn apply_copied(&mut self, entry: Applied, _kept: &mut Kept, _at_ms: u64, cx: &GroupCx<'_>) {
         self.apply(entry, cx);
     }
@@ -93,12 +96,13 @@ pub trait Content: StateMachine<Request = GroupRequest> {
         std::iter::empty()
     }
 
-    /// All of a stream's segments as one.
+    /// A single segment description that spans the whole stream. `None` for a queue.
     fn extent(&self) -> Option<StreamSegment> {
         None
     }
 
-    /// Appends those chunks of the segment at this offset that come next.
+    /// Appends copied chunks of the segment that starts at the offset `segment`, skipping those that do not continue
+    /// the stream.
     fn adopt(&mut self, _segment: u64, _stored: Bytes, _now_ms: u64, _cx: &GroupCx<'_>) {}
 
     /// Empties a stream for the `generation`th time.

@@ -20,12 +20,13 @@ use super::window::Window;
 use super::wire::{Action, Fetch, RestSession, Round, Status, Step, Update, Updates};
 use crate::queue::hosts::QueueHosts;
 
-/// Ranges of missing entries in one request. All that a thousand queues lack can exceed the primary's limit for a body.
+/// The most ranges of missing entries in one request. Listing all ranges of a thousand queues could exceed the
+/// primary's limit on a request body.
 const REQUEST_SPANS: usize = 32 << 10;
 
 /// The link to the primary.
 pub trait Upstream: Send + Sync {
-    /// Takes a request to [`QueueHosts::serve_standby`] on any of its nodes. Ends in bounded time.
+    /// Sends a request to [`QueueHosts::serve_standby`] on any node of the primary. Must finish in bounded time.
     fn read(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, Box<dyn Error + Send + Sync>>>;
 }
 
@@ -38,7 +39,7 @@ pub enum CopyState {
     CatchingUp,
     /// Its group on the standby has no leader.
     NoLocalLeader,
-    /// The queue on the primary has none, or is gone.
+    /// The queue on the primary has no leader, or is gone.
     NoPrimaryLeader,
     /// The queue on the primary has a higher machine version.
     NeedsUpgrade,
@@ -47,28 +48,30 @@ pub enum CopyState {
 /// How far one copy is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueProgress {
-    /// The same in both clusters.
+    /// The queue's group id, which is the same in both clusters.
     pub group: GroupId,
-    /// It has all that the queue had committed before this cluster time of the standby; 0 if there is none yet.
+    /// The copy has everything that the primary's queue committed before this time, in the standby's cluster time. 0 if
+    /// no such time is known yet.
     pub as_of_ms: u64,
-    /// When the last transfer ended that has skipped departures, while the copy keeps its state from before.
+    /// Set while the copy keeps a fallback state. It is the time of the last transfer that skipped over messages
+    /// leaving for other queues.
     pub fallback_ms: Option<u64>,
-    /// What it lacked when the primary last said so.
+    /// The bytes that the copy lacked according to the primary's last reply.
     pub lag_bytes: u64,
-    /// As of the last round.
+    /// The copy's state after the last round.
     pub state: CopyState,
 }
 
 /// The outcome of a round.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
-    /// Of all queues.
+    /// The bytes that all copies together still lack.
     pub lag_bytes: u64,
-    /// What this round has brought for them.
+    /// The bytes that this round fetched.
     pub copied_bytes: u64,
     /// Whether the next round should begin at once.
     pub has_more: bool,
-    /// In the order in which the groups were given.
+    /// The progress of each copy, in the order in which the groups were given.
     pub queues: Vec<QueueProgress>,
 }
 
@@ -77,13 +80,14 @@ pub struct Progress {
 struct Tracker {
     as_of_ms: u64,
     lag_bytes: u64,
-    /// An index that the primary had reached at a time, and the copy has not. A busy queue's copy may never be level
-    /// with the latest one.
+    /// An index that the copy has yet to reach, and a time at which the primary was at that index. Reaching it advances
+    /// `as_of_ms`, which matters because a busy queue's copy may never reach the latest index.
     pursued: Option<(u64, u64)>,
 }
 
 impl Tracker {
-    /// `update` replies to a request of `asked_ms`, and has led to `copy`.
+    /// Updates the progress after a round. `update` is the reply to the request sent at `asked_ms`, and `copy` is the
+    /// copy's status after applying it.
     fn advance(&mut self, copy: &Status, update: &Update, asked_ms: u64) -> CopyState {
         let head = update.head.position;
         self.lag_bytes = update.lag_bytes;
@@ -96,7 +100,7 @@ impl Tracker {
             return CopyState::NeedsUpgrade;
         }
         if !update.is_fed {
-            // Indexes say nothing until the histories are known to be one.
+            // Do not compare indexes until the copy is known to share the primary's history.
             self.pursued = None;
             return CopyState::CatchingUp;
         }
@@ -121,7 +125,7 @@ pub struct Copier {
 }
 
 impl Copier {
-    /// `epoch` is above 0, and rises each time that this cluster begins to follow.
+    /// `epoch` is above 0, and rises each time that this cluster becomes a standby.
     pub fn new(hosts: Arc<QueueHosts>, epoch: u64) -> Self {
         Copier {
             hosts,
@@ -139,7 +143,7 @@ impl Copier {
         self.shift_ms
     }
 
-    /// Fetches and applies what the copies lack, up to a bound. It demotes those of `groups` that are no copies yet.
+    /// Fetches and applies what the copies lack, up to a bound. First demotes any of `groups` that is not yet a copy.
     ///
     /// `complete_ms` is the complete time that the caller is about to store, and `stored_complete_ms` the one that a
     /// promotion would use now.
@@ -156,16 +160,18 @@ impl Copier {
         let mut leaders = self.hosts.set_role(groups, Round { is_unplanned: true, ..round }, true).await;
 
         let request = self.request(&leaders);
-        // After a failure the window starts small again.
+        // Reset the window for now, so that it starts small again if this round fails.
         let window = std::mem::take(&mut self.window);
         let began = Instant::now();
         let asked_ms = now_ms();
         let reply = upstream.read(request.encode_to_vec().into()).await;
-        // The primary forgets resting copies during an outage, and the first round after it must tell the true lag.
+        // After a failed call, list all copies in the next request. The primary forgets resting copies during an
+        // outage, and the first round afterwards must report the true lag.
         let reply = Updates::decode(reply.inspect_err(|_| _ = self.resting.wake_all()).map_err(StandbyError::Link)?)?;
         self.measure_shift(asked_ms, reply.now_ms);
         round.shift_ms = self.shift_ms;
-        // Cluster time can be set back a little, and what is fetched now must not count as complete.
+        // Keep `fetched_ms` at or above all times used so far. Cluster time can be set back a little, and what is
+        // fetched now must not appear older than the complete time.
         round.fetched_ms = self.trackers.values().map(|tracker| tracker.as_of_ms).fold(now_ms(), u64::max);
         round.fetched_ms = round.fetched_ms.max(asked_ms).max(self.complete_ms);
 
@@ -196,8 +202,9 @@ impl Copier {
         Fetch { copies, window_bytes: self.window.0, room_bytes: self.hosts.reply_room_bytes(), session }
     }
 
-    /// The primary read its clock between the request and now. The estimate changes only if that refutes it, and then
-    /// errs towards late deadlines.
+    /// Updates the estimated difference between the clusters' clocks. The primary read `primary_ms` between `asked_ms`
+    /// and now, which bounds the difference. An estimate outside those bounds is replaced by the lower one, which makes
+    /// deadlines late rather than early.
     fn measure_shift(&mut self, asked_ms: u64, primary_ms: u64) {
         let least = primary_ms.wrapping_sub(now_ms()) as i64;
         let most = primary_ms.wrapping_sub(asked_ms) as i64;
@@ -217,8 +224,9 @@ impl Copier {
             let mut steps = updates.get_mut(group).map(|update| std::mem::take(&mut update.steps)).unwrap_or_default();
             steps.retain(|step| !matches!(step.action, Some(Action::Demote(()) | Action::Promote(()))));
 
-            // The complete time that is about to be stored counts on the copy's present state. Another transfer would
-            // replace that and keep the older fallback, so it waits until the copy can drop that one.
+            // Postpone installing a transfer until the copy can drop its fallback. The complete time that is about to
+            // be stored relies on the copy's current state, and the install would discard that state and keep only the
+            // older fallback.
             if copy.fallback_ms.is_some_and(|until_ms| (stored_complete_ms..self.complete_ms).contains(&until_ms))
                 && let Some(install) = steps.iter().position(|step| matches!(step.action, Some(Action::Install(_))))
             {
@@ -250,7 +258,8 @@ impl Copier {
             let mut tracker = earlier.remove(&group).unwrap_or_default();
             let state = match (leaders.get(&group), updates.get(&group)) {
                 (None, _) => CopyState::NoLocalLeader,
-                // The next round tells which of these has no leader.
+                // The digest of the resting copies did not match. The next round lists them all, and shows whether this
+                // one's queue has a leader.
                 (Some(_), None) if unconfirmed.binary_search(&group).is_ok() => CopyState::Following,
                 (Some(_), None) => CopyState::NoPrimaryLeader,
                 (Some((_, copy)), Some(update)) => tracker.advance(copy, update, asked_ms),
@@ -278,11 +287,12 @@ fn is_under_way(before: &Status, leaders: &Leaders, updates: &BTreeMap<GroupId, 
     })
 }
 
-/// Leaves the ranges to the first copies, since the reply has no room for the bodies of the others anyway.
+/// Limits a request to about [`REQUEST_SPANS`] ranges of missing entries. The first copies keep theirs, since the reply
+/// has no room for the bodies of later copies anyway.
 fn limit_spans(copies: &mut [Status]) {
     let mut left = REQUEST_SPANS;
     for transfer in copies.iter_mut().filter_map(|copy| copy.transfer.as_mut()) {
-        // Each keeps one, in case the first have no leader on the primary.
+        // Every copy keeps at least one range, in case the first copies' queues have no leader on the primary.
         transfer.missing.truncate(left.max(1));
         left = left.saturating_sub(transfer.missing.len());
     }

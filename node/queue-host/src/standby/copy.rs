@@ -21,9 +21,9 @@ use super::wire::{
 };
 use crate::queue::group::{EncodedBacklog, FrozenBacklog};
 
-/// Ranges of missing entries in one status.
+/// The most ranges of missing entries that one status lists.
 const MAX_SPANS: usize = 2048;
-/// Each probe lies this many times further back than the one before.
+/// The gap between probed entries grows by this factor with each step back in the log.
 const PROBE_FACTOR: usize = 4;
 /// Reported as reclaimable when a queue state is dropped. The true size is unknown, so this forces a snapshot.
 const REPLACED_BYTES: u64 = 1 << 40;
@@ -79,7 +79,7 @@ struct Transfer {
     /// Whether all `entries` are known to be the primary's.
     #[prost(bool, tag = "5")]
     is_verified: bool,
-    /// Descending, so that the next to arrive is at the end.
+    /// The ranges of entries that are still missing, in descending order, so that the next to arrive is at the end.
     #[prost(message, repeated, tag = "6")]
     missing: Vec<Span>,
     #[prost(bool, tag = "7")]
@@ -103,7 +103,8 @@ struct Fallback {
     settled: Vec<u8>,
     #[prost(sint64, tag = "5")]
     shift_ms: i64,
-    /// When the latest such snapshot was fetched. The fallback is dropped once the standby is complete beyond this.
+    /// When the latest such snapshot was fetched. The fallback is dropped once the standby's complete time has passed
+    /// this time.
     #[prost(uint64, tag = "6")]
     until_ms: u64,
     #[prost(bytes = "vec", tag = "7")]
@@ -148,7 +149,7 @@ impl CopyLog {
         self.state.generation
     }
 
-    /// The index and term that the machine sees for an entry of the group's own.
+    /// The index and term that the machine sees for an entry that this group wrote itself, rather than copied.
     pub fn renumber(&self, (index, term): (u64, u64)) -> (u64, u64) {
         (index.saturating_add_signed(self.state.index_shift), term + self.state.term_shift)
     }
@@ -177,7 +178,8 @@ impl CopyLog {
             (Some(Action::Reuse(last)), Some(transfer)) => transfer.reuse(last),
             (Some(Action::Body(position)), Some(transfer)) => transfer.add(position.index, locate(position, &entry)),
             (Some(Action::Chunks(run)), Some(_)) => {
-                // The stream's chunks are now ahead of its position. No entry of the primary matches the mark 0.
+                // Invalidate the position, because the stream's chunks are now ahead of it. No entry of the primary has
+                // the mark 0.
                 target.head.position.mark = 0;
                 let now_ms = entry.batch.ts_ms().saturating_add_signed(self.state.shift_ms);
                 target.machine.adopt(run.segment, run.stored, now_ms, target.cx);
@@ -198,12 +200,13 @@ impl CopyLog {
     fn demote(&mut self, round: Round, entry: &Applied, head: &mut Head) {
         self.state.epoch = round.epoch;
         if !std::mem::replace(&mut self.state.is_copy, true) {
-            // Members that were restored from different snapshots agree on a position from here on.
+            // Take the position from this entry, so that all members agree on it even if they were restored from
+            // different snapshots.
             *head = self.head_at(entry);
             self.map.write().truncate(head.position.index);
 
-            // The primary may log an entry with this index in this millisecond. Its feed would take that for the copy's
-            // position, and go on from there without the messages before it. The mark 0 matches no entry.
+            // Set the mark to 0, which matches no entry. The primary could by chance log an entry with the same index
+            // and timestamp. Its feed would then continue from that entry, and never send the earlier messages.
             if round.is_unplanned {
                 head.position.mark = 0;
             }
@@ -211,7 +214,7 @@ impl CopyLog {
     }
 
     fn promote<M: Content>(&mut self, round: Round, entry: Applied, target: Target<'_, M>) {
-        // A group that is no copy yet notes the epoch too, since its demotion may still be on its way.
+        // Record the epoch even if the group is not a copy yet, so that a delayed demotion of this epoch is ignored.
         self.state.epoch = round.epoch;
         if !std::mem::take(&mut self.state.is_copy) {
             *target.head = self.head_at(&entry);
@@ -222,7 +225,8 @@ impl CopyLog {
         if self.state.transfer.take().is_some() || self.state.fallback.is_some() {
             self.reclaimable = REPLACED_BYTES;
         }
-        // A standby that was never complete promises nothing, and is better off with its newest state.
+        // Return to the fallback state, unless the standby never had a complete time. It then guarantees nothing, and
+        // keeps its newest state.
         if let Some(fallback) = self.state.fallback.take().filter(|_| round.complete_ms > 0) {
             target.machine.install(&fallback.state, fallback.head.machine_version(), target.cx);
             *target.head = fallback.head;
@@ -232,12 +236,12 @@ impl CopyLog {
             self.kept.release(round.complete_ms);
         }
 
-        // After a planned promotion, each moved message is in its target.
+        // Do not requeue moved messages in a planned promotion, because all of them have reached their targets.
         if !round.is_unplanned {
             self.kept.moved = MovedMessages::default();
         }
 
-        // The machine counts on from the primary's last entry.
+        // The machine's indexes continue from the primary's last entry.
         let index = target.head.position.index + 1;
         self.map.write().open(index, entry.index);
         self.state.index_shift = index.wrapping_sub(entry.index) as i64;
@@ -280,7 +284,8 @@ impl CopyLog {
         self.map.write().insert(index, locate(head.position, entry));
         *target.head = head;
 
-        // An empty entry stands for a change of role, which the primary's machine has not seen either.
+        // Skip an empty entry. It stands for a promotion or demotion, which the primary did not pass to its machine as
+        // an entry either.
         if !batch.is_empty() {
             let original = Applied { index, term: head.term, version, batch, live: false };
             target.machine.apply_copied(original, &mut self.kept, self.state.fetched_ms, target.cx);
@@ -392,7 +397,8 @@ impl CopyLog {
     }
 
     pub fn live_commands(&self, machine: &impl Content) -> LiveCommands {
-        // Entries that are not listed stay whole. Another state may need other commands of them.
+        // List no commands while there is a transfer or a fallback, so that all entries stay whole. Those states may
+        // need other commands of the same entries.
         if self.state.other_states().next().is_some() {
             return LiveCommands::default();
         }
@@ -413,7 +419,8 @@ impl CopyLog {
         let current_map = self.map.clone();
 
         Frozen::new(move || {
-            // An entry moves in the map only with a new state, whose queue has new blocks.
+            // `encode` may cache these lookups per block: an entry moves in the map only when a new state is installed,
+            // and that state has new blocks.
             let mut prefix = prefix.clone();
             let EncodedBacklog { state, entries, commands } =
                 backlog.encode(|index| prefix.map.get(index).map(|location| location.index));
@@ -427,7 +434,8 @@ impl CopyLog {
                 None => LiveCommands::of_lists(commands, whole),
             };
 
-            // No later state needs an entry that is dead in this one, whether or not the snapshot gets stored.
+            // Prune the current map right away. No later state needs an entry that this state no longer needs, whether
+            // or not the snapshot gets stored.
             let dead = prefix.map.retain(&live);
             current_map.write().forget(&dead);
             Checkpoint::new(state.behind(&prefix.to_bytes()), live, commands)

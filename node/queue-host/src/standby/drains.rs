@@ -1,5 +1,5 @@
-//! Finds out whether deleted queues still pass letters on. Neither a standby nor a backup has those until they have
-//! reached their targets.
+//! Finds out whether deleted queues still pass letters on. Neither a standby nor a backup has such letters until they
+//! have reached their targets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,27 +24,28 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// What deleted queues may still have to pass on.
 #[derive(Debug)]
 pub struct DrainReport {
-    /// Those that had a Raft group.
+    /// The state of deleted queues that had a Raft group.
     pub replicated: DrainState,
     /// Classic queues without mirrors, of any virtual host. A standby does not cover them.
     pub unreplicated: DrainState,
-    /// The virtual hosts and names of the replicated ones that a running node knows to have letters.
+    /// The virtual hosts and names of the deleted replicated queues that a running node knows to have letters.
     pub queues: BTreeSet<(String, String)>,
-    /// The running nodes with unreplicated ones that have letters. Those have no names any more.
+    /// The running nodes on which deleted unreplicated queues still have letters. The names of those queues are not
+    /// reported.
     pub homes: BTreeSet<NodeId>,
 }
 
 /// Where the deleted queues of one kind may have letters.
 #[derive(Debug, Default)]
 pub struct DrainState {
-    /// On a running node, so waiting can help.
+    /// Whether a running node may have such letters, so that waiting can help.
     pub is_draining: bool,
-    /// The nodes that did not reply, and had a queue which no survey has seen drained.
+    /// The nodes that did not reply, and that hosted a deleted queue which is not known to have drained.
     pub silent: BTreeSet<NodeId>,
 }
 
 impl DrainState {
-    /// Whether any node may, running or not.
+    /// Whether any node, running or not, may still have such letters.
     pub fn may_have_letters(&self) -> bool {
         self.is_draining || !self.silent.is_empty()
     }
@@ -63,7 +64,7 @@ pub(super) struct KnownGroups {
     homes: BTreeMap<u64, Home>,
 }
 
-/// A node's members of other groups, if their queues pass letters on.
+/// A node's reply to a survey: its members that may pass letters on, in groups that are not among the [`KnownGroups`].
 #[derive(Message)]
 pub(super) struct Drains {
     #[prost(btree_map = "fixed64, message", tag = "1")]
@@ -77,17 +78,17 @@ pub(super) struct Drains {
 
 #[derive(Clone, PartialEq, Message)]
 struct Drain {
-    /// Known once the queue is closed.
+    /// The queue's virtual host, which is known once the queue is closed.
     #[prost(string, optional, tag = "1")]
     vhost: Option<String>,
     #[prost(bool, tag = "2")]
     is_finished: bool,
-    /// Known with `vhost`. Warren 0.4 does not tell it.
+    /// The queue's name, which is known once the queue is closed. Warren 0.4 does not send it.
     #[prost(string, optional, tag = "3")]
     queue: Option<String>,
 }
 
-/// What the nodes say of the queues that a view no longer has.
+/// All nodes' replies about the queues that are missing from a view of the metadata.
 struct Survey {
     replies: BTreeMap<NodeId, Drains>,
     silent: Vec<NodeId>,
@@ -102,8 +103,8 @@ impl Survey {
         unfinished.filter_map(|(_, drain)| drain.vhost.clone().zip(drain.queue.clone())).collect()
     }
 
-    /// The silent members of each deleted queue that was never seen drained, if they are most of its members. They go
-    /// on when they return, even if the others have given up.
+    /// The nodes that did not reply and that form a majority of some deleted queue which is not known to have drained.
+    /// They resume draining when they return, even if the other members have given up.
     fn silent_majorities(&self) -> BTreeSet<NodeId> {
         let lists = || self.replies.values().map(|reply| &reply.undrained);
         let drained_revision = lists().map(|list| list.drained_revision).max().unwrap_or(0);
@@ -120,11 +121,13 @@ impl Survey {
 }
 
 impl QueueHosts {
-    /// Asks all nodes for letters of these virtual hosts in queues that `view` no longer has. A node that is down is
-    /// judged by the deletions since an earlier survey. The other nodes learn the result with the next one.
+    /// Asks all nodes for letters of these virtual hosts in queues that `view` no longer has. A node that is down may
+    /// have letters if it hosted a queue that was deleted since an earlier survey found all drained. The other nodes
+    /// learn the result with the next survey.
     #[warren_env::boxed]
     pub async fn find_drains(self: &Arc<Self>, view: &View, vhosts: &[String]) -> DrainReport {
-        // `view` shows a deletion a moment before its placement is noted.
+        // Wait for the metadata's observers, because `view` shows a deletion a moment before `note_placement` records
+        // it.
         self.metadata.sync_observers();
 
         let survey = self.survey_drains(view).await;
@@ -136,8 +139,8 @@ impl QueueHosts {
         }
     }
 
-    /// Before this node stops, tells the others if its deleted unreplicated queues have drained. A backup in its
-    /// absence would warn of them otherwise.
+    /// Before this node stops, tells the others if its deleted unreplicated queues have drained. Otherwise a backup
+    /// that is taken while this node is down would warn about those queues.
     #[warren_env::boxed]
     pub async fn announce_drained(self: &Arc<Self>) {
         let home = self.groups.standby.placements.undrained().homes.remove(&self.me.0);
@@ -165,7 +168,8 @@ impl QueueHosts {
             self.note_home(*node, *home);
         }
 
-        // A home that replies may also be booting, or have yet to apply a deletion.
+        // Check the recorded revisions even for a node that reports no letters. It may be booting, or may not have
+        // applied a deletion yet.
         let homes = self.groups.standby.placements.undrained().homes;
         let may_drain = |node: &NodeId| homes.get(&node.0).is_some_and(|home| home.may_drain(view.applied().0));
         DrainState {
@@ -186,13 +190,14 @@ impl QueueHosts {
         Survey { replies, silent }
     }
 
-    /// `None` stands for all virtual hosts.
+    /// Whether the survey leaves open that a deleted replicated queue of `vhosts` is still draining. `None` stands for
+    /// all virtual hosts.
     fn shows_drains(&self, survey: &Survey, view: &View, vhosts: Option<&[String]>) -> bool {
         if survey.silent.iter().any(|node| self.streams.transport.is_up(*node)) {
             return true;
         }
 
-        // One member that has finished speaks for those that lag.
+        // A queue has drained if any member says so, because the other members merely lag.
         let latest = self.metadata.projections().load();
         let mut finished: BTreeMap<u64, bool> = BTreeMap::new();
         for (group, drain) in survey.replies.values().flat_map(|reply| &reply.members) {
@@ -202,7 +207,8 @@ impl QueueHosts {
             }
         }
 
-        // If it finished only during the call, its last letters may have gone to a queue that `view` does not have yet.
+        // A drained queue still counts if queues were created since `view`. It may have finished during the survey, and
+        // sent its last letters to one of the new queues.
         finished.values().any(|is_finished| !is_finished)
             || (!finished.is_empty() && !replicated_groups(&latest).is_subset(&replicated_groups(view)))
     }
@@ -232,9 +238,11 @@ impl QueueHosts {
         Drains { members, undrained: placements.undrained(), has_unreplicated }
     }
 
-    /// Returns whether a deleted unreplicated queue is known to have letters here, and notes it if none has.
+    /// Returns whether a deleted unreplicated queue is known to have letters here. If none has, records that this node
+    /// has drained up to the current revision.
     fn check_own_home(&self) -> bool {
-        // In this order, the host has been told of every deletion up to the revision.
+        // Read the revision before waiting for the observers, so that the classic host has seen every deletion up to
+        // it.
         let drained_revision = self.metadata.projections().peek().applied().0;
         self.metadata.sync_observers();
         let Some(is_draining) = self.classic.has_draining_queues() else { return false };
@@ -245,27 +253,30 @@ impl QueueHosts {
         is_draining
     }
 
-    /// Called while a queue's deletion is applied, so that no survey sees the queue gone and nothing in its place.
+    /// Records the nodes of a deleted queue. It is called while the deletion is applied, so that a survey finds either
+    /// the queue or this record.
     pub(crate) fn note_placement(&self, queue: &Queue) {
         let revision = self.metadata.projections().peek().applied().0;
         if !queue.members.is_empty() && queue.kind != QueueKind::Stream {
             let nodes = queue.members.iter().map(|member| member.node.0).collect();
             self.groups.standby.placements.add(nodes, revision);
         } else if queue.kind == QueueKind::Classic && queue.durable {
-            // Also without a dead-letter exchange, since letters outlast the policy that gave it one.
+            // Record the queue even if it has no dead-letter exchange now. It may still have letters from an earlier
+            // policy.
             self.note_home(queue.home.0, Home { deleted_revision: revision, ..Home::default() });
         }
     }
 
     fn note_home(&self, node: u64, news: Home) {
         if self.groups.standby.placements.merge_home(node, news) {
-            // The metadata is applied on a thread outside the runtime.
+            // Enter the runtime so that the save can spawn a task. The metadata is applied on a thread outside it.
             let _runtime = self.groups.dead_letters.runtime.enter();
             self.save_placements();
         }
     }
 
-    /// Has what was noted outlast a restart. Deleted queues drain only from machine version 5 on.
+    /// Saves the placements to disk, once all nodes support machine version 5. Deleted queues do not drain before that
+    /// version.
     pub(crate) fn save_placements(&self) {
         if self.groups.metadata.all_nodes_support(MV5) {
             self.groups.standby.placements.save_soon();

@@ -23,13 +23,15 @@ impl Allowance {
     }
 }
 
-/// Written by a group's shard, which never waits for more than a reader's look at it.
+/// The recent entries of one group, for one standby. The group's shard adds to it, and waits at most for a reader to
+/// release the lock.
 pub(super) struct Feed {
     tail: Mutex<Tail>,
 }
 
 struct Tail {
-    /// `None` once the feed is closed. It is one entry ahead of `end` while that entry is being applied.
+    /// The group's latest entry; `None` once the feed is closed. It is one entry ahead of `end` while that entry is
+    /// being applied.
     head: Option<Head>,
     end: Position,
     /// Consecutive, up to `end`.
@@ -97,7 +99,8 @@ impl Feed {
         self.tail.lock().head = Some(head);
     }
 
-    /// Adds an entry. If the node has no room for it, the copy needs a transfer, and so none of the others either.
+    /// Adds an entry. If the node has no room for it, drops all entries: the copy then needs a transfer, which covers
+    /// them too.
     pub fn push(&self, entry: Succession, batch: Batch) {
         let tail = &mut *self.tail.lock();
         debug_assert_eq!(entry.previous, tail.end);
@@ -126,7 +129,8 @@ impl Feed {
         tail.dropped + tail.charge.bytes() as u64
     }
 
-    /// A transfer makes up for dropped entries, and it sends no more than the queue still holds.
+    /// Caps the reported lag at the queue's backlog. The dropped entries are replaced by a transfer, which sends only
+    /// what the queue still holds.
     pub fn limit_lag(&self, backlog_bytes: u64) {
         let tail = &mut *self.tail.lock();
         tail.dropped = tail.dropped.min(backlog_bytes.saturating_sub(tail.charge.bytes() as u64));
@@ -144,8 +148,8 @@ impl Feed {
         self.restart(u64::MAX);
     }
 
-    /// The steps that follow `position`, and the bytes that are left behind them. Drops the entries up to it. `None` if
-    /// the feed does not have that position.
+    /// Returns the steps that follow `position`, as far as `allowance` goes, and the bytes that remain after them.
+    /// Drops the entries up to `position`. `None` if the feed does not have that position.
     pub fn read(&self, position: Position, allowance: &mut Allowance) -> Option<(Vec<Step>, u64)> {
         let mut tail = self.tail.lock();
         if cfg!(test) || warren_env::is_simulated() {

@@ -1,11 +1,12 @@
-//! Where a group's log has the entries that its machine knows by the primary's indexes.
+//! Maps the primary's entry indexes, which a copy's machine uses, to the indexes of the copy's own log.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use prost::Message;
 
-/// The end of the run that takes a queue's own entries. A reference has room for no higher index.
+/// The last index of the open-ended run, which maps the entries that a queue writes itself. It is the highest index
+/// that fits into a reference.
 const OPEN_END: u64 = (1 << 48) - 1;
 
 /// An entry in this group's log.
@@ -19,7 +20,7 @@ pub(super) struct Location {
 /// Maps the machine's indexes to the log's.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct IndexMap {
-    /// By the machine's first index. They do not overlap.
+    /// The runs, keyed by their first index in the machine's numbering. They do not overlap.
     #[prost(btree_map = "uint64, message", tag = "1")]
     runs: BTreeMap<u64, Run>,
 }
@@ -27,10 +28,10 @@ pub(super) struct IndexMap {
 /// Entries that are consecutive both for the machine and in the log.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct Run {
-    /// The machine's last index.
+    /// The run's last index in the machine's numbering.
     #[prost(uint64, tag = "1")]
     last: u64,
-    /// The log's first.
+    /// The run's first index in the log.
     #[prost(uint64, tag = "2")]
     start: u64,
     #[prost(sint64, tag = "3")]
@@ -49,7 +50,7 @@ impl IndexMap {
         (index <= run.last).then(|| run.at(index - first))
     }
 
-    /// Adds an entry that it does not have.
+    /// Adds an entry that is not in the map yet.
     pub fn insert(&mut self, index: u64, location: Location) {
         debug_assert!(self.get(index).is_none());
         if let Some((first, run)) = self.runs.range_mut(..index).next_back()
@@ -76,8 +77,8 @@ impl IndexMap {
         });
     }
 
-    /// Forgets the closed runs that have none of the `live` entries, which are [merged](merge) indexes of the log, and
-    /// returns them.
+    /// Removes and returns the runs that have no `live` entry, except for the open-ended run. `live` holds
+    /// [merged](merge) ranges of log indexes.
     pub fn retain(&mut self, live: &[RangeInclusive<u64>]) -> IndexMap {
         let mut dead = IndexMap::default();
         self.runs.retain(|first, run| {
@@ -113,7 +114,7 @@ impl IndexMap {
         runs.map(move |(first, run)| run.at(from.saturating_sub(*first)).index..=run.at(to.min(run.last) - first).index)
     }
 
-    /// The same for all its entries.
+    /// The log's indexes for all entries in the map, in no order.
     pub fn translate_all(&self) -> impl Iterator<Item = RangeInclusive<u64>> {
         self.translate(0..=OPEN_END)
     }

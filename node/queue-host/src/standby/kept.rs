@@ -1,11 +1,11 @@
-//! What has left a copy for other queues, and may not be in their copies yet.
+//! The messages that have left a copy for other queues, and may not be in those queues' copies yet.
 
 use warren_proto::ids::Reference;
 use warren_queues::outbox::SettledEnvelopes;
 use warren_queues::quorum::MovedMessages;
 use warren_raft::machine::RestoreError;
 
-/// A copy keeps each of these until the [complete time](super#messages-between-queues) has passed its departure.
+/// A copy keeps each such message until the [complete time](super#messages-between-queues) has passed its departure.
 #[derive(Default)]
 pub struct Kept {
     pub settled: SettledEnvelopes,

@@ -1,7 +1,7 @@
-//! Stands between the Raft host and the machine of a queue or stream.
+//! Wraps the machine of a queue or stream, so that its Raft group can be a standby's copy or the source of one.
 //!
-//! While the group is a copy, the machine believes that it follows, and so sets no timer, runs no outbox and serves no
-//! session. For a group that never was one, all calls go straight through.
+//! While the group is a copy, the machine is always called as a follower, and so sets no timer, runs no outbox and
+//! serves no session. For a group that never was a copy, all calls go straight through.
 
 use std::cell::RefCell;
 use std::hash::BuildHasher;
@@ -30,12 +30,13 @@ use crate::queue::group::{GroupContext, GroupRequest};
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::{QueueItem, QueueRequest};
 
-/// Among a member's arguments: it was started in a standby's virtual host.
+/// The argument that marks a member as started in a standby's virtual host.
 const COPY_ARGUMENT: &str = "x-warren-standby-copy";
-/// The simulation's check of a copy visits every message, so it follows only one in so many copied entries.
+/// The simulation checks a copy's invariants only once in this many copied entries, because a check visits every
+/// message.
 const CHECK_INTERVAL: u64 = 32;
 
-/// Adds to a member's arguments whether it is to be a copy, whatever a client has declared under that name.
+/// Sets [`COPY_ARGUMENT`] in a member's arguments, overriding any value that a client has declared.
 pub(crate) fn mark_as_copy(arguments: Bytes, is_copy: bool) -> Bytes {
     let mut table = FieldTable::decode_bare(&arguments).unwrap_or_default();
     if is_marked(&table) == is_copy {
@@ -53,9 +54,9 @@ pub(crate) fn is_marked(arguments: &FieldTable) -> bool {
 #[derive(Debug)]
 pub struct AppendRecords {
     pub(super) entries: Vec<Bytes>,
-    /// That of the last record.
+    /// The token of the last record in `entries`.
     pub(super) token: u64,
-    /// Dropped if the outcome is unknown.
+    /// Notified when that record is applied. Dropped if the outcome is unknown.
     pub(super) applied: oneshot::Sender<()>,
 }
 
@@ -65,13 +66,15 @@ pub struct Member<M> {
     context: Arc<GroupContext>,
     head: Head,
     copy: Option<Box<CopyLog>>,
-    /// Keeps a leader from acting before the first record arrives. Members may differ in it.
+    /// Whether the member is passive from its start, so that it does not act as a leader before the first standby
+    /// record arrives. It is not replicated, and may differ between members.
     starts_as_copy: bool,
     /// The last leader that this member knew of.
     leader: Option<NodeId>,
-    /// Leader: one for each standby.
+    /// On the leader, one feed for each standby.
     feeds: RefCell<Vec<Weak<Feed>>>,
-    /// Leader: entries for the host to take, and who waits for which record.
+    /// On the leader, the entries that the Raft host has yet to take. `waiting` has the callers that wait for them, by
+    /// token.
     prepared: Vec<Bytes>,
     waiting: Vec<(u64, oneshot::Sender<()>)>,
 }
@@ -115,7 +118,8 @@ impl<M: Content> Member<M> {
         let lacks_from = match (self.machine.extent(), missing) {
             (Some(extent), _) => extent.next_offset,
             (None, Some(span)) => span.first,
-            // The index of a new copy is not one of the primary's.
+            // An empty copy may lack everything. If it is new, its index is its own and says nothing about the
+            // primary's.
             (None, None) if self.machine.backlog_bytes() == 0 => 0,
             (None, None) => self.head.position.index + 1,
         };
@@ -149,7 +153,8 @@ impl<M: Content> Member<M> {
         self.feeds.get_mut().clear();
     }
 
-    /// Passes on the entry that has led from `previous` to the head.
+    /// Adds the entry that was just applied, which follows `previous`, to all feeds. Closes the feeds instead if there
+    /// is no `batch` or the machine can no longer be copied.
     fn feed(&mut self, previous: Position, batch: Option<Batch>) {
         let succession = Succession { previous, head: self.head };
         match batch.filter(|_| self.machine.is_source()) {
@@ -158,7 +163,8 @@ impl<M: Content> Member<M> {
         }
     }
 
-    /// Calls the machine with the role and the log as it is to see them.
+    /// Calls the machine with an adjusted context: a copy is always a follower, and a group that is or was a copy reads
+    /// its log through the index map.
     #[inline]
     fn call<R>(&mut self, cx: &GroupCx<'_>, call: impl FnOnce(&mut M, &GroupCx<'_>) -> R) -> R {
         let is_passive = self.is_passive();
@@ -177,7 +183,7 @@ impl<M: Content> Member<M> {
     fn apply_own(&mut self, entry: Applied, cx: &GroupCx<'_>) {
         let previous = self.head.position;
         if previous.index == 0 {
-            // An earlier member of the group on this node may have left one.
+            // Remove any index map that an earlier member of the group has left on this node.
             self.context.standby.maps.set(cx.group, None);
         }
         let (index, term) = self.renumber((entry.index, entry.term));
@@ -185,7 +191,8 @@ impl<M: Content> Member<M> {
             Head { position: Position { index, mark: entry.batch.ts_ms() }, term, version: entry.version.0.into() };
         self.head = head;
 
-        // A standby must hear of the entry before any publisher does, and get it only if the queue outlasts it.
+        // Announce the new head before applying the entry, so that no standby is told that it is up to date while it
+        // lacks a confirmed publish. Add the entry itself afterwards, and only if the queue can still be copied.
         self.each_feed(|feed| feed.announce(head));
         let fed = (!self.feeds.get_mut().is_empty()).then(|| entry.batch.clone());
         self.call(cx, |machine, cx| machine.apply(Applied { index, term, ..entry }, cx));
@@ -201,7 +208,7 @@ impl<M: Content> Member<M> {
         });
         let token = record.token;
         let previous = self.head.position;
-        // A planned demotion leaves the machine as it is, so a standby can go on with an empty entry.
+        // A planned demotion does not change the machine, so feed it to standbys as an empty entry.
         let is_fed = !copy.is_copy() && !record.round.is_unplanned;
         let fed = is_fed.then(|| without_record(&entry.batch, entry.batch.ts_ms())).flatten();
 
@@ -282,7 +289,7 @@ impl<M: Content> StateMachine for Member<M> {
         let was_passive = self.is_passive();
         match Record::of(&entry.batch) {
             Some(record) => self.apply_record(record, entry, cx),
-            // Appended while the demotion was on its way. Nobody is told that it took effect.
+            // Skip an ordinary entry that was appended behind the demotion. Its requests get no confirm or reply.
             None if self.copy.as_ref().is_some_and(|copy| copy.is_copy()) => {}
             None => self.apply_own(entry, cx),
         }
@@ -398,7 +405,7 @@ impl<M: Content> StateMachine for Member<M> {
         self.copy = copy.map(Box::new);
         self.context.standby.maps.set(cx.group, self.copy.as_ref().map(|copy| &copy.map));
 
-        // An ordinary snapshot does not name its last entry, so its content stands in for that.
+        // An ordinary snapshot lacks its last entry's timestamp, so use a hash of the state as the position's mark.
         self.head = head.unwrap_or_else(|| Head {
             position: Position { index, mark: rustc_hash::FxBuildHasher.hash_one(state) },
             term: cx.term,

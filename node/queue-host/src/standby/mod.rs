@@ -8,26 +8,27 @@
 //! has the copies append the *steps* that it gets back. Each step names the state that it applies to, so one that is
 //! repeated or late changes nothing. Idle copies *rest*, and are in neither the request nor the reply.
 //!
-//! A leader on the primary keeps its recent entries in memory for the standby, in a *feed*. A copy that the feed does
-//! not reach gets a *transfer*: the machine's state, and then the bodies that the copy lacks. Its old state stays in
-//! place until the last of them has arrived.
+//! A leader on the primary keeps its recent entries in memory for the standby, in a *feed*. A copy whose position is
+//! not in the feed gets a *transfer*: the machine's state, and then the bodies that the copy lacks. The copy's old
+//! state stays in place until the last body has arrived.
 //!
 //! # Messages between queues
 //!
-//! Copies advance separately, so a message could have left the copy of its source before it is in that of its
-//! target. The *complete time* is one at which the standby has seen the state of every queue. Until that time passes
-//! them, a copy keeps:
+//! Copies advance separately, so a message could have left its source queue's copy before it is in its target queue's
+//! copy. The *complete time* is a time up to which the standby has the state of every queue. A copy keeps the following
+//! until the complete time has passed the time at which it fetched the change:
 //!
 //! - the envelopes that its outbox has settled, which a promotion sends again;
 //! - the messages that shovels, links and jobs have removed, which a promotion requeues;
-//! - the state that a transfer has replaced, if either kind left the queue in between. A promotion goes back to this
-//!   *fallback*, since nothing says where those messages are.
+//! - the state that a transfer has replaced, if a message of either kind left the queue in between. A promotion goes
+//!   back to this *fallback*, since nothing says where those messages are.
 //!
 //! # Clocks
 //!
-//! A machine's deadlines are in the time of its group, which never goes back with cluster time and so can have a
-//! *lead* over it. A promotion converts them from the original's time to that of the copy's own group. The *shift*
-//! between the two is the difference of the cluster times, plus the original's lead, minus the copy's.
+//! A machine's deadlines are in its group's time. That time does not go back when cluster time does, so it can have a
+//! *lead* over cluster time. A promotion converts the deadlines from the time of the *original*, the primary's group,
+//! to the time of the copy's group. The *shift* between the two is the difference of the cluster times, plus the
+//! original's lead, minus the copy's lead.
 
 mod calls;
 mod content;
@@ -77,7 +78,7 @@ pub struct StandbyContext {
 }
 
 impl StandbyContext {
-    /// That of the node with this data directory and incarnation.
+    /// Opens the context for the node with this data directory and incarnation.
     pub fn open(data: &Path, incarnation: u64) -> Self {
         let placements = Arc::new(placements::Placements::open(data.join("deleted_placements"), incarnation));
         StandbyContext { placements, ..StandbyContext::default() }
@@ -89,7 +90,7 @@ fn lead_ms(member: &GroupStatus) -> u64 {
     if Defect::IgnoreLeads.is_injected() {
         return 0;
     }
-    // When cluster time is set forward, the status follows only with the shard's next round.
+    // Clamp at 0: after cluster time is set forward, the member's offset lags until its shard next runs.
     member.offset_ms.saturating_sub(cluster_offset_ms()).max(0).unsigned_abs()
 }
 
@@ -102,10 +103,10 @@ pub enum StandbyError {
     /// What the other cluster sent cannot be decoded.
     #[error("malformed message from the other cluster: {0}")]
     Malformed(#[from] prost::DecodeError),
-    /// All other queues have changed their role.
+    /// Some queues have no leader. All others have changed their role.
     #[error("{} of the queues have no leader", groups.len())]
     Unavailable {
-        /// Those that have not.
+        /// The queues whose role has not changed.
         groups: Vec<GroupId>,
     },
 }

@@ -1,7 +1,8 @@
 //! Tells a standby where the messages of a deleted queue have gone, if its copy never caught up.
 //!
-//! Only the queue's members know that, since a route can come and go between two readings of the metadata. Each leaves
-//! a report in its node's memory. Without enough reports, the messages may be anywhere.
+//! Only the queue's members know the targets, since a binding can be added and removed between two readings of the
+//! metadata. Each member leaves a report in its node's memory when it is removed. Without enough reports, the messages
+//! may be anywhere.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use super::calls::LIST_OUTFLOWS;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::machine::GroupMachine;
 
-/// Reports that a node keeps. A standby asks within a few rounds, and loses only a checkpoint if it comes too late.
+/// The most reports that a node keeps. A standby asks within a few rounds, and loses only a checkpoint if the report is
+/// gone by then.
 const MAX_REPORTS: usize = 1024;
 
 /// Where a deleted queue has passed messages on to.
@@ -27,7 +29,7 @@ pub struct Outflow {
     /// The queue has not ended yet, so `targets` says nothing.
     #[prost(bool, tag = "1")]
     pub is_pending: bool,
-    /// Their groups, without those of unreplicated queues.
+    /// The groups of the target queues, except for unreplicated ones.
     #[prost(fixed64, repeated, tag = "2")]
     pub targets: Vec<u64>,
 }
@@ -39,10 +41,11 @@ struct Report {
     group: u64,
     #[prost(fixed64, repeated, tag = "2")]
     targets: Vec<u64>,
-    /// Messages may have gone to other queues too. A mover does not tell its source where it takes them.
+    /// Whether `targets` may be incomplete. For example, a shovel or a move does not tell the source queue where it
+    /// takes messages.
     #[prost(bool, tag = "3")]
     is_partial: bool,
-    /// It has applied the queue's closing, and the departure of its last letter.
+    /// Whether the member has applied the queue's closing, and its outbox is empty.
     #[prost(bool, tag = "4")]
     is_drained: bool,
     #[prost(bool, tag = "5")]
@@ -102,12 +105,13 @@ impl QueueHosts {
         outflows
     }
 
-    /// This node's part of that.
+    /// This node's reports on the requested groups, for [`Self::outflows`].
     pub(super) async fn list_outflows(&self, request: DeletedGroups) -> Reports {
         let groups: Vec<GroupId> = request.groups.iter().copied().map(GroupId).collect();
         let mut members = BTreeMap::from_iter(self.quorum.inspect(&groups, report_of).await);
 
-        // These come second, so that a member is not missed if it is removed in between.
+        // Read the reports of removed members after those of running ones, so that a member is not missed if it is
+        // removed in between.
         let wanted = BTreeSet::from_iter(request.groups);
         for report in self.groups.standby.removed.0.lock().iter().filter(|report| wanted.contains(&report.group)) {
             members.insert(GroupId(report.group), report.clone());
@@ -115,7 +119,7 @@ impl QueueHosts {
         Reports { members: members.into_iter().map(|(group, report)| Report { group: group.0, ..report }).collect() }
     }
 
-    /// Comes before the member of a deleted queue is removed.
+    /// Stores the report of a deleted queue's member. Call it before the member is removed.
     pub(crate) async fn record_outflow(&self, group: GroupId) {
         let Some(member) = self.quorum.status(group) else { return };
         let Some((_, report)) = self.quorum.inspect(&[group], report_of).await.pop() else { return };
@@ -148,13 +152,14 @@ fn report_of(machine: &GroupMachine) -> Report {
     }
 }
 
-/// What the reports on one queue prove. `None` if they never will.
+/// Combines the reports on one queue. `None` if its targets can never be fully known.
 fn combine(reports: &[Report]) -> Option<Outflow> {
     if reports.iter().any(|report| report.is_partial) {
         return None;
     }
 
-    // A follower may not have applied the last entries. A leader has, unless a majority knows of a later term.
+    // The targets are final only if some reporting member has applied all entries. That holds if a member has drained,
+    // if all voters were removed, or if a removed majority includes the leader of its latest term.
     let removed = || reports.iter().filter(|report| report.is_removed);
     let count = removed().count() as u64;
     let latest = removed().max_by_key(|report| (report.term, report.is_leader));

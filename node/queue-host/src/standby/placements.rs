@@ -12,13 +12,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prost::Message;
 
-/// The least time between two writes of the file. After a crash, the metadata's log names the latest deletions again.
+/// The least time between two writes of the file. Deletions that a crash leaves unsaved are recorded again when the
+/// metadata's log is replayed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The nodes of a deleted queue's members.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Placement {
-    /// Ascending.
+    /// The node ids, in ascending order.
     #[prost(fixed64, repeated, tag = "1")]
     pub nodes: Vec<u64>,
     /// A revision of the metadata that no longer has the queue.
@@ -29,10 +30,10 @@ pub(super) struct Placement {
 /// The durable unreplicated queues that were deleted on one node. Only that node can say that they have drained.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Home {
-    /// A revision of the metadata that no longer has the latest of them.
+    /// The metadata revision by which the most recent of these queues was deleted.
     #[prost(uint64, tag = "1")]
     pub deleted_revision: u64,
-    /// Those that were deleted up to this revision have drained.
+    /// The queues that were deleted up to this revision have drained.
     #[prost(uint64, tag = "2")]
     pub drained_revision: u64,
 }
@@ -52,10 +53,11 @@ pub(super) struct Undrained {
     /// All replicated queues that were deleted up to this revision have drained.
     #[prost(uint64, tag = "2")]
     pub drained_revision: u64,
-    /// That of the node, since revisions mean nothing after a reset.
+    /// The incarnation of the node that wrote this list. A list from before a reset is ignored, since its revisions no
+    /// longer apply.
     #[prost(fixed64, tag = "3")]
     incarnation: u64,
-    /// By node.
+    /// The deletions of unreplicated queues, by node.
     #[prost(btree_map = "fixed64, message", tag = "4")]
     pub homes: BTreeMap<u64, Home>,
 }
@@ -71,7 +73,7 @@ pub(super) struct Placements {
 }
 
 impl Placements {
-    /// A missing or unreadable file counts as empty: the other nodes have the same list.
+    /// Loads the list. A missing or unreadable file counts as empty: the other nodes have the same list.
     pub fn open(path: PathBuf, incarnation: u64) -> Self {
         let stored = warren_files::read(&path).ok().and_then(|bytes| Undrained::decode(&bytes[..]).ok());
         let stored = stored.filter(|stored| stored.incarnation == incarnation).unwrap_or_default();
@@ -88,14 +90,14 @@ impl Placements {
         nodes.sort_unstable();
         let mut undrained = self.undrained.lock();
         match undrained.placements.iter_mut().find(|known| known.nodes == nodes) {
-            // A replayed log names older deletions.
+            // Keep the higher revision, because replaying the metadata's log reports older deletions again.
             Some(known) => known.revision = known.revision.max(revision),
             None => undrained.placements.push(Placement { nodes, revision }),
         }
     }
 
-    /// Adds to what is known of a node, in memory. Returns whether that is worth a write: the drained revision of a
-    /// node without deletions moves with every survey.
+    /// Merges `news` into a node's record in memory. Returns whether the file should be saved. That is not needed for a
+    /// node without undrained deletions, whose drained revision advances with every survey.
     pub fn merge_home(&self, node: u64, news: Home) -> bool {
         let mut undrained = self.undrained.lock();
         let home = undrained.homes.entry(node).or_default();
@@ -128,7 +130,7 @@ impl Placements {
         let placements = Arc::clone(self);
         tokio::spawn(async move {
             let _turn = placements.writing.lock().await;
-            // Cleared first, so that a change after the encoding gets a write of its own.
+            // Clear the flag before encoding, so that a change after the encoding gets a write of its own.
             placements.is_queued.store(false, Ordering::SeqCst);
             let content = placements.undrained().encode_to_vec();
             if let Ok(Err(error)) = warren_env::blocking::spawn(move || warren_files::replace(&path, &content)).await {

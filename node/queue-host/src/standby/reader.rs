@@ -17,7 +17,7 @@ use super::StandbyContext;
 use super::index_map::{IndexMap, Location};
 use crate::queue::hosts::QueueHosts;
 
-/// How long the map of a stopped member stays. Without it, a delivery that still waits would read another entry from
+/// How long a stopped member's index map is kept. Without the map, a waiting delivery would read the wrong entry from
 /// what is left of the log.
 const RETIRED_FOR: Duration = Duration::from_secs(3600);
 /// No log has this index.
@@ -64,11 +64,12 @@ impl IndexMaps {
     }
 }
 
-/// A log as machines see it.
+/// Reads a log by the indexes that machines use, translating them through the index maps.
 pub(super) struct MappedLog<'a> {
     pub log: &'a dyn EntryReader,
     pub maps: &'a IndexMaps,
-    /// False for a copy, whose entries are not stored as they are applied.
+    /// Whether streams may share the log's blob files. False for a copy, whose stored entries differ from the entries
+    /// that it applies.
     pub shares_blobs: bool,
 }
 
@@ -99,7 +100,7 @@ impl EntryReader for MappedLog<'_> {
     }
 }
 
-/// The same for readers outside the machines.
+/// An owned form of [`MappedLog`], for readers outside the machines.
 struct SharedLog {
     log: Arc<dyn EntryReader>,
     context: Arc<StandbyContext>,
@@ -126,8 +127,8 @@ impl EntryReader for SharedLog {
 }
 
 impl QueueHosts {
-    /// Reads what the references of queues point to. The Raft host's own reader would read other entries of a queue
-    /// that was once a standby's copy.
+    /// Reads what the references of queues point to. The Raft host's own reader ignores the index maps, and would read
+    /// the wrong entries for a queue that was once a standby's copy.
     pub fn entry_reader(&self) -> Arc<dyn EntryReader> {
         Arc::new(SharedLog { log: self.quorum.entry_reader(), context: Arc::clone(&self.groups.standby) })
     }

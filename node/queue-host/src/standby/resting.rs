@@ -1,12 +1,13 @@
-//! Keeps idle queues off the link.
+//! Leaves idle queues out of the requests and replies between a standby and its primary.
 //!
-//! A copy *rests* once a reply has found it level with its queue. The standby then leaves it out of its requests, and
-//! the queue's leader goes by the status that it had last. While that is still level, the reply only adds it to a
-//! digest.
+//! A copy *rests* once a reply has shown that it is *level*: it has all entries of its queue. The standby then leaves
+//! the copy out of its requests, and the queue's leader uses the last status that it received. While the copy stays
+//! level, the reply includes it only in a digest.
 //!
-//! The standby computes the same digest. If the two are equal, a current leader has vouched for each resting copy. If
-//! not, as after an election, none of them advances in that round, and a new *session* begins with all statuses. So
-//! does one after a failed call. The node that takes a request keeps nothing, so a load balancer may choose any.
+//! The standby computes the same digest. If the two are equal, each resting copy was confirmed as level by its queue's
+//! current leader. If they differ, as after an election, no resting copy advances in that round, and a new *session*
+//! begins, whose first request lists all copies. A failed call also begins a new session. The node that receives a
+//! request keeps no state for it, so a load balancer may choose any node.
 
 use std::collections::BTreeMap;
 
@@ -21,15 +22,15 @@ pub(super) fn is_level(copy: &Status, update: &Update) -> bool {
     update.is_fed && update.steps.is_empty() && update.lag_bytes == 0 && update.head.position == copy.position
 }
 
-/// The same for any order of the groups.
+/// Hashes the positions of groups. The result does not depend on their order.
 pub(super) fn digest(positions: impl Iterator<Item = (u64, Position)>) -> u64 {
     positions.map(|(group, position)| XxHash64::oneshot(group, &position.encode_to_vec())).fold(0, u64::wrapping_add)
 }
 
-/// The standby's side.
+/// The standby's record of which copies rest.
 pub(super) struct RestingCopies {
     session: u64,
-    /// Each with the status that its leader on the primary remembers, and that leader's head.
+    /// Each resting copy with the status that its leader on the primary remembers, and that leader's head.
     copies: BTreeMap<GroupId, (Status, Head)>,
 }
 
@@ -43,9 +44,10 @@ impl RestingCopies {
         self.session
     }
 
-    /// Whether the request must have this status. The copy no longer rests then.
+    /// Returns whether the next request must include this copy's status. If so, the copy stops resting.
     pub fn wake(&mut self, copy: &Status) -> bool {
-        // One that keeps messages is due for a step, which needs the original's present lead.
+        // A copy that keeps departed messages does not rest. It needs a step to release them, and that step needs the
+        // current clock lead of the primary's queue.
         let group = GroupId(copy.group);
         let rests = copy.keeps_ms.is_none() && self.copies.get(&group).is_some_and(|(known, _)| known == copy);
         if !rests {
@@ -60,8 +62,8 @@ impl RestingCopies {
         std::mem::take(&mut self.copies).into_keys().collect()
     }
 
-    /// Takes the reply to the statuses `sent`, and adds the updates that its digest stands for. If the digest is
-    /// wrong, returns the groups of which the reply has told nothing, in order.
+    /// Handles the reply to the statuses `sent`. If its digest matches, adds an update for each resting copy to
+    /// `updates`. Otherwise begins a new session, and returns the groups that had rested, in order.
     pub fn complete(
         &mut self,
         sent: Vec<Status>,

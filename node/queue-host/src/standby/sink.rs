@@ -19,7 +19,7 @@ use super::{StandbyError, lead_ms};
 use crate::queue::hosts::QueueHosts;
 use crate::queue::machine::{GroupMachine, MemberRequest};
 
-/// A leader without a majority steps down sooner, which also ends the wait.
+/// How long to wait for steps to be applied. A leader without a majority steps down sooner, which also ends the wait.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node replies with the [`Statuses`] of those groups that it leads, after their steps.
@@ -47,7 +47,7 @@ pub(super) struct GroupSteps {
 pub(super) type Leaders = BTreeMap<GroupId, (NodeId, Status)>;
 
 impl QueueHosts {
-    /// Makes the copies of `epoch` queues of this cluster. `complete_ms` is the stored [complete
+    /// Turns the copies of `epoch` into working queues of this cluster. `complete_ms` is the stored [complete
     /// time](super#messages-between-queues), and the same in each attempt. Repeatable.
     #[warren_env::boxed]
     pub async fn promote_queues(
@@ -61,14 +61,15 @@ impl QueueHosts {
         all_changed(groups, &self.set_role(groups, round, false).await)
     }
 
-    /// Makes queues copies, which keep their messages and change only by a [`Copier`](super::Copier) of `epoch`. That
-    /// is higher than any earlier one of this cluster. Repeatable.
+    /// Turns queues into copies, which keep their messages and are changed only by a [`Copier`](super::Copier) of
+    /// `epoch`. The epoch must be higher than any earlier one of this cluster. Repeatable.
     #[warren_env::boxed]
     pub async fn demote_queues(self: &Arc<Self>, groups: &[GroupId], epoch: u64) -> Result<(), StandbyError> {
         all_changed(groups, &self.set_role(groups, Round { epoch, ..Round::default() }, true).await)
     }
 
-    /// Returns the groups that have the role afterwards.
+    /// Demotes the groups if `is_copy` is set, and otherwise promotes them. Returns those that have the wanted role
+    /// afterwards.
     pub(super) async fn set_role(self: &Arc<Self>, groups: &[GroupId], round: Round, is_copy: bool) -> Leaders {
         let all = groups.iter().map(|group| GroupSteps { group: group.0, ..GroupSteps::default() }).collect();
         let request = Bytes::from(Appends { round, groups: all }.encode_to_vec());
@@ -112,7 +113,7 @@ impl QueueHosts {
         let mut leaders = Leaders::new();
         for (node, reply) in self.call_nodes::<Statuses>(APPEND_STEPS, requests).await {
             for status in reply.copies {
-                // A deposed leader may reply too, with an older state.
+                // Keep the newest status, because a deposed leader may reply too, with an older one.
                 let age = |status: &Status| (status.epoch, !status.is_copy, status.fetched_ms);
                 let group = GroupId(status.group);
                 if leaders.get(&group).is_none_or(|(_, other)| age(other) < age(&status)) {
@@ -132,7 +133,8 @@ impl QueueHosts {
             }
         }
 
-        // Where steps may yet be applied, a status would promise a state that the copy is about to leave.
+        // Report no status for a group whose steps have an unknown outcome. They may still be applied, which would make
+        // the status wrong.
         let deadline = tokio::time::Instant::now() + COMMIT_TIMEOUT;
         let mut settled = Vec::new();
         for (group, applied) in appended {
@@ -157,14 +159,16 @@ impl QueueHosts {
         Statuses { copies }
     }
 
-    /// `None` if nothing was handed to the group.
+    /// Hands a copy's steps to its group, and returns a receiver that completes when they are applied. `None` if
+    /// nothing was handed over.
     fn propose_steps(&self, mut round: Round, copy: GroupSteps) -> Option<oneshot::Receiver<()>> {
         let group = GroupId(copy.group);
         let steps = copy.steps;
         let last = steps.len().checked_sub(1)?;
 
-        // The deadlines are in the original's time, and after a promotion this group's time decides when they are due.
-        // Without the first lead they would be late by it, and without the second early.
+        // Add the original's lead to the shift, and subtract this group's. Deadlines are in the original's time, but
+        // are compared with this group's time after a promotion. Ignoring the original's lead would make them late, and
+        // ignoring this group's would make them early.
         let own_lead_ms = lead_ms(&self.quorum.status(group)?);
         round.shift_ms = round.shift_ms.saturating_add_unsigned(copy.lead_ms).saturating_sub_unsigned(own_lead_ms);
         let now_ms = now_ms().saturating_add(own_lead_ms);
@@ -181,7 +185,7 @@ impl QueueHosts {
 
     async fn read_probes(self: &Arc<Self>, group: GroupId, probes: Vec<(u64, Location)>) -> Vec<Position> {
         let hosts = Arc::clone(self);
-        // An entry that cannot be read matches none of the primary's.
+        // Give an unreadable entry the mark 0, which matches no entry of the primary.
         let read = move |(index, location): (u64, Location)| {
             hosts.read_entry(group, index, location).map_or(Position { index, mark: 0 }, |(position, _)| position)
         };

@@ -2,14 +2,14 @@
 
 use std::ops::Range;
 
-/// A merged run has at most this fraction of the bytes after it, which bounds the error. The number of runs then grows
-/// with the logarithm of the backlog.
+/// A merged run has at most `1 / PRECISION` of the bytes after it, which bounds the error. The number of runs then
+/// grows with the logarithm of the backlog.
 const PRECISION: u64 = 100;
 
 /// The sizes of a queue's messages by the index of their entries, or of a stream's by their offsets.
 #[derive(Default)]
 pub struct SizeIndex {
-    /// Ascending and not empty. Within one, the bytes count as evenly spread.
+    /// Non-empty, ascending ranges with their bytes. Within a range, the bytes count as evenly spread.
     runs: Vec<(Range<u64>, u64)>,
 }
 

@@ -27,7 +27,7 @@ use crate::queue::machine::GroupMachine;
 
 /// The feeds of a node take an eighth of the memory watermark, up to this.
 const MAX_FEED_BYTES: usize = 256 << 20;
-/// Nothing is kept for a standby that has not asked for so long.
+/// A standby's feeds and transfers are dropped once it has sent no request for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -43,7 +43,7 @@ pub(super) struct Subscriptions {
 struct Subscription {
     feed: Arc<Feed>,
     offer: Mutex<Option<Arc<Offer>>>,
-    /// What the queue held when the feed was restarted. `None` while the feed reaches the copy.
+    /// What the queue held when the feed was restarted. `None` while the copy's position is in the feed.
     backlog: Mutex<Option<SizeIndex>>,
     used_at: Mutex<Instant>,
     /// The copy's last status, while it [rests](super::resting).
@@ -51,7 +51,7 @@ struct Subscription {
 }
 
 impl Subscription {
-    /// What is left for a copy that the feed does not reach.
+    /// The bytes that a copy lacks while its position is not in the feed.
     fn lag_bytes(&self, lacks_from: u64) -> u64 {
         self.backlog.lock().as_ref().map_or(0, |backlog| backlog.bytes_from(lacks_from)) + self.feed.lag_bytes()
     }
@@ -71,7 +71,7 @@ impl Subscriptions {
         self.all.lock().get(&(copy.epoch, copy.group)).filter(|found| found.feed.head().is_some()).cloned()
     }
 
-    /// The statuses that a request has left out.
+    /// The last known statuses of the resting copies, which the request leaves out.
     fn resting(&self, request: &Fetch) -> Vec<Status> {
         let Some(session) = request.session else { return Vec::new() };
         let sent: BTreeSet<u64> = request.copies.iter().map(|copy| copy.group).collect();
@@ -82,7 +82,8 @@ impl Subscriptions {
         resting.filter(|(since, copy)| *since == session && !sent.contains(&copy.group)).map(|(_, copy)| copy).collect()
     }
 
-    /// Empties the longest feed before the node runs out of room, or each queue with a new entry would need a transfer.
+    /// Empties the longest feed once the feeds use three quarters of their memory. If the memory ran out, every queue
+    /// with a new entry would lose its feed and need a transfer.
     fn make_room(&self) {
         if self.meter.get().is_some_and(|meter| meter.used() > meter.limit() / 4 * 3)
             && let Some(longest) = self.all.lock().values().max_by_key(|subscription| subscription.feed.bytes())
@@ -127,7 +128,7 @@ struct LeaderUpdate {
 
 impl QueueHosts {
     /// Replies to what a standby's [`Copier`](super::Copier) has sent, on any node of the primary. Idle copies rest
-    /// only if all nodes know how, which is with `warren_0.5.0`.
+    /// only with `may_rest`, which needs `warren_0.5.0`.
     #[warren_env::boxed]
     pub async fn serve_standby(self: &Arc<Self>, request: Bytes, may_rest: bool) -> Result<Bytes, StandbyError> {
         let mut fetch = Fetch::decode(request)?;
@@ -138,8 +139,9 @@ impl QueueHosts {
         let mut replies: BTreeMap<NodeId, NodeUpdates> = self.call_nodes(READ_UPDATES, requests).await;
         let led: Vec<LeaderUpdate> = replies.values_mut().flat_map(|reply| std::mem::take(&mut reply.led)).collect();
 
-        // A deposed leader would tell the copy that it lacks nothing. None has succeeded one whose majority knows of no
-        // later term. This is Raft's read index, without waking a group that hibernates.
+        // Ignore deposed leaders, which could wrongly tell a copy that it lacks nothing. A leader is current if a
+        // majority of its voters knows no later term. This is Raft's read-index check, done without waking a
+        // hibernating group.
         let is_current = |leader: &LeaderUpdate| {
             let config =
                 leader.voters.iter().filter_map(|node| replies.get(&NodeId(*node))?.config.get(&leader.update.group));
@@ -153,7 +155,8 @@ impl QueueHosts {
         Ok(Updates { queues, now_ms: now_ms(), resting_digest }.encode_to_vec().into())
     }
 
-    /// This node's part of that. Copies are served in the order of the request, and then those that rest.
+    /// This node's part of the reply of [`Self::serve_standby`]. Copies are served in the order of the request, and
+    /// then those that rest.
     pub(super) async fn read_updates(self: &Arc<Self>, request: Fetch) -> NodeUpdates {
         let mut reply = NodeUpdates::default();
         let mut led: Vec<(Status, GroupStatus)> = Vec::new();
@@ -167,7 +170,8 @@ impl QueueHosts {
             }
         }
         if request.session.is_some() {
-            // Only a leader knows which copies rest, and it needs the terms of its followers all the same.
+            // Report the terms of all local members. A follower does not know which copies rest, but its term is needed
+            // to check their leaders.
             let members = self.quorum.groups().into_iter().filter_map(|group| self.quorum.status(group));
             reply.config.extend(members.map(|member| (member.group.0, member.term)));
         }
@@ -196,8 +200,8 @@ impl QueueHosts {
         reply
     }
 
-    /// The largest reply that this node sends or asks for: a sixteenth of the memory watermark. It is held several
-    /// times on its way into the log, and must not set off the alarm by itself.
+    /// The largest reply that this node sends or asks for: a sixteenth of the memory watermark. Several copies of a
+    /// reply are in memory on its way into the log, and they must not trigger the memory alarm.
     pub(super) fn reply_room_bytes(&self) -> u64 {
         self.groups.sessions.budget().exports.limit() as u64 / 2
     }
@@ -227,7 +231,7 @@ impl QueueHosts {
         }
     }
 
-    /// Takes what was consumed meanwhile off the lag of feeds that have overflowed.
+    /// Caps the lag of each overflowed feed at its queue's current backlog, since consumed messages need not be copied.
     async fn limit_lags(&self, led: &[(Status, GroupStatus)]) {
         let mut overflowed = BTreeMap::new();
         for (copy, member) in led {
@@ -254,7 +258,7 @@ impl QueueHosts {
         let head = feed.head()?;
         let mut update = Update { group: copy.group, head, ..Update::default() };
 
-        // A copy that needs an upgrade learns only its lag.
+        // Send no steps to a copy whose machine version is too old. It gets only its lag.
         let is_supported = head.version <= copy.version;
         let mut nothing = Allowance(0);
         let allowance = if is_supported { &mut *for_feeds } else { &mut nothing };
@@ -264,7 +268,8 @@ impl QueueHosts {
             return Some(Update { steps, is_fed: is_supported, lag_bytes, ..update });
         }
 
-        // The feed may have overflowed during a transfer. The next one then has only the bodies since to send.
+        // Drop the offer if the copy has installed it, which means that the feed overflowed during the transfer. The
+        // next transfer sends only the bodies that were added since.
         let mut offer = subscription.offer.lock().take().filter(|offer| offer.head.position != copy.position);
         let group = GroupId(copy.group);
         let is_measured = subscription.backlog.lock().is_some();
@@ -292,7 +297,8 @@ impl QueueHosts {
         }
         *subscription.offer.lock() = Some(offer);
 
-        // If the member has stopped meanwhile, the bodies may be those of its successor's log.
+        // Discard the update if the member has stopped meanwhile, because the bodies may have been read from a new
+        // member's log.
         feed.head().and(Some(update))
     }
 }

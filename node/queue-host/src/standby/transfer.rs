@@ -23,7 +23,7 @@ pub(super) struct Offer {
     id: u64,
     group: GroupId,
     pub head: Head,
-    /// Dropped once the copy has it.
+    /// The encoded state, which is dropped once the copy has received it.
     state: Mutex<Option<Bytes>>,
     state_len: u64,
     image: Image,
@@ -33,7 +33,7 @@ pub(super) struct Offer {
 #[derive(Default)]
 pub(super) struct Instalment {
     pub steps: Vec<Step>,
-    /// The first index or offset that the copy lacks after them, if they change that.
+    /// The first index or offset that the copy lacks after these steps. `None` if they do not change it.
     pub lacks_from: Option<u64>,
     /// Whether the last step installs the state.
     pub is_last: bool,
@@ -70,7 +70,8 @@ impl Offer {
             return self.state_parts(status.received as usize, allowance);
         }
         self.state.lock().take();
-        // Thousands of queues may wait their turn, and each would take a trip to another thread for nothing.
+        // Return early if the reply is full. Otherwise each of thousands of waiting queues would start a blocking task
+        // that reads nothing.
         if allowance.is_spent() && status.missing_count > 0 {
             return Some(Instalment::default());
         }
@@ -103,14 +104,15 @@ impl Offer {
         Some(Instalment { steps, lacks_from: None, is_last: false })
     }
 
-    /// Blocks.
+    /// Reads the log entries that the copy lacks, as far as `allowance` goes. Blocks.
     fn bodies(&self, hosts: &QueueHosts, status: &TransferStatus, mut allowance: Allowance) -> Option<Instalment> {
         let read = |index| hosts.read_entry(self.group, index, hosts.groups.standby.maps.locate(self.group, index)?);
         let mut steps = Vec::new();
         let mut left = status.missing_count;
         let mut lacks_from = None;
 
-        // Unless the newest probe matches, the copy lacks more than it knows.
+        // Find the newest probe that matches this log. If that is not the first probe, some of the copy's entries are
+        // wrong and its list of missing ones is incomplete, so send no bodies in this round.
         let shared = status.probes.iter().find(|probe| read(probe.index).is_some_and(|(own, _)| own == **probe));
         let is_verified = shared == status.probes.first();
         if !status.probes.is_empty() {
@@ -144,7 +146,7 @@ impl Offer {
             while cursor.offset < segment.next_offset && !allowance.is_spent() {
                 let mut read = hosts.streams.read_chunks(self.group, cursor, READ_BYTES).await?;
                 read.chunks.retain(|chunk| chunk.next_offset() <= segment.next_offset);
-                // Retention does not wait for a standby.
+                // Give the offer up if retention has deleted these chunks meanwhile.
                 if read.chunks.first()?.first_offset() != cursor.offset {
                     return None;
                 }
@@ -162,7 +164,8 @@ impl Offer {
         Some(instalment)
     }
 
-    /// Whether the offered stream goes on from a copy with this extent. `None` if that cannot be read.
+    /// Whether the offered stream continues the history of a copy with this extent. `None` if the chunk to compare
+    /// cannot be read.
     async fn continues(&self, hosts: &QueueHosts, extent: StreamSegment) -> Option<bool> {
         let offered = StreamSegment::spanning(&self.image.segments);
         if extent.next_offset <= offered.first_offset {
@@ -172,7 +175,7 @@ impl Offer {
             return Some(false);
         }
 
-        // As in a log, equal last chunks mean equal histories.
+        // Compare only the copy's last chunk. As in a Raft log, if that matches, so does everything before it.
         let cursor = StreamCursor { offset: extent.last_chunk, ..Default::default() };
         let read = hosts.streams.read_chunks(self.group, cursor, 0).await?;
         let last = (extent.last_chunk, extent.next_offset, extent.last_timestamp_ms);

@@ -7,7 +7,8 @@ const MAX_BYTES: u64 = 32 << 20;
 /// Long enough that a round trip is a small part of a round, and short enough to keep the status fresh.
 const ROUND_MS: u64 = 1000;
 
-/// What one node may add to a reply from its feeds, and as much again for transfers, so that neither starves the other.
+/// The bytes that one node may add to a reply from its feeds. Transfers get the same amount separately, so that neither
+/// starves the other.
 #[derive(Clone, Copy)]
 pub(super) struct Window(pub u64);
 
@@ -18,15 +19,18 @@ impl Default for Window {
 }
 
 impl Window {
-    /// The window after a round. It grows only while it is what limits the copy.
+    /// The window for the next round. It grows only if this round's reply was about full, and shrinks if the round took
+    /// longer than [`ROUND_MS`].
     pub fn next(self, copied_bytes: u64, took: Duration) -> Self {
-        // A full reply can be a little smaller than the window, which also counts an overhead for each step.
+        // Count half a window as full. A full reply can be smaller than the window, which also counts an overhead for
+        // each step.
         let most = if copied_bytes >= self.0 / 2 { 2 * self.0 } else { self.0 };
         let timely = self.0 * ROUND_MS / (took.as_millis() as u64).max(1);
         Window(timely.min(most).clamp(MIN_BYTES, MAX_BYTES))
     }
 
-    /// Narrows it, so that the parts of all `nodes` fit into `room_bytes`. There is always room for one step.
+    /// The window's size, reduced so that the parts of all `nodes` fit into `room_bytes`. There is always room for one
+    /// step.
     pub fn within(self, room_bytes: u64, nodes: usize) -> usize {
         self.0.min(room_bytes / (2 * nodes.max(1) as u64)).clamp(1, MAX_BYTES) as usize
     }

@@ -1,5 +1,5 @@
 //! What the two clusters say to each other, and what a copy's log holds. All of it is Protocol Buffers, since the
-//! clusters are upgraded apart.
+//! clusters are upgraded separately.
 
 use bytes::{BufMut, Bytes};
 use prost::{Message, Oneof};
@@ -7,19 +7,20 @@ use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::MachineVersion;
 use warren_proto::peer::StreamSegment;
 
-/// Begins a [`Record`], and the snapshot of a group that has applied one. No command or state of a machine does.
+/// The first byte of a [`Record`], and of the snapshot of a group that has applied one. No command or state of a
+/// machine begins with this byte.
 pub(super) const TAG: u8 = 0xfe;
-/// What a step takes beside its data, about.
+/// The approximate size of a step without its data.
 pub(super) const STEP_BYTES: usize = 160;
 
 /// An entry in a queue's history. Two histories that share a position are equal up to it.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct Position {
-    /// As the machine counts.
+    /// The entry's index in the machine's numbering.
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// The time stamp that the entry was first written with. Terms would not do: each cluster counts its own. It is 0 in
-    /// a copy's state that is none of the primary's.
+    /// The timestamp that the entry was first written with. It takes the place of the Raft term, which each cluster
+    /// counts separately. It is 0 if the copy's state matches no entry of the primary.
     #[prost(uint64, tag = "2")]
     pub mark: u64,
 }
@@ -59,7 +60,7 @@ pub(super) struct Step {
     /// The primary's entry, for [`Action::Apply`] and [`Action::Body`]. Empty in a [`Record`].
     #[prost(bytes = "bytes", tag = "2")]
     pub batch: Bytes,
-    /// Without one, its record only passes on the complete time.
+    /// What the step does. With `None`, it only tells the copy the complete time.
     #[prost(oneof = "Action", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub action: Option<Action>,
 }
@@ -75,7 +76,7 @@ pub(super) enum Action {
     /// Makes the group a copy.
     #[prost(message, tag = "3")]
     Demote(()),
-    /// Makes it a queue again.
+    /// Turns a copy into a working queue.
     #[prost(message, tag = "4")]
     Promote(()),
     /// Applies the primary's next entry.
@@ -87,7 +88,7 @@ pub(super) enum Action {
     /// The two histories are equal up to this index, so the copy's bodies up to it are the primary's.
     #[prost(uint64, tag = "7")]
     Reuse(u64),
-    /// Stores an entry for its messages.
+    /// Stores an entry without applying it, because the transferred state refers to its messages.
     #[prost(message, tag = "8")]
     Body(Position),
     /// Extends a stream.
@@ -133,7 +134,7 @@ pub(super) struct ChunkRun {
 /// What all steps of a round share. Times are the standby's cluster time.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Round {
-    /// Rises each time that the cluster begins to follow.
+    /// Rises each time that the cluster becomes a standby.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
     /// A time by which the primary had committed what the steps hold.
@@ -152,8 +153,8 @@ pub(super) struct Round {
     pub is_unplanned: bool,
 }
 
-/// A step in a copy's log. It is the last command of its entry, behind those of the primary's entry, which so keep
-/// their positions.
+/// A step in a copy's log. It comes last in its entry, so that the commands copied from the primary's entry keep their
+/// positions.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Record {
     #[prost(message, required, tag = "1")]
@@ -166,8 +167,8 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// The data of its entry, stamped in the time of the copy's group, which is `now_ms`. `None` if the step's batch is
-    /// malformed.
+    /// Encodes the record as a log entry, with a timestamp in the time of the copy's group. `now_ms` is that group's
+    /// current time. `None` if the step's batch is malformed.
     pub fn into_entry(mut self, now_ms: u64) -> Option<Bytes> {
         let mut builder = BatchBuilder::new(MachineVersion(0));
         let mut ts_ms = now_ms;
@@ -201,7 +202,7 @@ pub(super) fn without_record(entry: &Batch, ts_ms: u64) -> Option<Batch> {
 /// Reserves `capacity` first, since a buffer that grows would copy the bodies again.
 fn push_all(builder: &mut BatchBuilder, commands: impl Iterator<Item = Bytes>, mut capacity: usize) {
     for command in commands {
-        // Every builder takes the lowest version.
+        // The result is ignored, because a builder always accepts commands of version 0.
         let _ = builder.push(MachineVersion(0), |out| {
             out.reserve(std::mem::take(&mut capacity));
             out.put_slice(&command);
@@ -220,7 +221,7 @@ pub(super) struct Status {
     pub is_copy: bool,
     #[prost(message, required, tag = "4")]
     pub position: Position,
-    /// The machine version of its own group, which is the highest that it may be sent.
+    /// The machine version of the copy's group. The copy must not be sent entries of a higher version.
     #[prost(uint32, tag = "5")]
     pub version: u32,
     #[prost(message, optional, tag = "6")]
@@ -228,13 +229,14 @@ pub(super) struct Status {
     /// The latest [`Round::fetched_ms`] that it has applied.
     #[prost(uint64, tag = "7")]
     pub fetched_ms: u64,
-    /// Once the complete time is later than this, the copy can drop something.
+    /// Once the complete time is later than this, the copy can drop its fallback state or some of the departed messages
+    /// that it keeps.
     #[prost(uint64, optional, tag = "8")]
     pub keeps_ms: Option<u64>,
-    /// The same for its fallback.
+    /// Once the complete time is later than this, the copy can drop its fallback state.
     #[prost(uint64, optional, tag = "9")]
     pub fallback_ms: Option<u64>,
-    /// The first index, or offset of a stream, whose messages it lacks. Only the lag depends on it.
+    /// The first index, or offset of a stream, whose messages the copy lacks. It is used only to compute the lag.
     #[prost(uint64, tag = "15")]
     pub lacks_from: u64,
 }
@@ -243,16 +245,16 @@ pub(super) struct Status {
 pub(super) struct TransferStatus {
     #[prost(fixed64, tag = "1")]
     pub id: u64,
-    /// Bytes of the state that have arrived. The other fields count only once all have.
+    /// Bytes of the state that have arrived. The other fields are meaningful only once the whole state has arrived.
     #[prost(uint64, tag = "2")]
     pub received: u64,
-    /// Some of the entries that it would like to [reuse](Action::Reuse), newest first.
+    /// A sample of the entries that the copy already has and may [reuse](Action::Reuse), newest first.
     #[prost(message, repeated, tag = "3")]
     pub probes: Vec<Position>,
-    /// The first entries that it lacks, ascending.
+    /// The first entries that the copy lacks, ascending.
     #[prost(message, repeated, tag = "4")]
     pub missing: Vec<Span>,
-    /// How many it lacks in all.
+    /// The total number of entries that the copy lacks.
     #[prost(uint64, tag = "5")]
     pub missing_count: u64,
     /// What a stream holds.
@@ -268,10 +270,11 @@ pub(super) struct Fetch {
     /// The standby's [window](super::window::Window).
     #[prost(uint64, tag = "2")]
     pub window_bytes: u64,
-    /// The memory that it has for the whole reply.
+    /// The memory that the standby has for the whole reply.
     #[prost(uint64, tag = "3")]
     pub room_bytes: u64,
-    /// It also asks for the copies that rest in this session. Release 0.4.0 neither sends nor reads it.
+    /// If set, the request also covers the copies that rest in this session. Release 0.4.0 neither sends nor reads this
+    /// field.
     #[prost(message, optional, tag = "4")]
     pub session: Option<RestSession>,
 }
@@ -297,15 +300,15 @@ pub(super) struct Statuses {
 pub(super) struct Update {
     #[prost(fixed64, tag = "1")]
     pub group: u64,
-    /// Covers all that was confirmed before the request arrived.
+    /// The queue's latest entry. It covers all publishes that were confirmed before the request arrived.
     #[prost(message, required, tag = "2")]
     pub head: Head,
     #[prost(message, repeated, tag = "3")]
     pub steps: Vec<Step>,
-    /// Whether the feed reaches back to the copy, which proves that they have one history.
+    /// Whether the copy's position is in the feed, which proves that the copy and the queue have the same history.
     #[prost(bool, tag = "4")]
     pub is_fed: bool,
-    /// What is left after these steps.
+    /// The bytes that the copy still lacks after these steps.
     #[prost(uint64, tag = "5")]
     pub lag_bytes: u64,
     /// The queue's [lead](super#clocks) over the primary's cluster time. Release 0.4.0 does not send it.
@@ -321,7 +324,7 @@ pub(super) struct Updates {
     /// The primary's cluster time.
     #[prost(uint64, tag = "2")]
     pub now_ms: u64,
-    /// Stands for the resting copies that are still level. Without it, no copy rests.
+    /// The digest of the resting copies that are still up to date. If it is absent, no copy rests.
     #[prost(fixed64, optional, tag = "3")]
     pub resting_digest: Option<u64>,
 }
