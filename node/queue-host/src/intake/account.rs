@@ -9,26 +9,27 @@ use parking_lot::Mutex;
 use super::spool::DiskAccount;
 use super::{ALLOWANCE, Intake, LARGE};
 
-/// A virtual host that holds less than this part of the limit has room although others have filled the budget.
+/// A virtual host's reserve is the limit divided by this. While it holds less, it has room even if other virtual hosts
+/// have filled the budget.
 const RESERVE_DIVISOR: usize = 8;
 
 /// What bytes are held for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Read buffers, frames that wait, and the first [`LARGE`] bytes of each claim.
+    /// Read buffers, frames that wait, and the first [`LARGE`] bytes of each connection's incomplete messages.
     Buffers,
     /// The rest of incomplete messages.
     Incomplete,
-    /// Open transactions. They may free nothing for any time, so they have room of their own.
+    /// Open transactions. A client may keep one open indefinitely, so they have a separate limit.
     Uncommitted,
-    /// Open transactions that have found no such room, and wait for the disk.
+    /// Open transactions that exceed the limit for `Uncommitted`, and wait to be written to disk.
     Unwritten,
     /// Publishes that wait in their sessions for admission.
     Unsent,
     /// Large messages that wait for their queues, and what commits have read from disk.
     Unconfirmed,
-    /// Large messages for paused queues. They free nothing for up to `net_ticktime`, so they have room of their own, as
-    /// large as the limit. Only what exceeds it holds up publishers to other queues.
+    /// Large messages for queues whose nodes are suspected. They may wait for up to `net_ticktime`, so they have a
+    /// separate allowance as large as the limit. Only bytes beyond that hold up publishers to other queues.
     Paused,
 }
 
@@ -60,7 +61,7 @@ impl Usage {
         self.get(Kind::Unsent) + self.get(Kind::Unconfirmed) + self.get(Kind::Paused).min(excess)
     }
 
-    /// What is complete, and freed without further input.
+    /// The bytes of complete messages, which will be freed without further input from clients.
     fn draining(&self, intake: &Intake) -> usize {
         self.awaiting_queues(intake) + self.get(Kind::Unwritten)
     }
@@ -81,21 +82,23 @@ impl Account {
         Account { intake, vhost, usage: Usage::default(), disk: DiskAccount::default() }
     }
 
-    /// Whether its connections must do with small buffers.
+    /// Whether this virtual host's connections must use small read buffers.
     #[inline]
     pub(super) fn is_short_of_buffers(&self) -> bool {
         let all = self.intake.usage.buffers();
         all >= self.intake.limit / 2 && !self.is_within_reserve(self.usage.buffers(), all)
     }
 
-    /// Whether its claims may grow without taking turns. The node's `largest` claim is on top of the budget.
+    /// Whether this virtual host's connections may read more of their incomplete messages without taking turns.
+    /// `largest`, the size of the node's largest claim, does not count against the limit.
     pub(super) fn has_room(&self, largest: usize) -> bool {
         let used = |usage: &Usage| usage.in_connections() + usage.draining(&self.intake);
         let all = used(&self.intake.usage).saturating_sub(largest);
         all < self.intake.limit || self.is_within_reserve(used(&self.usage), all)
     }
 
-    /// The reserves of all virtual hosts together are as large as the limit.
+    /// Whether a virtual host that holds `own` bytes is within its reserve. No reserve applies once `all` bytes on the
+    /// node reach twice the limit.
     fn is_within_reserve(&self, own: usize, all: usize) -> bool {
         own < self.intake.limit / RESERVE_DIVISOR && all / 2 < self.intake.limit
     }
@@ -110,21 +113,22 @@ impl Account {
             return false;
         }
 
-        // Each virtual host counts for at most the limit, so that one alone stops no other.
+        // Each virtual host counts for at most the limit, so that a single one cannot block the others.
         let accounts: Vec<Arc<Account>> = intake.accounts.lock().values().filter_map(Weak::upgrade).collect();
         let all: usize = accounts.iter().map(|account| account.usage.draining(intake).min(intake.limit)).sum();
         all / 2 >= intake.limit
     }
 
-    /// Whether a transaction may keep in memory the `bytes` that it has charged. A virtual host gets half of the room,
-    /// and large transactions half of that, so that idle ones do not send all others to disk.
+    /// Whether a transaction may keep in memory the `bytes` that it has charged. One virtual host may use half of the
+    /// node's limit. Both limits are halved for a large transaction, so that large idle transactions do not force all
+    /// others to disk.
     pub(super) fn may_keep_uncommitted(&self, bytes: usize) -> bool {
         let room = if bytes > LARGE { self.intake.limit / 2 } else { self.intake.limit };
         self.usage.get(Kind::Uncommitted) <= room / 2 && self.intake.usage.get(Kind::Uncommitted) <= room
     }
 
-    /// Whether a commit may read more of its transaction from disk. What waits for the disk does not count, since it may
-    /// need the space that this commit frees.
+    /// Whether a commit may read more of its transaction from disk. Transactions that wait to be written do not count,
+    /// since they may need the space that this commit frees.
     pub(super) fn may_read_back(&self) -> bool {
         let intake = &self.intake;
         let is_node_full = intake.usage.awaiting_queues(intake) / 2 >= intake.limit;
@@ -142,7 +146,7 @@ impl Drop for Account {
         self.intake.tenants.fetch_sub(usize::from(!self.vhost.is_empty()), Relaxed);
 
         let mut accounts = self.intake.accounts.lock();
-        // The name may have a new account already.
+        // Remove the entry only if it is dead, because the virtual host may already have a new account.
         if accounts.get(&self.vhost).is_some_and(|account| account.strong_count() == 0) {
             accounts.remove(&self.vhost);
         }
@@ -164,7 +168,8 @@ impl Charge {
         charge
     }
 
-    /// Counts for at most the limit, so that one message alone never holds up others.
+    /// Charges a message for a paused queue. It counts for at most the limit, so that one message alone never holds up
+    /// others.
     pub fn paused(account: &Arc<Account>, bytes: usize) -> Self {
         Charge::new(account, Kind::Paused, bytes.min(account.intake.limit))
     }
@@ -200,7 +205,7 @@ impl MessageCharge {
         MessageCharge { bytes, charge: Mutex::new(Charge::new(account, Kind::Unconfirmed, bytes)) }
     }
 
-    /// Moves the message to the room for paused queues, or back.
+    /// Charges the message as [`Kind::Paused`], or as [`Kind::Unconfirmed`] again.
     pub fn set_paused(&self, is_paused: bool) {
         let mut charge = self.charge.lock();
         charge.set(0);
@@ -220,8 +225,8 @@ impl UnsentCharge {
         UnsentCharge(Charge::new(account, Kind::Unsent, 0))
     }
 
-    /// A session that waits takes no more than one read. What exceeds that is a large message, which has a charge of
-    /// its own, or the copies of a fan-out, which share their bodies.
+    /// Sets the charge, capped at about the size of one socket read, which is all that a waiting session takes in. Any
+    /// further bytes are either a large message, which has its own charge, or fan-out copies, which share their bodies.
     #[inline]
     pub fn set(&mut self, bytes: usize) {
         self.0.set(bytes.min(2 * LARGE).saturating_sub(ALLOWANCE));

@@ -10,13 +10,15 @@ use super::account::{Account, Charge, Kind};
 use super::turns::{ClaimId, STALL_TIMEOUT, Verdict};
 use super::{ALLOWANCE, LARGE, SMALL_READ};
 
-/// A connection whose incomplete message others wait for is closed if it takes this long for [`LARGE`] bytes.
+/// A connection is closed if it takes this long to send another [`LARGE`] bytes while other connections wait for its
+/// incomplete message.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a connection that has the turn looks whether queues have caught up.
+/// How often a connection that has the turn checks whether queues have caught up.
 pub(super) const QUEUES_POLL: Duration = Duration::from_millis(2);
-/// How often any other that waits looks for room. It is woken for its turn.
+/// How often a connection without the turn checks for room. It need not poll for its turn, for which it is woken.
 pub(super) const ROOM_POLL: Duration = Duration::from_millis(200);
-/// The start of a message for a paused queue that counts as a buffer: what can arrive before its queue is known.
+/// The first bytes of a message for a paused queue, which are not charged as paused. This much can arrive before the
+/// message's queue is known.
 const PAUSED_START: usize = 2 * LARGE;
 
 /// The bytes that a connection holds.
@@ -43,7 +45,7 @@ pub struct Inflow {
 
 #[derive(Debug, Default)]
 enum State {
-    /// It holds too little to need a turn.
+    /// The connection's incomplete messages are too small to need a turn.
     #[default]
     Small,
     Claiming(Box<IncompleteInput>),
@@ -68,7 +70,7 @@ impl Inflow {
     pub fn admit(&mut self, held: Held) -> bool {
         let Some(buffers) = &mut self.buffers else { return true };
         let unfinished = held.incomplete;
-        // Rounded, so that most reads write to no shared counter.
+        // Round the charge down, so that most reads leave it unchanged and write to no shared counter.
         buffers.set((held.buffers + unfinished.min(LARGE)).saturating_sub(ALLOWANCE) / SMALL_READ * SMALL_READ);
         if unfinished <= ALLOWANCE || (unfinished <= LARGE && !buffers.account.is_short_of_buffers()) {
             self.state = State::Small;
@@ -88,14 +90,14 @@ impl Inflow {
     /// gives up its turn and may not read.
     pub fn pause(&mut self, held: Held) {
         let Some(buffers) = &self.buffers else { return };
-        // The old charge goes first, so that nobody sees both.
+        // Drop the old charge before making the new one, so that the bytes are never counted twice.
         self.state = State::Small;
         let charge = Charge::paused(&buffers.account, held.incomplete.saturating_sub(PAUSED_START));
         self.state = State::Paused { _charge: Box::new(charge) };
     }
 
-    /// To be called after [`admit`](Self::admit). Time in which the node is not `reading` is not held against the
-    /// client.
+    /// Fails if the client has kept other connections waiting for too long. Call it after [`admit`](Self::admit). The
+    /// timeout starts over if the node is not `reading` from the connection.
     #[inline]
     pub fn check_progress(&mut self, reading: bool) -> Result<(), Stalled> {
         let State::Claiming(claim) = &mut self.state else { return Ok(()) };
@@ -115,13 +117,14 @@ impl Inflow {
         self.buffers.as_ref().is_some_and(|buffers| buffers.account.is_short_of_buffers())
     }
 
-    /// Whether a connection that interleaves messages must give some up. Not reading would keep all of them from
-    /// finishing.
+    /// Whether a connection that interleaves several incomplete messages must abandon some. Pausing its reads would not
+    /// help, because none of the messages could then finish.
     pub fn is_overdrawn(&self) -> bool {
         self.buffers.as_ref().is_some_and(|buffers| buffers.account.is_overdrawn())
     }
 
-    /// Whether it has the largest claim of a node whose budget is full. Blocking it would keep that memory for good.
+    /// Whether incomplete messages fill the node's budget and this connection holds the most. It must not be blocked,
+    /// or that memory would never be freed.
     #[inline]
     pub fn must_finish(&self) -> bool {
         matches!(&self.state, State::Claiming(claim) if claim.must_finish)
@@ -136,7 +139,8 @@ impl Inflow {
         }
     }
 
-    /// Completes when a connection with a claim should ask again, and never for another. Cancel safe.
+    /// Completes when the connection should call [`admit`](Self::admit) again. Never completes while it holds too
+    /// little to need a turn. Cancel safe.
     pub async fn retry(&self) {
         // Boxed to keep the tasks of idle connections small.
         match &self.state {
@@ -155,10 +159,11 @@ struct IncompleteInput {
     id: ClaimId,
     incomplete: Charge,
     wake: Arc<Notify>,
-    /// How long to wait before asking again; `None` if it may grow.
+    /// How long to wait before asking again; `None` if the connection may read more.
     wait: Option<Duration>,
     must_finish: bool,
-    /// Since when others have waited for it without progress, and its size then.
+    /// Since when other connections have waited for this one without it making progress, and the size of its incomplete
+    /// messages then.
     awaited: Option<(Instant, usize)>,
 }
 
@@ -189,7 +194,8 @@ impl IncompleteInput {
             Verdict::Turn | Verdict::Awaited => account.queues_lag().then_some(QUEUES_POLL),
             Verdict::Wait => Some(ROOM_POLL),
         };
-        // The intake may be full of transactions that wait for the disk space which this connection's commit will free.
+        // Never block the connection that has the turn for disk space. The intake may be full of transactions that wait
+        // for the space which its commit will free.
         self.wait.take_if(|_| connection.is_some_and(|connection| account.disk.has_turn(connection)));
         if self.wait.is_some() {
             turns.hold(self.id, now);

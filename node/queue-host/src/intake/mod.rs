@@ -1,8 +1,8 @@
-//! Bounds what connections hold on its way into a node: read buffers, incomplete messages, open transactions, and large
-//! messages until their queues have replied. Each byte is charged to the [`Account`] of a virtual host.
+//! Bounds the memory for data that clients send to a node: read buffers, incomplete messages, open transactions, and
+//! large messages until their queues have replied. Each byte is charged to the [`Account`] of a virtual host.
 //!
-//! A lone virtual host may fill the budget. One that holds little has room beyond it, so only those that hold much
-//! notice these steps:
+//! A single virtual host may fill the budget. A virtual host that holds little has a reserve beyond the budget, so the
+//! following restrictions affect only those that hold much:
 //!
 //! | when | the virtual host's connections |
 //! |---|---|
@@ -49,9 +49,9 @@ pub struct Intake {
     limit: usize,
     /// The sum of all accounts.
     usage: Usage,
-    /// An account removes itself, so none may be dropped under this lock.
+    /// The accounts by virtual host. Dropping an account takes this lock, so none may be dropped while it is held.
     accounts: Mutex<BTreeMap<Arc<str>, Weak<Account>>>,
-    /// The accounts that belong to a virtual host. Every batch of publishes reads this, so it takes no lock.
+    /// The number of accounts that belong to a virtual host. Every batch of publishes reads this, so it takes no lock.
     tenants: AtomicUsize,
     turns: Mutex<IntakeScheduler>,
 }
@@ -91,7 +91,7 @@ impl Intake {
         self.usage.sum()
     }
 
-    /// Bytes from which connections take turns.
+    /// The usage in bytes at which connections begin to take turns.
     pub fn limit(&self) -> usize {
         self.limit
     }

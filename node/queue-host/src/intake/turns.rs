@@ -1,8 +1,9 @@
-//! Decides which claims may grow while there is no room for all.
+//! Decides which connections may read more of their incomplete messages while there is no room for all. The incomplete
+//! messages of one connection are its *claim*.
 //!
-//! Each virtual host has its own line, whose oldest claim has the turn. A turn that stalls passes on, and leaves its
-//! bytes behind. That ends at a *ceiling*, from where only the largest claim grows. So the claims take at most the
-//! ceiling and one more claim, and one of them can always finish.
+//! Each virtual host has a line of waiting claims. The oldest has the *turn*, and may grow. If its client stalls, the
+//! turn passes on, but the stalled claim keeps its memory. Once such memory reaches a *ceiling*, only the largest claim
+//! may grow. So all claims together take at most the ceiling plus one claim, and one of them can always finish.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,10 +18,11 @@ use super::LARGE;
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The ceiling of a virtual host, in multiples of the limit.
 const VHOST_CEILING: usize = 2;
-/// The node's is higher, so that no virtual host reaches it alone.
+/// The ceiling of the whole node, in multiples of the limit. It is higher than [`VHOST_CEILING`], so that no virtual
+/// host reaches it alone.
 const NODE_CEILING: usize = 3;
-/// A turn ends once its claim has freed this many times what it still holds. So a connection that always has
-/// something unfinished does not keep it for ever.
+/// A turn ends once its claim has freed this many times what it still holds. So a connection that always has something
+/// unfinished does not keep the turn for ever.
 const FREED_PER_HELD: usize = 3;
 
 pub(super) type ClaimId = u64;
@@ -28,11 +30,11 @@ pub(super) type ClaimId = u64;
 /// Whether a claim may grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It needs no turn: there is room, or its client has been silent.
+    /// The claim needs no turn: there is room, or its client has been silent.
     Free,
-    /// It has the turn, as long as it makes progress.
+    /// The claim has the turn, as long as it makes progress.
     Turn,
-    /// It is the largest at a ceiling, so others wait for it however long it takes.
+    /// A ceiling is reached and this claim is the largest, so the others wait for it even if it stalls.
     Awaited,
     Wait,
 }
@@ -52,8 +54,8 @@ impl Ranking {
         self.sizes.extend((to > 0).then_some((to, id)));
         self.bytes = self.bytes - from + to;
 
-        // The lead changes only by a clear margin. Claims that grow at one pace would otherwise overtake each other
-        // with every read, and all pass a ceiling as the largest.
+        // Another claim counts as the largest only once it is more than `LARGE` bytes ahead. Otherwise claims that grow
+        // at the same pace would take turns as the largest, and all grow past the ceiling.
         let top = self.sizes.last().copied();
         let leader = self.leader.map(|(size, leader)| (if leader == id { to } else { size }, leader));
         self.leader = leader.filter(|&(size, _)| size > 0 && top.is_some_and(|(top, _)| top <= size + LARGE)).or(top);
@@ -84,7 +86,7 @@ struct Entry {
     ticket: Option<u64>,
     /// Bytes that it has freed since it took its ticket.
     freed: usize,
-    /// When it last made progress or had to wait, and its size then.
+    /// When the claim last made progress or had to wait, and its size then.
     progress: (Instant, usize),
     is_waiting: bool,
     wake: Arc<Notify>,
@@ -140,7 +142,8 @@ impl IntakeScheduler {
         self.ranking.bytes >= self.limit && self.ranking.largest() == Some(id)
     }
 
-    /// Notes a claim's size. `has_room` is asked with the size of the node's largest claim.
+    /// Records a claim's size, and returns whether it may grow. `has_room` is called with the size of the node's
+    /// largest claim.
     pub fn update(
         &mut self,
         vhost: &Arc<str>,
@@ -165,7 +168,8 @@ impl IntakeScheduler {
             entry.leave(line);
         }
 
-        // A silent client needs no turn until it sends more, so its heartbeats are read.
+        // Put a claim in line only when it has grown. A client that sends no more content thus stays unblocked, and its
+        // heartbeats are still read.
         if !has_room && bytes > before && entry.ticket.is_none() {
             self.last_number += 1;
             line.queue.insert(self.last_number, id);
@@ -184,7 +188,7 @@ impl IntakeScheduler {
         }
     }
 
-    /// Notes that the node keeps a claim from growing, which is not held against its client.
+    /// Records that the node is making a claim wait, so that this time does not count as a stall of its client.
     pub fn hold(&mut self, id: ClaimId, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.is_waiting = true;
@@ -210,14 +214,16 @@ impl IntakeScheduler {
         self.limit.saturating_mul(VHOST_CEILING)
     }
 
-    /// What a virtual host holds above its own ceiling does not count, or it could stop all others by itself.
+    /// Whether the claims have reached the node's ceiling. Bytes above a virtual host's own ceiling do not count, or
+    /// that virtual host alone could block all others.
     fn is_at_node_ceiling(&self) -> bool {
         let excess = |line: &Line| line.ranking.rest().saturating_sub(self.vhost_ceiling());
         let above = self.ranking.rest().checked_sub(self.limit.saturating_mul(NODE_CEILING));
         above.is_some_and(|above| above >= self.lines.values().map(excess).sum::<usize>())
     }
 
-    /// A stalled connection may never ask again, so any other ends its turn.
+    /// Ends the turns of claims that have made no progress for [`STALL_TIMEOUT`]. This runs at every claim's update,
+    /// because a stalled connection may never call again.
     fn end_stalled_turns(&mut self, vhost: &str, now: Instant) {
         while let Some((id, Verdict::Turn)) = self.next(vhost)
             && let (Some(entry), Some(line)) = (self.entries.get_mut(&id), self.lines.get_mut(vhost))

@@ -1,8 +1,9 @@
 //! The files of spools, and how virtual hosts share the disk.
 //!
-//! A virtual host's files are bounded by the *spare* space: what is free above the alarm's limit. That
-//! shrinks as they grow, so no number of virtual hosts sets the alarm, and each finds room. Nothing is synced, because a
-//! transaction ends with its connection. A file is open only while it is used, since each channel may have one.
+//! A virtual host's files are bounded by the *spare* space: the free space above the disk alarm's limit. The spare
+//! space shrinks as the files grow, so even many virtual hosts cannot trigger the alarm, and some space is always left
+//! for the next. Nothing is synced, because a transaction ends with its connection. A file is open only while it is
+//! used, since each channel may have one.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,8 +22,9 @@ use super::{BLOCK_BYTES, SpoolOwner};
 use crate::intake::account::{Charge, Kind};
 use crate::intake::inflow::{QUEUES_POLL, ROOM_POLL};
 
-/// A virtual host's files take at most this part of the spare space. One of its connections at a time has the *turn*, and
-/// may go on until they equal the spare space. So that one can finish, and its commit has room to write.
+/// A virtual host's files may normally take the spare space divided by this. Beyond that, only one of its connections
+/// has the *turn*, and may write until the files equal the spare space. That connection can thus finish its
+/// transaction, and leaves room for the commit's writes.
 const SHARE_DIVISOR: u64 = 4;
 const DIRECTORY: &str = "open-transactions";
 
@@ -54,7 +56,8 @@ pub struct DiskAccount {
     io: Arc<tokio::sync::Mutex<()>>,
     /// Commits wait for memory in the order of this lock, so that none starves.
     reads: tokio::sync::Mutex<()>,
-    /// The connection that goes on while space is short, until the files for which it did so are deleted.
+    /// The connection that may keep writing while space is short. It keeps the turn until the files that needed the
+    /// turn are deleted.
     turn: Mutex<Weak<u64>>,
 }
 
@@ -64,7 +67,8 @@ impl DiskAccount {
         self.turn.lock().upgrade().is_some_and(|holder| *holder == connection)
     }
 
-    /// Runs `work` on a thread that may block. Once it has begun, it ends and keeps the lock even if this is cancelled.
+    /// Runs `work` on a thread that may block. Once started, `work` holds the I/O lock and runs to its end, even if
+    /// this future is cancelled.
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
         let guard = Arc::clone(&self.io).lock_owned().await;
         let work = move || {
@@ -100,7 +104,7 @@ struct State {
 }
 
 impl State {
-    /// Small blocks join the extent before them, which keeps the index small.
+    /// Records a written block. Small blocks join the extent before them, which keeps the index small.
     fn add(&mut self, block: &[u8], checksum: u32) {
         let bytes = block.len();
         match self.unread.back_mut().filter(|last| last.bytes + bytes <= BLOCK_BYTES) {
@@ -125,7 +129,7 @@ impl SpoolFile {
         &self.owner.account.disk
     }
 
-    /// Appends the blocks, however long the disk is full or fails.
+    /// Appends the blocks, retrying for as long as the disk is full or failing.
     pub async fn append(self: Arc<Self>, blocks: Arc<[Bytes]>) {
         let mut has_warned = false;
         loop {
@@ -163,7 +167,7 @@ impl SpoolFile {
         Ok(())
     }
 
-    /// Fails if there is no space for so many more bytes. Takes the turn if they need it.
+    /// Fails if there is no space for `bytes` more. Takes the turn if they exceed the virtual host's normal share.
     fn claim_space(&self, bytes: u64) -> io::Result<()> {
         let spare = (self.owner.directory.spare)()?.saturating_sub(bytes);
         let used = self.disk().bytes.load(Relaxed) + bytes;

@@ -1,7 +1,8 @@
 //! Holds the publishes of an open transaction: in memory while its virtual host has room, and otherwise in a file.
 //!
-//! Transactions cannot take turns as messages do. A client may leave one open for any time, and may not commit it
-//! before its other channels or connections have been read. So what does not fit has to leave memory.
+//! Transactions cannot be made to wait for each other, as incomplete messages are. A client may leave a transaction
+//! open indefinitely, or commit it only after the node has read from its other channels or connections. So records that
+//! do not fit in memory go to disk.
 
 mod disk;
 #[cfg(test)]
@@ -23,16 +24,18 @@ pub(super) use disk::DiskAccount;
 pub use disk::SpoolDirectory;
 use disk::SpoolFile;
 
-/// Records are packed into blocks of up to this size, and read back so. A larger record has a block of its own.
+/// Records are packed into blocks of up to this size, and read back block by block. A larger record has a block of its
+/// own.
 const BLOCK_BYTES: usize = 128 << 10;
-/// What stays in memory however full that is. A channel costs about as much, and a file would take no less.
+/// Up to this many bytes stay in memory even if the budget is full. A channel itself costs about as much, and using a
+/// file would save nothing.
 const MIN_WRITE_BYTES: usize = 4 << 10;
 
 /// On whose behalf a spool works.
 pub struct SpoolOwner {
     /// The node's place for the files.
     pub directory: Arc<SpoolDirectory>,
-    /// The virtual host that pays.
+    /// The account of the virtual host that is charged for the spool.
     pub account: Arc<Account>,
     /// The id of the connection. Its spools take their turn together while disk space is short.
     pub connection: u64,
@@ -123,7 +126,7 @@ impl<const N: usize> Spool<N> {
         *self = Spool::new(Arc::clone(&self.owner));
     }
 
-    /// Appends a copy of a record. Slices would pin socket buffers that nobody counts.
+    /// Appends a copy of a record. Keeping slices instead would keep whole socket buffers alive, outside any budget.
     pub fn push(&mut self, record: [&[u8]; N]) {
         debug_assert!(self.front.is_empty() && !matches!(self.job, Some(Job::Read(_))), "a push follows a pop");
         let bytes: usize = record.iter().map(|part| size_of::<u64>() + part.len()).sum();
@@ -174,7 +177,7 @@ impl<const N: usize> Spool<N> {
         let bytes = self.memory();
         self.charge.set(bytes);
 
-        // One that has a file anyway leaves the memory to others.
+        // A spool that already has a file keeps at most `LARGE` bytes in memory, to leave room for other transactions.
         let fits = self.owner.account.may_keep_uncommitted(bytes) && (self.file.is_none() || bytes <= LARGE);
         let overflows = (bytes > MIN_WRITE_BYTES && !fits) || failpoint::is_set("spool.always");
         if overflows {
@@ -265,7 +268,7 @@ impl<const N: usize> Spool<N> {
                 biased;
                 () = sender.closed() => {}
                 result = work => {
-                    // The result goes first, so that the owner finds it.
+                    // Send the result before waking the owner, so that the owner finds it.
                     let _ = sender.send(result);
                     (owner.wake)();
                 }
