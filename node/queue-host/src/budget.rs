@@ -20,23 +20,25 @@ use crate::reservations::Reservations;
 pub const MIN_BYTES: u64 = 48 << 20;
 /// The default budget grows with the Raft shards that can use it, counting at least two.
 const BYTES_PER_SHARD: u64 = 384 << 20;
-/// What every part needs to work well. Of a larger budget, most of the surplus is room for consumers that lag.
+/// The budget at which every part has enough to work well. Most of any surplus goes to the log's caches, for consumers
+/// that lag.
 const BASE_BYTES: usize = 192 << 20;
 /// Raft shards that even the smallest budget allows.
 const SHARDS_OF_ANY_BUDGET: usize = 8;
 /// The sum of all parts' weights.
 const WEIGHTS: usize = 48;
-/// As much as the widest window of a session.
+/// The largest receive window for a peer's lane. It equals the widest window of a session.
 const MAX_RECEIVE_WINDOW: usize = 32 << 20;
-/// Keeps a pool within what a semaphore hands out at once.
+/// The largest dead-letter pool. It keeps a pool's size within the number of permits that a semaphore can grant in one
+/// call.
 const MAX_POOL: usize = 256 << 20;
 
-/// Channels of a connection, or consumers or links of a channel, that are never refused for lack of memory: it takes
-/// some to drain a queue.
+/// Channels of a connection, or consumers or links of a channel, that are never refused for lack of memory: a client
+/// needs a few to drain a queue.
 const ALLOWANCE: usize = 16;
 /// Connections of a node that are never refused for lack of memory, so that consumers can still connect.
 const CONNECTION_ALLOWANCE: usize = 128;
-/// Entries for which a buffer keeps room however few it has.
+/// The capacity, in entries, up to which [`shrink`] leaves a buffer alone.
 const KEPT_CAPACITY: usize = 32;
 
 /// Gives back the memory of a buffer that has become mostly empty. The cost is constant per entry, like that of
@@ -48,7 +50,7 @@ pub(crate) fn shrink<T>(buffer: &mut VecDeque<T>) {
     }
 }
 
-/// What draws from the budget.
+/// A cache or buffer that gets a fixed share of the budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
     /// The memtables and block cache of the queues' Raft log.
@@ -165,7 +167,7 @@ pub struct Budget {
     pub refusals: Meter,
     /// The records of deliveries that clients have not settled.
     pub unacknowledged: Meter,
-    /// The second indexes and the buffers of queues that are being converted.
+    /// The memory for converting queues: their buffers, and the second message index that each has meanwhile.
     pub conversions: Reservations,
     /// The deduplication keys of all queues.
     pub deduplication: Arc<KeyBudget>,
@@ -207,8 +209,8 @@ impl Budget {
         }
     }
 
-    /// Sizes the room for bursts. It is empty most of the time, so it follows the watermark and takes no share from the
-    /// caches.
+    /// Sizes the accounts for bursts as fractions of the memory watermark. They are empty most of the time, so they
+    /// take no share from the caches.
     pub fn with_watermark(self, watermark: u64) -> Self {
         let eighth = usize::try_from(watermark.max(2 * MIN_BYTES) / 8).unwrap_or(usize::MAX);
         Budget {
@@ -246,7 +248,8 @@ impl Budget {
         if is_refused { Err(Restriction::MemoryExhausted.into()) } else { Ok(()) }
     }
 
-    /// At most half the watermark. The rest is for what grows with use: queues, connections, the index of messages.
+    /// The default size of the budget: at most half the watermark. The rest is for what grows with use: queues,
+    /// connections, the index of messages.
     pub fn default_size(watermark: u64, shards: usize) -> u64 {
         (watermark / 2).clamp(MIN_BYTES, BYTES_PER_SHARD * shards.max(2) as u64)
     }
@@ -261,7 +264,8 @@ impl Budget {
         (self.total / WEIGHTS).clamp(BASE_WINDOW as usize, MAX_RECEIVE_WINDOW) as u32
     }
 
-    /// Bytes that may wait for all peers. A message counts once for each of its two usual followers, which share it.
+    /// Bytes that may wait for all peers. This is twice the intake's limit, because a message usually goes to two
+    /// followers and counts for each, although it is in memory once.
     pub fn peer_lanes(&self) -> usize {
         self.intake.limit().saturating_mul(2)
     }

@@ -1,10 +1,10 @@
-//! Direct reply-to: replies that go straight to a session, past every queue.
+//! Direct reply-to: replies that go straight to a session, without passing through a queue.
 //!
 //! An address holds a session's identity and a secret. A publish to it, on any node, becomes an event for that session;
 //! the secret proves that the current reply consumer issued the address. Nothing is stored: a late reply is dropped.
 //!
-//! The secret ends in a digest of the session's virtual host, so the publisher's node can tell an address of another
-//! one. A publisher who replaces the digest has lost the secret.
+//! The secret ends in a digest of the session's virtual host, so the publisher's node can recognise an address from
+//! another virtual host. If a publisher replaces the digest, the secret no longer matches.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -79,7 +79,8 @@ impl ReplyAddress {
         !router.queue_transport().is_gone(self.session.node)
     }
 
-    /// Sends a reply. It waits for a requester whose node is suspected.
+    /// Sends a reply. If the requester's node is suspected, the transport keeps the reply until that node is back or
+    /// gone.
     pub fn send(&self, message: &QueuedMessage, router: &QueueRouter) {
         let body = Body::Here([&message.head[..], &message.body].concat().into());
         let messages = vec![Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body }];

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::Deduplication;
 
-/// An eviction frees this fraction of the limit besides the excess, so that evictions cost few log entries.
+/// An eviction frees the excess plus the limit divided by this, so that evictions are rare and cost few log entries.
 const HEADROOM_DIVISOR: u64 = 8;
 
 /// The keys of all queues and replicas on this node.
@@ -22,7 +22,8 @@ pub struct KeyBudget {
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// By the number of the charge: a queue that is being converted has two.
+    /// Each queue with its number of keys, by the number of its charge. A queue that is being converted has two
+    /// charges.
     queues: BTreeMap<u64, (GroupId, u64)>,
     total: u64,
     next_number: u64,
@@ -74,8 +75,9 @@ impl KeyBudget {
         self.exceeded.notified().await;
     }
 
-    /// Empty within the limit. Shares are max-min fair between virtual hosts, and then between the queues of each, so a
-    /// virtual host gains nothing by spreading its keys over many queues.
+    /// The evictions that bring the node back within its limit; none if it is within it. Shares are max-min fair
+    /// between virtual hosts, and then between the queues of each, so a virtual host gains nothing by spreading its
+    /// keys over many queues.
     pub fn evictions<V: Ord>(&self, vhost_of: impl Fn(GroupId) -> V) -> Vec<Eviction> {
         let counts = self.counts.lock();
         if counts.total <= self.max_keys {

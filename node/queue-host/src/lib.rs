@@ -1,4 +1,4 @@
-//! This node's queues, and the way to those of all nodes. The entry point is [`Session`](session::Session).
+//! This node's queues, and access to the queues of all nodes. The entry point is [`Session`](session::Session).
 //!
 //! A *session* publishes to queues, consumes from them and settles their deliveries, wherever they run. It resends what
 //! a change of leader has left unconfirmed. Each channel of a client has one, and so has the worker that drains a
@@ -6,8 +6,9 @@
 //! events back.
 //!
 //! [`queue`] *hosts* the queues that run here: it drives the state machines of `warren-queues` from a Raft log or from
-//! the classic store, and carries out their effects. [`stream`] holds the data of streams, which readers take past the
-//! log. [`budget`], [`intake`], [`key_budget`] and [`reservations`] bound the bytes that all of this holds.
+//! the classic store, and carries out their effects. [`stream`] holds the data of streams, which is read without going
+//! through the Raft log. [`budget`], [`intake`], [`key_budget`] and [`reservations`] bound the bytes that all of this
+//! holds.
 //!
 //! Nothing here knows of users, permissions or protocols.
 

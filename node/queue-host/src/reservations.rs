@@ -67,7 +67,7 @@ impl Reservations {
             if let Some(reservation) = self.admit(bytes) {
                 return reservation;
             }
-            // A release since the check has left a permit.
+            // No wake-up is lost: a release since the check above has stored a permit in the `Notify`.
             self.released.notified().await;
         }
     }

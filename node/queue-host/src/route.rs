@@ -28,7 +28,8 @@ pub struct Route {
     pub generation: u64,
     /// Whether equal keys and headers get the same route; not so through a random exchange.
     pub repeatable: bool,
-    /// The frontend has removed queues that must not get the message, so routing it again would give too many.
+    /// Whether the frontend has removed queues that must not get the message. Routing it again would bring those queues
+    /// back.
     pub narrowed: bool,
 }
 
@@ -42,7 +43,8 @@ pub struct Traced {
 }
 
 impl Route {
-    /// Applies the interceptors. Frontends cache heads and routes, so the time can only be added after them.
+    /// Applies the interceptors to a message. This is done for each publish, because frontends cache heads and routes,
+    /// which therefore cannot hold the current time.
     #[inline]
     pub(crate) fn stamp(&self, message: &mut QueuedMessage) {
         if let Some(stamps) = &self.stamps

@@ -1,9 +1,9 @@
 //! Admission control: a flood of publishes waits at its own connections, and not inside the cluster.
 //!
-//! Behind the sessions everything is first come, first served: the shards, the peer lanes and the log. So a publish
-//! waits for all that is in flight, whoever sent it. Each virtual host therefore has a *window* on each node, which
-//! keeps only as much in flight as the cluster finishes in a few milliseconds. Its sessions take turns at that window,
-//! and the connection of one that waits stops reading.
+//! Once a publish has left its session, the Raft shards, the peer lanes and the log all work first come, first served.
+//! So a publish waits for all that is in flight, whoever sent it. Each virtual host therefore has a *window* on each
+//! node, which keeps only as much in flight as the cluster finishes in a few milliseconds. Its sessions take turns at
+//! that window, and the connection of a waiting session stops reading.
 //!
 //! Windows share no state, neither between virtual hosts nor between nodes. [`window`] says why they are fair anyway.
 

@@ -2,12 +2,12 @@
 //!
 //! The limit follows Little's law: `rate × TARGET_DELAY + headroom`, where the rate is that of the replies. While
 //! publishes take less than the target, the limit grows faster than the rate and holds up nobody. Once the cluster is
-//! busy, each flooding virtual host settles at its headroom beyond the target. They all see the same delay, so equal
-//! headroom gives them equal rates, as in FAST TCP, however many connections and queues each has.
+//! busy, each flooding virtual host has just its headroom in flight beyond what the target allows. They all see the
+//! same delay, so equal headroom gives them equal rates, as in FAST TCP, however many connections and queues each has.
 //!
-//! A publish counts only for the [`INTERVAL`] in which it was sent and for the next. One that takes longer waits for its
-//! own queue, which has no majority or paces its publishers, and must not use up what the other sessions share. Its
-//! stream's window still bounds it.
+//! A publish counts only for the [`INTERVAL`] in which it was sent and for the next. A publish that takes longer is
+//! held up by its own queue, which has no majority or paces its publishers. It must not use up the window that other
+//! sessions share. Its stream's window still bounds it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,10 +18,10 @@ use warren_proto::ids::{GroupId, SessionRef};
 
 /// The delay up to which a window grows. It covers a commit on a local network, so that disks and links stay busy.
 const TARGET_DELAY: Duration = Duration::from_millis(20);
-/// What a virtual host may have in flight at any rate.
+/// The bytes that a virtual host may always have in flight, however low its rate.
 const BASE_BYTES: usize = 1 << 20;
-/// The headroom is this many publishes, up to [`BASE_BYTES`]. Each flood adds the time for it to the delay, and small
-/// publishes take time by their number.
+/// The headroom is this many publishes, up to [`BASE_BYTES`]. Each flooding virtual host delays all others by the time
+/// that its headroom takes to process. For small publishes, that time depends on their number rather than their size.
 const HEADROOM_PUBLISHES: usize = 128;
 /// The time over which the rate is measured.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -46,7 +46,7 @@ impl Recent {
         }
     }
 
-    /// The newest `bytes` of them.
+    /// Keeps at most `bytes`, taking them from the current interval first.
     fn newest(self, bytes: usize) -> Self {
         let current = self.current.min(bytes);
         Recent { current, previous: self.previous.min(bytes - current) }
@@ -63,7 +63,7 @@ pub(crate) struct Waiter {
     pub session: SessionRef,
     /// One of the queues that it has publishes for.
     pub queue: GroupId,
-    /// What it will send.
+    /// The bytes that the session will send in its turn.
     pub bytes: usize,
     /// The average size of its publishes.
     pub publish_bytes: usize,
@@ -86,9 +86,10 @@ struct Flow {
     in_flight: usize,
     /// The interval that is the current one in `sent` and `reserved`.
     interval: u64,
-    /// The part of `in_flight` that counts.
+    /// The part of `in_flight` that was sent in the last two intervals, and so counts against the window.
     sent: Recent,
-    /// Room that is kept for its turn. It expires as publishes do, since the session may be busy with something else.
+    /// The bytes reserved for the session's granted turn. They expire after two intervals, like `sent`, because a busy
+    /// session may not use its turn.
     reserved: Recent,
 }
 
@@ -105,11 +106,11 @@ pub(crate) struct TenantWindow {
     interval_start: Instant,
     /// Multiplies all times and sizes where peers are far away.
     scale: u32,
-    /// Multiplies only the headroom where syncs take long, so that each of them has more to write.
+    /// Multiplies only the headroom if the disk's syncs are slow, so that each sync has more to write.
     disk_scale: usize,
     /// The sum of the flows' charges.
     charged: Recent,
-    /// What has left the flight.
+    /// The bytes of publishes that have recently ceased to be in flight. They give the rate.
     completed: Recent,
     flows: FxHashMap<SessionRef, Flow>,
     line: VecDeque<Waiter>,
@@ -146,15 +147,17 @@ impl TenantWindow {
         self.completed = self.completed.after(passed);
     }
 
-    /// Takes this virtual host's part of the disk's `scale`. Whose bytes keep the disk busy does not matter, and every
-    /// one of the `tenants` waits behind them all.
+    /// Divides the disk's `scale` among the node's `tenants` (virtual hosts), and takes one share. Their bytes together
+    /// keep the disk busy, and each tenant has to wait behind the bytes of all.
     pub fn share_disk(&mut self, scale: usize, tenants: usize) {
         self.disk_scale = (scale / tenants.max(1)).max(1);
     }
 
-    /// The limit is soft: whoever finds room sends all that it has read.
+    /// Whether `waiter` may have a turn. The limit is soft: a session that finds any room sends all the publishes that
+    /// it has.
     fn has_room(&self, waiter: &Waiter) -> bool {
-        // The unfinished interval counts as soon as it has more, so a new flood grows within its first one.
+        // Take the rate from the unfinished interval once that exceeds the previous one, so that the window grows
+        // within the first interval of a burst.
         let per_interval = self.completed.current.max(self.completed.previous);
         let within_target = per_interval / INTERVAL.as_millis() as usize * TARGET_DELAY.as_millis() as usize;
         let headroom = BASE_BYTES.min(waiter.publish_bytes * HEADROOM_PUBLISHES);
@@ -216,7 +219,8 @@ impl TenantWindow {
         debug_assert!(!self.flows.is_empty() || (self.charged.total() == 0 && self.line.is_empty()));
     }
 
-    /// Changes a flow, and the sum with it. A flow is aged only here, so that an interval's end takes no scan.
+    /// Changes a session's flow, and updates `charged`. A flow's counts are moved to the current interval only here, so
+    /// that the end of an interval needs no pass over all flows.
     fn update<T>(&mut self, session: SessionRef, change: impl FnOnce(&mut Flow) -> T) -> T {
         let flow = self.flows.entry(session).or_default();
         let passed = self.interval - std::mem::replace(&mut flow.interval, self.interval);

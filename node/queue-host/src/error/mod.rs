@@ -36,7 +36,7 @@ pub enum BrokerError {
     /// A limit or a rule of the connection forbids it; 530.
     #[error("{0}")]
     NotAllowed(Box<Restriction>),
-    /// No majority replied in time, and whether it happened is unknown; or there has been none for long; 541.
+    /// No majority replied in time, so the outcome is unknown, or there has been no majority for a long time; 541.
     #[error("{0}")]
     Timeout(Box<Unavailable>),
     /// A deprecated feature that is denied here; 541.

@@ -110,8 +110,8 @@ impl QueueRouter {
         self.locator.find_leader(target, member)
     }
 
-    /// The leader that this node's member of the queue follows. `None` if this node has no member, or the member knows
-    /// no leader.
+    /// An unreplicated queue's node, or else the leader that this node's member of the queue follows. `None` if this
+    /// node has no member, or the member knows no leader.
     pub(crate) fn known_leader(&self, target: &QueueTarget) -> Option<NodeId> {
         self.locator.known_leader(target)
     }

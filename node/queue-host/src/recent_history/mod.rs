@@ -37,7 +37,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 pub struct Passed {
     /// Empty for most routes.
     pub exchanges: HistoryExchanges,
-    /// The metadata revision of the route. Bindings up to it get the message at once, and need no replay.
+    /// The metadata revision of the route. Bindings that existed at that revision got the message when it was routed,
+    /// and need no replay.
     pub routed_at: Reference,
 }
 
@@ -92,7 +93,7 @@ impl RecentHistory {
         if Message::parse(head.clone()).is_ok_and(|head| head.header(NO_STORE_HEADER) == Some(ValueRef::Bool(true))) {
             return;
         }
-        // Copied, because slices would pin socket buffers that the bound does not count.
+        // Copy the message. Slices would keep whole socket buffers alive, which the history's limit does not count.
         let container = Bytes::from([&head[..], body].concat());
         for key in passed.exchanges.iter().map(|exchange| key_of(exchange)) {
             let mut store = self.store.lock();
@@ -102,19 +103,21 @@ impl RecentHistory {
         self.changed.send_replace(());
     }
 
-    /// What a binding that was made at revision `bound_at` has missed, oldest first. It is read as it is taken.
+    /// The messages that were routed before a binding was made at revision `bound_at`, oldest first. The iterator reads
+    /// them in batches.
     pub async fn missed(&self, exchange: &Stored<Exchange>, bound_at: Reference) -> Missed<'_> {
         let key = key_of(exchange);
         self.fetch(&key).await;
         Missed { store: &self.store, key, bound_at, next: EntryId::default(), batch: Vec::new().into_iter() }
     }
 
-    /// For metrics.
+    /// The memory use and evictions of all histories, for metrics.
     pub fn usage(&self) -> Usage {
         self.store.lock().usage()
     }
 
-    /// Replicates histories and frees those of deleted exchanges, for good. It sets no timer while there is none.
+    /// Replicates histories and frees those of deleted exchanges. Never returns, and sets no timer while there is no
+    /// history.
     #[warren_env::boxed]
     pub async fn maintain(self: Arc<Self>) {
         tokio::join!(self.replicate(), self.keep_swept());
@@ -131,7 +134,7 @@ impl RecentHistory {
     fn sweep(&self) {
         let view = self.metadata.projections().load();
         self.store.lock().retain(|key| {
-            // A peer may send the history of an exchange that this node has yet to hear of.
+            // Keep the history of an exchange that is newer than this node's metadata: a peer may have sent it early.
             view.applied().0 < key.created
                 || view.exchange(&key.vhost, &key.name).is_some_and(|now| now.record().create_revision.0 == key.created)
         });
@@ -169,8 +172,8 @@ fn key_of(exchange: &Stored<Exchange>) -> Key {
     }
 }
 
-/// Cluster time, with the wall clock's fraction: publishes through two nodes can follow each other within a
-/// millisecond.
+/// Cluster time in microseconds, with the fraction of a millisecond taken from the wall clock. Milliseconds alone could
+/// not order successive publishes through two nodes.
 fn now_us() -> u64 {
     let wall_us = warren_env::time::since_epoch().as_micros() as u64;
     clock::from_wall(wall_us / 1000).saturating_mul(1000).saturating_add(wall_us % 1000)

@@ -1,5 +1,6 @@
-//! Copies histories between nodes. A node pushes what it recorded, and all that it has to a peer that comes up. Before
-//! a replay it fetches what is still to be pushed.
+//! Copies histories between nodes. A node pushes the messages that it records to its peers, and pushes all its
+//! histories to a peer that comes up. Before it replays a history, it fetches the messages that peers have not pushed
+//! yet.
 //!
 //! The exchange type needs `warren_0.3.0`, so no older node gets these calls.
 
@@ -24,9 +25,9 @@ use super::store::{Entry, EntryId, Key};
 const PUSH: &str = "recent-history/push";
 const FETCH: &str = "recent-history/fetch";
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a push. What a busy exchange displaces meanwhile is never sent.
+/// The pause after a push. Messages that enter and leave a busy exchange's history during the pause are never sent.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
-/// Fetches at a time. Each takes one of the calls that a peer serves at once.
+/// The most concurrent fetches. They are limited because a peer serves only so many calls at once.
 const MAX_FETCHES: usize = 16;
 
 #[derive(prost::Message)]
@@ -41,12 +42,13 @@ struct Batch {
 struct Fetch {
     #[prost(message, required, tag = "1")]
     key: Key,
-    /// What the caller has, sorted.
+    /// The ids of the entries that the caller already has, sorted.
     #[prost(message, repeated, tag = "2")]
     known: Vec<EntryId>,
 }
 
-/// Held during the fetch of one history. Binds with a lower ticket than its value need no further fetch.
+/// Held while one history is fetched. Each caller draws a ticket first. If its ticket is below the locked value, a
+/// fetch that began after its call has finished, and it needs no other.
 type FetchLock = tokio::sync::Mutex<u64>;
 
 pub(super) struct State {
@@ -95,7 +97,7 @@ impl RecentHistory {
     pub(super) async fn replicate(self: &Arc<Self>) {
         let mut events = self.transport.events();
         let mut nodes = self.metadata.nodes_changed();
-        // Dropping a set ends its task.
+        // Each task is in a `JoinSet` of its own, because dropping the set aborts the task.
         let mut tasks: BTreeMap<NodeId, JoinSet<()>> = BTreeMap::new();
         loop {
             let peers = self.running_peers();
@@ -108,7 +110,8 @@ impl RecentHistory {
             tokio::select! {
                 Ok(()) = nodes.changed() => {}
                 event = events.recv() => match event {
-                    // The peer may have restarted, and a new task sends it everything.
+                    // Restart the peer's task, so that it sends all entries again. The peer may have restarted and lost
+                    // them.
                     Ok(PeerEvent::Up(peer, _) | PeerEvent::Suspected(peer)) => drop(tasks.remove(&peer)),
                     Ok(PeerEvent::Gone(_) | PeerEvent::Gap(..)) => {}
                     Err(_) => tasks.clear(),
@@ -136,7 +139,7 @@ impl RecentHistory {
         }
     }
 
-    /// The last push of a node that stops. It takes a bounded time.
+    /// Pushes the remaining entries to all running peers before this node stops. Waits for a bounded time.
     #[warren_env::boxed]
     pub async fn hand_over(&self) {
         let push = |peer: NodeId| async move {
@@ -156,7 +159,7 @@ impl RecentHistory {
 
         for key in keys {
             let mut next = EntryId { time_us: since.unwrap_or(0), node: 0 };
-            // A busy exchange gains entries as fast as they are sent, so the batch that passes `until` is its last.
+            // Stop at `until`, because a busy exchange may gain entries as fast as they are sent.
             while next.time_us < until
                 && let Some(batch) = self.next_batch(&key, &mut next, wanted)
             {
@@ -225,7 +228,8 @@ impl RecentHistory {
         (!entries.is_empty()).then(|| Batch { key: key.clone(), entries }.encode_to_vec())
     }
 
-    /// Decoding from a slice gives each message memory of its own.
+    /// Adds a peer's batch to the store. Decoding from a slice copies each message, so that none keeps the whole batch
+    /// in memory.
     fn merge(&self, batch: &[u8]) -> Result<(), prost::DecodeError> {
         let Batch { key, entries } = Batch::decode(batch)?;
         let mut store = self.store.lock();

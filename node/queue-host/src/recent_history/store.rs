@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// Memory of an entry besides its message, and of a history besides its entries and names, in half-full tree nodes.
+/// The estimated memory overhead of an entry and of a history, assuming half-full B-tree nodes.
 const ENTRY_OVERHEAD: usize = 192;
 const HISTORY_OVERHEAD: usize = 1024;
 
 /// A batch ends with the entry that exceeds this.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// One incarnation of an exchange.
+/// Identifies an exchange's history. An exchange that is deleted and declared again gets a new key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub(super) struct Key {
     /// The metadata revision that created it.
@@ -145,7 +145,8 @@ impl Store {
         self.entries_from(key, EntryId::default())
     }
 
-    /// Wanted entries from `next` on, which it advances. Reading a batch at a time pins few displaced entries.
+    /// Returns a batch of wanted entries from `next` on, and advances `next`. With small batches, a slow reader keeps
+    /// few entries alive that have already left the history.
     pub fn batch(&self, key: &Key, next: &mut EntryId, wanted: impl Fn(&Entry) -> bool) -> Vec<Entry> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -171,7 +172,7 @@ impl Store {
             .map(|(_, entry)| entry)
     }
 
-    /// Keeps the accounts around a change of one history.
+    /// Applies `change` to one history, and updates `usage` and `by_size`.
     fn change(&mut self, key: &Key, change: impl FnOnce(&mut History)) {
         let (key, mut history) =
             self.histories.remove_entry(key).unwrap_or_else(|| (Arc::new(key.clone()), History::default()));

@@ -68,7 +68,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Sets the endpoints, which count while the plugin is enabled.
+    /// Sets the endpoints, which are advertised only while the plugin is enabled.
     pub fn advertise(&self, endpoints: Vec<Endpoint>, is_listening: IsListening) {
         *self.endpoints.lock() = Some((endpoints, is_listening));
     }

@@ -1,6 +1,8 @@
-//! Tells the files of a stream's history from those of one that a [standby](crate::standby) has given up.
+//! Numbers the *generations* of a stream's files. A new one begins when a [standby](crate::standby) empties a stream
+//! whose history differs from the primary's.
 //!
-//! Both use the same offsets. A member that learns of the change from a snapshot would take its old files for intact.
+//! Old and new files use the same offsets. Without the number, a member that learns of the change from a snapshot would
+//! treat its old files as valid.
 
 use std::io;
 
@@ -9,7 +11,7 @@ use warren_proto::ids::GroupId;
 
 use super::Streams;
 
-/// Holds the number in decimal. A stream that was never emptied has no such file.
+/// The file that holds the generation in decimal. A stream that was never emptied has no such file.
 const FILE: &str = "generation";
 
 impl Streams {
@@ -22,7 +24,7 @@ impl Streams {
         }
     }
 
-    /// Deletes the files of a closed replica.
+    /// Deletes the segment files of a closed replica, and records the new generation.
     pub(crate) fn begin_generation(&self, group: GroupId, generation: u64) -> io::Result<()> {
         let directory = self.directory_of(group);
         fs::create_dir_all(&directory)?;

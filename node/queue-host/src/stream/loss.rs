@@ -1,4 +1,4 @@
-//! Tells chunks that are lost from those that cannot be read just now.
+//! Distinguishes chunks that are lost from chunks that are only unreadable for now.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use warren_stream_store::Chunks;
 
 use super::Streams;
 
-/// Why a replica gave no chunks. Of several replicas' reasons the greatest counts.
+/// Why a replica gave no chunks. If replicas give different reasons, the one that is declared last here applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Miss {
-    /// Its files lack them.
+    /// The replica's files lack the chunks.
     Lost,
-    /// It is not running, or did not reply.
+    /// The replica is not running, or did not reply.
     Unreachable,
-    /// It may have them soon.
+    /// The replica may have the chunks soon.
     Pending,
 }
 
@@ -83,7 +83,8 @@ impl Streams {
             .is_some_and(|queue| queue.members.iter().any(|m| m.node == self.transport.me()))
     }
 
-    /// The holes that no running replica can fill, one for each segment, and whether every replica said so.
+    /// The holes that no running replica can fill, one for each segment, and whether all replicas replied, so that the
+    /// loss is certain.
     pub async fn lost_segments(self: &Arc<Self>, stream: &QueueTarget) -> (Vec<Hole>, bool) {
         let mut lost = BTreeMap::new();
         let mut certain = true;

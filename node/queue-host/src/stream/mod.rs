@@ -1,7 +1,7 @@
 //! The data of streams: this node's replicas, and reading from any node.
 //!
 //! Writes go through a stream's Raft group (`queue::stream`). Reads do not: a [`Reader`] takes committed chunks from
-//! the local replica, or from another where there is none or it has a hole.
+//! the local replica, or from another node if there is no local replica or it lacks those chunks.
 
 mod clients;
 mod generation;

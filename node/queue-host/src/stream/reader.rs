@@ -1,7 +1,8 @@
 //! Follows a stream from a cursor.
 //!
-//! A reader's buffer is a cache within the memory budget. While the reader waits for its consumer it gives the buffer
-//! up, at once if the budget had no room for it, and reads it again later. No reader ever waits for another's memory.
+//! A reader's buffer is a cache within the memory budget. A reader that waits for a slow consumer drops its buffer, and
+//! reads the chunks again later. It drops the buffer at once if the budget had no room for it. No reader ever waits for
+//! another's memory.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -42,7 +43,7 @@ pub enum ReadError {
 /// What is left of one read; never empty.
 struct Buffer {
     chunks: VecDeque<Chunk>,
-    /// Whether it may be kept during a wait.
+    /// Whether the buffer may be kept while the reader waits for its consumer.
     admitted: bool,
     _charge: Charge,
 }
@@ -51,7 +52,7 @@ struct Buffer {
 pub struct Reader {
     streams: Arc<Streams>,
     group: GroupId,
-    /// The place behind the buffer.
+    /// The position after the last buffered chunk.
     cursor: StreamCursor,
     buffer: Option<Buffer>,
 }
@@ -118,8 +119,8 @@ impl Reader {
         Err(ReadError::Deleted)
     }
 
-    /// Waits for something that is up to the consumer. Afterwards the buffer may be empty, or begin at a later chunk if
-    /// retention has passed it.
+    /// Awaits a future that depends on the consumer, and frees the buffer if that takes long. Afterwards the buffer may
+    /// be empty, or begin at a later chunk if retention has passed it.
     pub async fn wait_for<T>(&mut self, consumer: impl Future<Output = T>) -> T {
         let mut consumer = pin!(consumer);
         let early = match &self.buffer {
@@ -134,7 +135,7 @@ impl Reader {
         // The consumer is slow, and must not keep memory from other readers.
         self.release();
         let outcome = consumer.await;
-        // The caller's next `fill` meets an error again.
+        // Ignore an error here. The caller's next `fill` runs into it again and returns it.
         let _ = timeout(REFILL_TIMEOUT, self.fill()).await;
         outcome
     }

@@ -20,7 +20,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const LEADER_POLL: Duration = Duration::from_secs(1);
 
 impl Streams {
-    /// Notes the segments that a replica lacks at boot. Its repair may end before its stream's name is known.
+    /// Records the segments that a replica lacks at boot, to be logged once the stream's name is known. The repair may
+    /// have finished by then.
     pub(crate) fn note_incomplete(&self, replica: &Replica) {
         let segments = replica.store.marked();
         if !segments.is_empty() {
@@ -35,7 +36,8 @@ impl Streams {
             let streams = Arc::clone(self);
             let host = host.clone();
             self.runtime.spawn(async move {
-                // A snapshot also names segments that retention has deleted since. Only the log after it tells which.
+                // Wait until the member has caught up. Its snapshot also names segments that retention has since
+                // deleted, and only the later log entries tell which.
                 while let Err(HostError::NoLeader | HostError::Busy) = host.read_index(group).await {
                     tokio::time::sleep(LEADER_POLL).await;
                 }
@@ -80,7 +82,7 @@ impl Streams {
             streams.repair_all(&replica).await;
             replica.lacks_room.store(false, Relaxed);
             replica.repairing.store(false, SeqCst);
-            // A segment may have been marked while the flag was still set.
+            // Check again, because a segment that was marked while `repairing` was still set started no repair.
             streams.repair(&replica);
         });
     }
@@ -118,7 +120,8 @@ impl Streams {
                 Repair::Missing(cursor) => cursor,
             };
 
-            // The disk alarm stops only publishers, and those of the whole cluster.
+            // Check the free space before copying. The disk alarm would not stop this repair, but would block
+            // publishers in the whole cluster.
             let directory = self.directory.clone();
             let limit = self.disk_limit.get().map_or(0, |limit| limit());
             let has_room = replica

@@ -21,15 +21,16 @@ use warren_stream_store::{Chunks, Store};
 use super::Clients;
 use super::loss::Miss;
 
-/// Disk reads of about 1 MiB at once; each takes a thread.
+/// The most concurrent disk reads. Each reads about 1 MiB and occupies a thread.
 const MAX_READS: usize = 16;
-/// Reads at other nodes at once, besides long polls.
+/// The most concurrent reads from other nodes, not counting long polls.
 const MAX_FETCHES: usize = 16;
-/// Steps of repair at once, each with one read in memory.
+/// The most concurrent repair steps. Each holds one read in memory.
 const MAX_REPAIRS: usize = 4;
-/// Readers that wait at other nodes, which take a limited number of calls. Further ones poll.
+/// The most readers that wait for new chunks in a call to another node, which serves only so many calls at once.
+/// Further readers poll.
 const MAX_LONG_POLLS: usize = 64;
-/// The end of a replica that has stopped: no reader waits for it.
+/// The value of [`Replica::end`] once a replica has stopped. It is above every offset, so no reader keeps waiting.
 const STOPPED: u64 = u64::MAX;
 
 /// One replica, shared by its Raft member, its readers and its repair.
@@ -80,9 +81,9 @@ pub struct Streams {
     pub(super) runtime: Handle,
     /// Holds the streams' records.
     pub metadata: Metadata,
-    /// Say which formats may be written.
+    /// The feature flags, which tell which formats may be written.
     pub flags: Arc<FeatureFlags>,
-    /// Ends the process.
+    /// Called when a write to a stream's files fails. It ends the process.
     pub(crate) write_failed: fn(io::Error) -> !,
     /// The clients of the stream protocol.
     pub clients: Clients,
@@ -216,7 +217,8 @@ impl Streams {
         self.replica(group).is_some_and(|replica| !replica.store.marked().is_empty())
     }
 
-    /// Says where to learn the limit of the disk alarm, above which repairs stop. It must not block. Set once.
+    /// Sets the function that returns the disk alarm's limit, so that repairs stop before they trigger the alarm. The
+    /// function must not block. Later calls have no effect.
     pub fn follow_disk_limit(&self, limit: Box<dyn Fn() -> u64 + Send + Sync>) {
         let _ = self.disk_limit.set(limit);
     }

@@ -1,8 +1,9 @@
 //! The messages that this node's consumers keep returning to their queues.
 //!
 //! A classic queue does not count how often a message was requeued, and a delivery does not say which message it is. So
-//! the consumer's node counts, and recognises a message by its content. Equal messages are no loop: those that are out
-//! at the same time count as one return, and settling any of them starts the count again.
+//! the consumer's node counts, and recognises a message by its content. Separate messages with equal content must not
+//! look like a loop, so those that are unacknowledged at the same time count as one return, and settling any of them
+//! starts the count again.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -15,24 +16,26 @@ use warren_proto::amqp091::Property;
 use warren_proto::ids::{GroupId, SessionRef};
 use warren_proto::message::Message;
 
-/// Returns from which a message is in a loop.
+/// The number of requeues from which a message counts as looping.
 pub(crate) const MIN_RETURNS: u64 = 10;
-/// Messages that are remembered. Of those that are not pinned, the one that was returned longest ago makes room.
+/// The most messages in the table. When it is full, the unpinned message that was returned longest ago is evicted.
 const MAX_MESSAGES: usize = 256;
 /// In a loop of more messages than the table holds, each would be evicted before it came round again. So the first few
 /// of a queue are *pinned*. Half of the table stays free for the others.
 const MAX_PINNED_PER_QUEUE: usize = 8;
 const MAX_PINNED: usize = MAX_MESSAGES / 2;
-/// How long a pin waits for its message's next return, unless the loop is known to be slower.
+/// How long a message stays pinned without being returned again. It stays longer if its loop is known to be slower.
 const PIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Bytes from each end of a body that tell it from others.
+/// The number of bytes from each end of a body that go into its fingerprint.
 const SAMPLED_BYTES: usize = 512;
-/// A loop has ended once its message has stayed away for this many of its usual rounds, within these bounds.
+/// A loop has ended once its message has not been returned for this many times its average interval. That time is
+/// clamped between `MIN_QUIET` and `MAX_QUIET`.
 const QUIET_ROUNDS: u32 = 3;
 const MIN_QUIET: Duration = Duration::from_secs(5);
 const MAX_QUIET: Duration = Duration::from_secs(600);
 
-/// Recognises a message, without reading all of a large one or what consumers may annotate.
+/// A hash that identifies a message. It covers only the two ends of a large body, and leaves out annotations, which
+/// consumers can change.
 pub(crate) fn fingerprint(message: &Message) -> u64 {
     let body = message.body();
     let sampled = body.len().min(SAMPLED_BYTES);
@@ -47,7 +50,7 @@ pub(crate) fn fingerprint(message: &Message) -> u64 {
 pub struct Loop {
     /// Its queue.
     pub group: GroupId,
-    /// How often it was returned at least.
+    /// A lower bound on how often the message was returned.
     pub returns: u64,
     /// The session that returned it last.
     pub session: SessionRef,
@@ -57,10 +60,10 @@ pub struct Loop {
     pub message: String,
 }
 
-/// What it means if a delivery goes back to its queue.
+/// What to record if a delivery is requeued.
 pub(crate) struct Return {
     pub fingerprint: u64,
-    /// The state of the loop after it.
+    /// The state of the loop, counting that requeue.
     pub outcome: Loop,
 }
 
@@ -72,7 +75,7 @@ struct Entry {
     state: Loop,
     first_at: Instant,
     last_at: Instant,
-    /// The returns that were seen here between those two times.
+    /// The returns that were seen here between `first_at` and `last_at`.
     rounds: u32,
     has_pin: bool,
 }

@@ -1,8 +1,8 @@
-//! What a node notes in passing so that it can explain itself later: publishes without a route, messages that keep
-//! coming back, and queues that it took over.
+//! Events that a node records for later diagnosis: publishes without a route, messages that keep being requeued, and
+//! queues whose leadership it took over.
 //!
-//! A message that is routed, delivered once and acknowledged touches none of this. Clients choose the keys, so each
-//! table has a fixed size.
+//! A message that is routed, delivered once and acknowledged touches none of this. The tables are bounded, because
+//! clients control what goes into them.
 
 mod loops;
 mod takeovers;
@@ -25,7 +25,8 @@ pub fn quoted(bytes: &[u8]) -> String {
     format!("'{}'", String::from_utf8_lossy(bytes).escape_debug().to_string().replace("\\\"", "\""))
 }
 
-/// What an operator recognises a message by, in one line. It shows content, so it is only for those who may read it.
+/// Describes a message in one line for an operator. The line includes content, so show it only to users who may read
+/// the message.
 pub fn describe(message: Message) -> String {
     let message = message.into_amqp091();
     let id = message.properties().bytes(Property::MessageId).map(|id| format!("id {}, ", quoted(id)));

@@ -13,12 +13,12 @@ use warren_metastore::records::{Delta, Queue};
 use super::quoted;
 use crate::stats::Stats;
 
-/// Exchanges that are remembered. The one with the oldest drop makes room.
+/// The most exchanges in the table. When it is full, the exchange whose last drop is oldest is evicted.
 const MAX_EXCHANGES: usize = 256;
-/// Routing keys that are remembered for each, and the bytes of one.
+/// The most routing keys that are remembered for each exchange, and the most bytes of each key.
 const MAX_KEYS: usize = 5;
 const MAX_KEY_BYTES: usize = 255;
-/// Intervals between two log lines: about one exchange, and about any.
+/// The shortest interval between two log lines about the same exchange, and between any two lines.
 const EXCHANGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -30,7 +30,7 @@ pub struct Unroutable {
     pub vhost: String,
     /// The exchange that the messages were published to.
     pub exchange: String,
-    /// How many, since the node started or last forgot the exchange.
+    /// The number of dropped messages since the node started, or since the exchange was last evicted from the table.
     pub messages: u64,
     /// When the last was dropped, in ms since the Unix epoch.
     pub last_at_ms: u64,
@@ -47,7 +47,7 @@ impl Unroutable {
     }
 }
 
-/// Makes `key` the last of a few different ones.
+/// Adds `key` to a list of the most recent distinct routing keys, or moves it to the end.
 pub(crate) fn remember_key(keys: &mut Vec<String>, key: &str) {
     let key = &key[..key.floor_char_boundary(MAX_KEY_BYTES)];
     if keys.last().is_some_and(|last| last == key) {
@@ -93,7 +93,7 @@ impl UnroutablePublishes {
             tokio::time::sleep(LOG_INTERVAL).await;
             let Some(drops) = self.0.lock().next_to_log(Instant::now()) else { continue };
 
-            // Not a warning: publishing to nobody is what some applications mean to do.
+            // Log at the info level, because some applications publish unroutable messages on purpose.
             let Unroutable { vhost, exchange, messages, keys, .. } = drops;
             let routing_keys = keys.iter().map(|key| quoted(key.as_bytes())).collect::<Vec<_>>().join(", ");
             tracing::info!(%vhost, %exchange, messages, %routing_keys, "dropped unroutable messages");
@@ -107,7 +107,8 @@ pub struct UnroutableCleanup(pub Arc<Stats>);
 impl Observer for UnroutableCleanup {
     fn queue_changed(&self, _: &Delta<Queue>) {}
 
-    // Also at a creation, since connections can still note drops just after the deletion.
+    // Clear the drops when a virtual host is created too, because connections to its predecessor may have added some
+    // just after the deletion.
     fn vhost_created_or_deleted(&self, name: &str) {
         self.0.totals::<UnroutablePublishes>().0.lock().exchanges.retain(|(vhost, _), _| **vhost != *name);
     }

@@ -105,8 +105,8 @@ impl Worker {
         self.cx.is_replicated && self.cx.router.flags.has_warren_0_4() && !Defect::UnstampedCopies.is_injected()
     }
 
-    /// Redirects the envelopes of a deleted target to the queue that now has its name, or drops them if there is none.
-    /// Returns whether it did either.
+    /// Redirects the envelopes of a deleted target to the queue that now has its name. If there is no such queue, the
+    /// outbox routes those letters again that no other target has settled. Returns whether the target was given up.
     async fn redirect_if_deleted(&mut self, target: GroupId) -> bool {
         // First wait for the replies to the envelopes in flight, which the target may yet confirm. Then let the
         // metadata catch up, because an earlier leader may have routed to a new queue that this node does not know yet.
