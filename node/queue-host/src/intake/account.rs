@@ -205,7 +205,7 @@ impl MessageCharge {
         MessageCharge { bytes, charge: Mutex::new(Charge::new(account, Kind::Unconfirmed, bytes)) }
     }
 
-    /// Charges the message as [`Kind::Paused`], or as [`Kind::Unconfirmed`] again.
+    /// Moves the message's bytes to the separate allowance for paused queues, or back.
     pub fn set_paused(&self, is_paused: bool) {
         let mut charge = self.charge.lock();
         charge.set(0);

@@ -94,7 +94,8 @@ impl Intake {
         }
         parked.count = parked.count.saturating_add(1);
 
-        // New letters must not prolong the pause, or a steady flow of them would prevent every sweep.
+        // Extend the pause only for letters of the latest sweep. If new letters extended it, a steady flow of them
+        // would prevent every sweep.
         if id < parked.sweep_end {
             parked.paused_until = now + PAUSE_PER_LETTER * parked.count;
         }

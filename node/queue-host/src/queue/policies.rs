@@ -41,7 +41,8 @@ pub async fn run(hosts: Arc<QueueHosts>, may_grow: Arc<Notify>) {
             hosts.report_policies(&candidates);
         }
 
-        // A queue that is being converted may run on either host.
+        // Tell the classic host about every queue, because a queue that is being converted may run there or as a Raft
+        // group.
         candidates.iter().for_each(|(queue, ..)| hosts.classic.reconfigure(queue.group));
         candidates.retain(|(queue, ..)| !queue.record().members.is_empty());
         if !candidates.is_empty() {

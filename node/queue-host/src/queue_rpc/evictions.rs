@@ -146,7 +146,7 @@ impl Evictions {
     pub(super) fn is_overdue(&self, node: NodeId, now: Instant) -> bool {
         match self.nodes.lock().get(&node).map(|absence| absence.stage) {
             Some(Stage::GoneSince(since) | Stage::Evicted { gone_since: since }) => now >= since + EVICTION_TIMEOUT,
-            // The failure detector's event is still on its way.
+            // This node has not handled the failure detector's event yet, so the wait has only just begun.
             Some(Stage::Suspected | Stage::Returned) | None => false,
         }
     }

@@ -76,8 +76,8 @@ impl QueueRouter {
             && target.sole_node().is_some_and(|home| home != self.me && !self.stopped.0.lock().contains(&home))
     }
 
-    /// Whether a queue is transient, and seems to have ended with its node's process. A firewall can make a live node
-    /// look like that, so such a queue is deleted only to make way for a new declaration.
+    /// Whether a queue is transient and its node's process seems to have exited. A firewall can make a live node look
+    /// exited, so such a queue is deleted only when a client declares its name again.
     pub fn has_ended_with_home(&self, target: &QueueTarget) -> bool {
         let transport = &self.queue_transport;
         let has_ended = |home| transport.is_evicted(home) && transport.transport.has_exited(home);

@@ -353,7 +353,8 @@ impl EventReceiver {
         let mut reserved = 0;
         if read.has_later() {
             let mut inbox = self.inbox.lock();
-            // Charged before the read, or many connections that start together would each find room.
+            // Reserve the bytes before the read. Otherwise many connections that start reading together would all see
+            // the same free room.
             reserved = if inbox.is_budget_spent() || inbox.bytes >= READ_AHEAD_BELOW { 0 } else { READ_AHEAD_BYTES };
             let bytes = inbox.bytes + reserved;
             inbox.set_bytes(bytes);

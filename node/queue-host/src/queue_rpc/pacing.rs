@@ -64,7 +64,7 @@ struct Paced {
     /// Whether the queue had a backlog at its last delivery. Without one, no confirm is held: deliveries would wait for
     /// publishes, which would in turn wait for deliveries.
     has_backlog: bool,
-    /// Deliveries that no confirm has used up. A confirm of many publishes may overdraw it.
+    /// The deliveries that have not been used to release confirms. A confirm of many publishes can make this negative.
     balance: i64,
     /// The held confirms, oldest first. The sessions' limits on pending publishes bound their number.
     held: VecDeque<Held>,

@@ -126,7 +126,7 @@ struct SnapshotPrefix {
     moved: Vec<u8>,
 }
 
-/// The member that a record is applied to.
+/// The parts of a member that applying a record changes.
 pub(super) struct Target<'a, M> {
     pub machine: &'a mut M,
     pub head: &'a mut Head,
@@ -545,8 +545,8 @@ impl Transfer {
         self.entries.truncate(last);
     }
 
-    /// Accepts only the oldest missing entry. If an entry matches the primary's, all entries below it then do too,
-    /// which the probes of a later transfer rely on.
+    /// Records a received entry, but only if it is the oldest missing one. Filling the gaps in order ensures that when
+    /// one entry matches the primary's, all earlier ones do too. The probes of a later transfer rely on that.
     fn add(&mut self, index: u64, location: Location) {
         if self.is_verified
             && let Some(span) = self.missing.pop_if(|span| span.first == index)

@@ -161,7 +161,8 @@ pub(super) struct Record {
     pub round: Round,
     #[prost(message, required, tag = "2")]
     pub step: Step,
-    /// Lets the leader recognise the last record of a request; 0 in the others.
+    /// A random number in the last record of a request, by which the leader recognises that the request is applied. It
+    /// is 0 in other records.
     #[prost(fixed64, tag = "3")]
     pub token: u64,
 }

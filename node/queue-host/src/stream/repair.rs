@@ -93,7 +93,7 @@ impl Streams {
         let mut backoff = MIN_BACKOFF;
         tracing::info!(%group, bytes = replica.store.status().missing_bytes, "stream replica is catching up");
         loop {
-            // Newest first: retention may delete the oldest meanwhile.
+            // Repair the newest segments first, because retention may delete the oldest meanwhile.
             for segment in replica.store.marked().into_iter().rev() {
                 if let Err(error) = self.repair_segment(replica, segment).await
                     && backoff == MAX_BACKOFF

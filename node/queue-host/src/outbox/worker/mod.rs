@@ -37,7 +37,7 @@ pub(crate) use handle::{WorkerHandle, WorkerSpec};
 
 /// The resolution of the worker's timers, and of its session's.
 const TICK: Duration = Duration::from_millis(100);
-/// A worker without work stays for this long, since a new session costs each target a log entry.
+/// How long a worker without work keeps running. Restarting it costs each target a log entry for the new session.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For how long an unreplicated outbox goes on sending when its node stops. The rest of the wait is for confirms.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);

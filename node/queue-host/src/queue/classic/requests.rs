@@ -39,7 +39,8 @@ impl ClassicQueue {
                     self.publish(state, now_ms, Origin { session, seq: first_seq }, &messages, may_repeat);
                 }
                 QueueItem::Command { correlation, request: request @ QueueRequest::Credit { key, drain, .. } } => {
-                    // The reply counts the deliveries that the credit allows, so those go first.
+                    // Send the deliveries that the new credit allows first, because the reply reports the state after
+                    // them.
                     execute(state, now_ms, session, request);
                     self.follow_up(state, now_ms);
                     let credit = state.machine.finish_grant(ConsumerKey(key.0), drain);

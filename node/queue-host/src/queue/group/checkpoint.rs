@@ -34,7 +34,8 @@ impl Default for CheckpointConfig {
     }
 }
 
-/// What is known of the blocks of a queue's last snapshot. Only the thread that encodes a snapshot takes the lock.
+/// The cached encoding and log use of each block in the queue's last snapshot. Only the thread that encodes a snapshot
+/// takes the lock.
 #[derive(Default, Clone)]
 struct KnownBlocks(Arc<Mutex<FxHashMap<Block, (StateBlock, LogUse)>>>);
 
@@ -80,7 +81,8 @@ pub struct EncodedBacklog {
 }
 
 impl FrozenBacklog {
-    /// The entries that stay whole, since a pin does not say which of their messages are still to be read.
+    /// The pinned log entries. They are kept whole, since a pin does not say which of their messages are still to be
+    /// read.
     pub fn pinned(&self) -> &[RangeInclusive<u64>] {
         &self.pinned
     }

@@ -22,7 +22,7 @@ const PARTS: u32 = 4;
 /// An acknowledgement's wait counts only if this many small publishes were ahead of it. With fewer, the wait is the
 /// latency of disk and network, which pacing cannot shorten.
 const MIN_LOAD: u64 = 256;
-/// So many bytes cost about as much as another small message.
+/// A publish counts as one more small message for each multiple of this size.
 const BYTES_PER_MESSAGE: usize = 4096;
 
 #[derive(Debug)]

@@ -79,7 +79,7 @@ impl Session {
                 // Remove deleted mailboxes (MQTT QoS 0 queues) from the route. A mailbox never replies, so only the
                 // metadata shows that it was deleted after the message was routed.
                 route.queues.retain(|queue| !is_mailbox(queue) || self.driver.router.metadata().has_queue(queue.group));
-                // A transaction's publishes succeed or fail together, so one token serves for all.
+                // Use the same token for every publish, because the commit only needs to know whether any was rejected.
                 let options = PublishOptions { token: Some(0), mandatory };
                 self.publishing.dispatch(&mut self.driver, &mut self.reporting, &route, message, options);
             }

@@ -25,8 +25,8 @@ impl Session {
         self.publishing.report_all_failures();
     }
 
-    /// Lets even a first publish wait for its queue to have a leader, for callers that have nobody to pass a rejection
-    /// on to. Call it before the session uses a queue.
+    /// Makes even a first publish wait until its queue has a leader, instead of being rejected after a timeout. Use
+    /// this if the caller has no client to report a rejection to. Call it before the session uses a queue.
     pub fn wait_for_leaders(&mut self) {
         self.driver.options.waits_for_leaders = true;
     }

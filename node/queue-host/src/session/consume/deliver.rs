@@ -259,7 +259,7 @@ impl Consuming {
         reporting.count(stream.target(), metric, delivered);
         reporting.count(stream.target(), Metric::Redeliver, redelivered);
 
-        // Each kind of consumer has its own way to ask for more.
+        // Ask for more deliveries in the way that this consumer needs: through its feed, a `Sent` report or new credit.
         if let Some(feed) = &consumer.feed {
             feed.taken(consumer.next_msg_id);
         }

@@ -60,7 +60,7 @@ impl SendAdmission {
     /// queued at the window and is woken for its turn. The session's ticks ask again, because the window can also gain
     /// room as time passes.
     pub fn take(&mut self, router: &QueueRouter, session: SessionRef, target: &QueueTarget, load: Load) -> bool {
-        // A lone publish is not weighed, or the simulation would have no sparse session at all.
+        // Do not scale the size of a single publish, or no session in the simulation would stay below `SPARSE_BYTES`.
         let bytes = if load.publishes > 1 { weigh(load.memory) } else { load.memory };
         if matches!(self.state, State::Sending | State::Exempt) || bytes <= SPARSE_BYTES {
             return true;

@@ -303,7 +303,8 @@ impl SendBuffer {
             && let Some(publish) = self.publishes.pop_front()
         {
             self.bytes -= publish.message.len();
-            // The reply may be to an attempt from before a rewind.
+            // After a rewind, the publish may no longer count as in flight when the reply to its earlier attempt
+            // arrives.
             if self.head < self.cursor {
                 self.bytes_in_flight -= publish.message.len();
             }
@@ -347,8 +348,8 @@ impl SendBuffer {
         std::mem::take(&mut self.publishes).into_iter().map(move |publish| (sent.next(), publish))
     }
 
-    /// The index below which the queue may have taken publishes before it forgot their sequence: those that were sent
-    /// twice, and those before the sequence number `first_refused`.
+    /// The index below which the queue may have stored publishes before it forgot their sequence numbers. That covers
+    /// the publishes that were sent twice, and those before the sequence number `first_refused`.
     pub(super) fn possibly_taken_below(&self, first_refused: u64) -> u64 {
         let unanswered = self.head.saturating_add(first_refused.saturating_sub(self.head_seq()));
         unanswered.min(self.high_water).max(self.resent_below)

@@ -54,7 +54,7 @@ impl OrderedStream {
                 }
             }
             QueueEvent::LeaderChanged => {
-                // If the queue is still full, the new leader follows up with a `Status`.
+                // Assume that the queue has room. If it is still full, the new leader follows up with a `Status`.
                 self.on_status(false, now);
                 self.reconnect(to.leader, events);
             }

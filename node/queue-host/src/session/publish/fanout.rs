@@ -187,7 +187,7 @@ impl Publishing {
 
             // Without room, only queues with nothing pending get a few messages, so that they pass the stalled ones.
             let limit = match stream {
-                // Refused publishes take no room.
+                // Hand over all publishes if the stream refuses them, because they then take no room.
                 Some(stream) if stream.refusal().is_some() => usize::MAX,
                 _ if has_room => {
                     backlog.served_at = now;

@@ -101,7 +101,8 @@ impl Retries {
 
         let queues = rest.as_ref().unwrap_or(route).queues.iter().map(|queue| queue.group).collect();
         self.attempts.insert(token, Attempt { subject, queues, failures: Vec::new() });
-        // A message whose whole route has gone is unroutable, like any other.
+        // If the message has no route at all any more, do not treat the retry as complete. It is unroutable like any
+        // other message.
         rest.filter(|_| !route.is_empty())
     }
 

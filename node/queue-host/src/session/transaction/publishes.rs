@@ -59,7 +59,7 @@ struct Destinations {
 
 impl Destinations {
     fn envelope(&mut self, route: &Route, attributes: Attributes, mandatory: bool) -> Envelope {
-        // The message has its stamps already.
+        // The stamps are not stored, because they were already applied to the message.
         let Route { exchange, traced, stamps: _, queues, history, replies, generation, repeatable, narrowed } = route;
         let Attributes { delivery_count, priority, ttl_ms } = attributes;
         if traced.is_some() {

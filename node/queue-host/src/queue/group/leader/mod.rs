@@ -126,8 +126,8 @@ impl Leader {
                 self.sequencer.reset();
                 self.settings.forget_appended();
                 if replica.queue.gate_counts().scheduled > 0 || replica.queue.options().delivery_rate.is_some() {
-                    // The refused batch may have held the timeout for the next delivery, and the queue sets no new
-                    // timer until it has applied a timeout.
+                    // Set the timer again. The refused batch may have held the timeout for the next delivery, and the
+                    // queue sets no new timer until it has applied a timeout.
                     self.timers.entry(TimerKey::ExpireMessages).or_insert(cx.now_ms);
                 }
 

@@ -17,7 +17,8 @@ impl Leader {
     /// Appends the commands for a request, or answers it at once.
     pub fn prepare(&mut self, replica: &mut Replica, request: GroupRequest, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         if self.settings.is_urgent() {
-            // Policies must apply from a new leader's first request on, and to a new queue's first message.
+            // Append the settings first, so that policies apply to a new leader's first request and to a new queue's
+            // first message.
             self.settings.sync(replica, out, cx);
         }
 

@@ -132,7 +132,7 @@ impl Consuming {
         self.credit_due.clear();
     }
 
-    /// Keeps the next flush from asking for deliveries that nobody would take.
+    /// Discards the credit requests that are due, so that a closing session asks for no more deliveries.
     pub fn drop_credit_requests(&mut self) {
         self.credit_due.clear();
     }

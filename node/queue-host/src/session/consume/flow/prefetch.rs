@@ -51,7 +51,7 @@ impl Consuming {
         let group = consumer.group;
         let attach = attach.clone();
         let correlation = driver.command(group, attach);
-        // This attach supersedes a reattachment in progress.
+        // If a reattach is pending, wait for the reply to this newer attach instead.
         let attaching = &mut self.consumers[number as usize].attaching;
         *attaching = attaching.and(correlation);
     }
@@ -70,7 +70,8 @@ impl Consuming {
     /// Withholds all consumers. Does nothing and returns false if they do not compete for the window, or if they were
     /// withheld too recently.
     fn withhold_all(&mut self, driver: &mut Driver) -> bool {
-        // The prefetch of a lone consumer already stops its queue, unless earlier consumers fill part of the window.
+        // A single consumer need not be withheld, because its prefetch already stops its queue. The exception is when
+        // deliveries to earlier consumers fill part of the window, so that it has to wait.
         let is_contended = self.consumers.tags().len() > 1 || self.window.has_waiting();
         if !is_contended || !self.window.start_withholding(Instant::now()) {
             return false;
@@ -126,7 +127,8 @@ impl Consuming {
         let consumer = &mut self.consumers[number];
         consumer.withholding = None;
 
-        // Copies of the deliveries that the queue took back may still arrive, and must not reach the client.
+        // Skip the ids of the deliveries that the queue took back. Copies of them may still arrive, and must not reach
+        // the client.
         if let QueueReply::Credited(state) = reply {
             consumer.next_msg_id = consumer.next_msg_id.max(state.next_msg_id);
         }

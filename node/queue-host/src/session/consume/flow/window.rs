@@ -87,7 +87,7 @@ impl SharedWindow {
         self.waiting.pop_front()
     }
 
-    /// `unsettled` counts the deliveries of the consumers that share the window.
+    /// Checks that the window counts at least the `unsettled` deliveries of the consumers that share it.
     pub fn check_invariants(&self, unsettled: usize) {
         assert!(self.held >= unsettled, "the shared window misses a delivery, and would exceed its limit");
     }
