@@ -117,8 +117,11 @@ pub const WARREN_0_5: &str = "warren_0.5.0";
 /// Stored formats and peer messages that Warren 0.5 cannot read.
 pub const WARREN_0_6: &str = "warren_0.6.0";
 
+/// Stored formats and peer messages that Warren 0.6 cannot read.
+pub const WARREN_0_7: &str = "warren_0.7.0";
+
 /// Warren's own flags, one for each minor version, oldest first. Each depends on the one before it.
-const RELEASES: [&str; 6] = ["warren_0.1.0", WARREN_0_2, WARREN_0_3, WARREN_0_4, WARREN_0_5, WARREN_0_6];
+const RELEASES: [&str; 7] = ["warren_0.1.0", WARREN_0_2, WARREN_0_3, WARREN_0_4, WARREN_0_5, WARREN_0_6, WARREN_0_7];
 
 /// All flags and deprecated features of the core.
 pub fn core() -> Vec<Entry> {

@@ -125,6 +125,7 @@ struct Known {
     warren_0_4: Option<FlagId>,
     warren_0_5: Option<FlagId>,
     warren_0_6: Option<FlagId>,
+    warren_0_7: Option<FlagId>,
     transient: Option<FlagId>,
     global_qos: Option<FlagId>,
     master_locator: Option<FlagId>,
@@ -218,6 +219,7 @@ impl FeatureFlags {
                 warren_0_4: registry.id(catalogue::WARREN_0_4),
                 warren_0_5: registry.id(catalogue::WARREN_0_5),
                 warren_0_6: registry.id(catalogue::WARREN_0_6),
+                warren_0_7: registry.id(catalogue::WARREN_0_7),
                 transient: registry.id(Feature::TransientNonexclQueues.name()),
                 global_qos: registry.id(Feature::GlobalQos.name()),
                 master_locator: registry.id(Feature::QueueMasterLocator.name()),
@@ -488,6 +490,11 @@ impl FeatureFlags {
     /// Whether every node reads the formats and peer messages of Warren 0.6. One atomic load.
     pub fn has_warren_0_6(&self) -> bool {
         self.known.warren_0_6.is_some_and(|id| self.member.states().is_on(id))
+    }
+
+    /// Whether every node reads the formats and peer messages of Warren 0.7. The check is one atomic load.
+    pub fn has_warren_0_7(&self) -> bool {
+        self.known.warren_0_7.is_some_and(|id| self.member.states().is_on(id))
     }
 
     fn message(&self, name: &str) -> String {
