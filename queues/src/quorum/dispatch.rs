@@ -26,7 +26,7 @@ impl Queue {
                 return;
             };
             if let Some(mirror) = &self.mirror {
-                mirror.mark(meta, &mut message);
+                mirror.mark(meta, &consumer.meta.args, &mut message);
             }
 
             *budget -= 1;

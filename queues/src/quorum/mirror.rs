@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use warren_proto::ids::{MachineVersion, Reference, SessionRef};
+use warren_proto::table::TableRef;
 
 use super::command::{Attach, Enqueue, Mode};
 use super::config::{Config, DeadLetter, DeadLetterStrategy, Overflow};
@@ -11,13 +12,20 @@ use super::effects::{DeadReason, Effects};
 use super::handling::Handling;
 use super::messages::{Message, Pending, When};
 use super::state::{Meta, Queue};
-use super::version::{MV4, MV5, MV6};
+use super::version::{MV4, MV5, MV6, MV8};
 use super::{Reply, codec};
 use crate::classic::{self, Rejections};
 use crate::consumer::ConsumerKey;
 use crate::enqueuer::Origin;
 use crate::retention;
 use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_session, put_varint};
+
+/// The argument by which a consumer of a mirrored queue asks that only messages which a consumer has held are marked as
+/// redelivered. Its value does not matter.
+///
+/// Every assignment to a consumer is in the log, so a new leader knows those messages exactly. It marks the rest of the
+/// backlog only to behave like RabbitMQ. MQTT cannot afford that, because it drops marked messages at QoS 0.
+pub const EXACT_MARKS_ARGUMENT: &str = "x-warren-exact-marks";
 
 /// Makes a queue behave as a classic one:
 ///
@@ -367,9 +375,12 @@ impl Mirror {
         if meta.term > known_term { Some(Promotion { term: meta.term, at: meta.reference }) } else { self.promotion }
     }
 
-    /// Marks a message that is about to be delivered, if it was published under an earlier leader.
-    pub fn mark(&self, meta: &Meta, message: &mut Message) {
-        if self.rules.is_some() && self.promotion_at(meta).is_some_and(|promotion| message.reference < promotion.at) {
+    /// Marks a message that is about to be delivered, if it was published under an earlier leader. `arguments` are
+    /// those of the consumer, which may opt out with [`EXACT_MARKS_ARGUMENT`].
+    pub fn mark(&self, meta: &Meta, arguments: &[u8], message: &mut Message) {
+        let is_inherited = self.promotion_at(meta).is_some_and(|promotion| message.reference < promotion.at);
+        let wants_exact_marks = || meta.version >= MV8 && TableRef::new(arguments).get(EXACT_MARKS_ARGUMENT).is_some();
+        if self.rules.is_some() && is_inherited && !wants_exact_marks() {
             message.acquired_count = message.acquired_count.max(1);
         }
     }

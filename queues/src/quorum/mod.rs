@@ -13,6 +13,7 @@
 //! | [`MV5`] | Dead letters of either strategy, and forwarded messages, wait in the [outbox](crate::outbox), which outlasts a change of the configuration and the queue's deletion. A [`Stamped`] publish is taken once. A mirrored classic queue deduplicates. A message can be [put](crate::Put). When it becomes a quorum queue, its backlog is served first, and earlier failures do not count for the delivery limit. A message expires while its group blocks it. The queue knows its [last move](Queue::last_move). The queue counts its [drops](crate::Drops). |
 //! | [`MV6`] | [`Options`] let groups take turns without an order, limit the rate of deliveries, and dead-letter the publishes that a full queue refuses. A publish with a [`Schedule`] replaces or cancels a delayed message. A mirrored queue can [withhold](Mirroring::Withhold) deliveries. |
 //! | [`MV7`] | A fair queue that exceeds its limit in bytes drops from the group with the most bytes. A [retried](crate::Put::Retried) publish that is refused is not dead-lettered. |
+//! | [`MV8`] | After a change of leader, a mirrored queue does not mark its backlog as redelivered for a consumer with the [`EXACT_MARKS_ARGUMENT`]. |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 
@@ -65,13 +66,13 @@ pub use handling::{Deduplication, Features, Handling, Key, Operation};
 pub use largest_groups::GroupSize;
 pub(crate) use messages::Keys;
 pub use messages::{Annotations, Block};
-pub use mirror::{ClassicRules, Custody, Mirroring};
+pub use mirror::{ClassicRules, Custody, EXACT_MARKS_ARGUMENT, Mirroring};
 pub use moved::{MOVER_ARGUMENT, MovedMessages};
 pub use options::{DeliveryRate, Options, Schedule, Scheduled, Via};
 pub use outbox::Stamped;
 pub use overview::{ConsumerInfo, ConsumerStatus, GateCounts, Overview};
 pub use state::{Meta, Queue};
-pub use version::{LATEST, MV1, MV2, MV3, MV4, MV5, MV6, MV7, SUPPORTED};
+pub use version::{LATEST, MV1, MV2, MV3, MV4, MV5, MV6, MV7, MV8, SUPPORTED};
 
 /// The reply to a command of a quorum queue.
 pub type Reply = crate::reply::Reply<Delivered>;

@@ -119,7 +119,7 @@ impl Queue {
             return Reply::Empty;
         };
         if let Some(mirror) = &self.mirror {
-            mirror.mark(meta, &mut message);
+            mirror.mark(meta, &[], &mut message);
         }
 
         let key = self.key_at(meta.reference);

@@ -18,7 +18,9 @@ pub const MV5: MachineVersion = MachineVersion(5);
 pub const MV6: MachineVersion = MachineVersion(6);
 /// The seventh version.
 pub const MV7: MachineVersion = MachineVersion(7);
+/// The eighth version.
+pub const MV8: MachineVersion = MachineVersion(8);
 /// The version that a new group starts at if all its members support it.
-pub const LATEST: MachineVersion = MV7;
+pub const LATEST: MachineVersion = MV8;
 /// What this binary can apply.
-pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV7;
+pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV8;

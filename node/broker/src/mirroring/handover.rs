@@ -17,10 +17,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 use warren_env::time::Instant;
 use warren_metastore::records::{Conversion, Handover, Member, Queue, Stored};
-use warren_proto::ids::{GroupId, Incarnation, MemberUid};
+use warren_proto::ids::{GroupId, Incarnation, MachineVersion, MemberUid};
 use warren_queue_host::queue::group::HandoverStep;
 use warren_queue_host::reservations::Reservation;
-use warren_queues::quorum::{MV4, MV5};
+use warren_queues::quorum::{MV4, MV5, MV8};
 
 use super::StepError;
 use super::copy::{Copier, blocking, sync_store};
@@ -64,10 +64,7 @@ impl Replicas {
             let uid = MemberUid(warren_env::random::id());
             let node_incarnation = Incarnation(self.incarnation);
             queue.members = vec![Member { uid, node: self.me, node_incarnation, joined: false }];
-            // Version 4 keeps no receipts, so the queue would enqueue a message twice if an outbox sent it again.
-            let has_receipts = self.router.flags.has_warren_0_4()
-                && self.metadata.nodes().iter().all(|node| self.knows_version(node.id, MV5));
-            queue.machine_version = if has_receipts { MV5.0 } else { MV4.0 };
+            queue.machine_version = self.first_machine_version().0;
         }
         self.metadata.write(queue.update(stored.mod_revision)).await?;
 
@@ -88,6 +85,22 @@ impl Replicas {
         let _memory = in_log.map(|_| memory);
         self.conclude_handover(queue.group, in_log).await?;
         if outcome? == (direction == Handover::ToLog) { Ok(()) } else { Err(StepError::Stopped) }
+    }
+
+    /// The machine version at which the group of a converted queue starts. The group raises its version later, but a
+    /// move does not wait for that.
+    fn first_machine_version(&self) -> MachineVersion {
+        let flags = &self.router.flags;
+        let is_known = |version| self.metadata.nodes().iter().all(|node| self.knows_version(node.id, version));
+        if flags.has_warren_0_7() && is_known(MV8) {
+            // Below version 8, the move's change of leader would make MQTT subscribers drop their QoS 0 backlog.
+            MV8
+        } else if flags.has_warren_0_4() && is_known(MV5) {
+            // Version 4 keeps no receipts, so the queue would enqueue a message twice if an outbox sent it again.
+            MV5
+        } else {
+            MV4
+        }
     }
 
     pub(super) fn check_wanted(&self, group: GroupId, direction: Handover) -> Result<(), StepError> {

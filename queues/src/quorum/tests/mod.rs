@@ -36,6 +36,7 @@ mod standby;
 mod version_3;
 mod version_4;
 mod version_6;
+mod version_8;
 mod withholding;
 
 use bytes::Bytes;
@@ -54,6 +55,7 @@ pub(super) struct Member {
     pub queue: Queue,
     pub version: MachineVersion,
     pub index: u64,
+    pub term: u64,
     pub ts_ms: u64,
     /// Effects of the last command.
     pub fx: Effects,
@@ -65,7 +67,7 @@ impl Member {
     }
 
     pub fn with(version: MachineVersion, config: Config) -> Self {
-        Member { queue: Queue::new(config), version, index: 1, ts_ms: 1_000_000, fx: Effects::new() }
+        Member { queue: Queue::new(config), version, index: 1, term: 1, ts_ms: 1_000_000, fx: Effects::new() }
     }
 
     pub fn apply(&mut self, command: Command) -> Reply {
@@ -80,7 +82,7 @@ impl Member {
     }
 
     pub fn meta(&self) -> Meta {
-        Meta { reference: Reference::new(self.index, 0), term: 1, ts_ms: self.ts_ms, version: self.version }
+        Meta { reference: Reference::new(self.index, 0), term: self.term, ts_ms: self.ts_ms, version: self.version }
     }
 
     pub fn publish(&mut self, count: usize) {

@@ -19,7 +19,7 @@ fn mirror(m: &mut Member, operation: Mirroring) -> Reply {
     reply
 }
 
-fn mirrored(version: MachineVersion, config: Config) -> Member {
+pub(super) fn mirrored(version: MachineVersion, config: Config) -> Member {
     let mut m = Member::with(version, config);
     mirror(&mut m, Mirroring::SetRules(Some(ClassicRules::default())));
     m

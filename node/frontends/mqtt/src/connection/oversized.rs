@@ -44,8 +44,8 @@ fn largest_limit(consumers: &[ConsumerStats]) -> usize {
 
 impl Connection {
     /// The consumer arguments for a shared subscription.
-    pub(super) fn member_arguments(&self) -> Bytes {
-        FieldTable::new().with(LIMIT_ARGUMENT, self.encoder.max_packet_size as i64).to_bytes()
+    pub(super) fn member_arguments(&self) -> FieldTable {
+        FieldTable::new().with(LIMIT_ARGUMENT, self.encoder.max_packet_size as i64)
     }
 
     /// Keeps a delivery until the next tick.

@@ -14,6 +14,7 @@ use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::GroupId;
 use warren_proto::mqtt::Reason;
 use warren_proto::table::FieldTable;
+use warren_queues::quorum::EXACT_MARKS_ARGUMENT;
 
 use super::Connection;
 use crate::fault::Fault;
@@ -127,13 +128,14 @@ impl Connection {
     pub(super) async fn consume(&mut self, queue: &Arc<QueueTarget>) -> Result<(), BrokerError> {
         let own = self.session_queue(&queue.name);
         let only_qos0 = own.map_or(!queue.durable, |own| own == SessionQueue::Qos0);
+        let arguments = if own.is_some() { FieldTable::new() } else { self.member_arguments() };
         let spec = ConsumerSpec {
             tag: own.map_or_else(|| queue.name.to_string().into(), |own| Bytes::from(own.consumer_tag())),
             no_ack: false,
             exclusive: false,
             prefetch: if only_qos0 { QOS0_PREFETCH } else { self.window },
             priority: 0,
-            arguments: if own.is_some() { Bytes::new() } else { self.member_arguments() },
+            arguments: arguments.with(EXACT_MARKS_ARGUMENT, true).to_bytes(),
             user: self.caller.user.name.to_string(),
             timeout_ms: None,
         };
