@@ -14,7 +14,7 @@ const NAMES: &str = "
     local_checkpoint local_close local_connections local_facts local_groups local_login_sources local_member
     local_message_sizes local_peek local_purge_legacy_store local_queue_jobs local_reset_history local_reset_logins
     local_sees local_shovels local_stats metadata.announce metadata.applied metadata.legacy queues/deleters queues/order
-    queues/evicted queues/stopping recent-history/fetch recent-history/push streams/clients streams/endpoints streams/holes
+    queues/evicted queues/restarting queues/stopping recent-history/fetch recent-history/push streams/clients streams/endpoints streams/holes
     streams/read streams/status
     deduplication/evict standby/append standby/drains standby/outboxes standby/outflows standby/read queues/browse
     broker/quota local_history queues/repair

@@ -3,6 +3,7 @@
 //! The mode is a record in the metadata, which every node sees. A node in maintenance can still become a leader when no
 //! other member can, and hands that leadership over as soon as possible.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -57,6 +58,7 @@ pub struct Maintenance {
     pub(crate) queues: Host<GroupMachine>,
     pub(crate) drained: tokio::sync::Mutex<bool>,
     pub(crate) announced_stop: Mutex<Option<AnnouncedStop>>,
+    pub(crate) is_expected_back: AtomicBool,
 }
 
 impl Maintenance {
@@ -89,6 +91,16 @@ impl Maintenance {
         self.announced_stop.lock().filter(|stop| stop.renewed.elapsed() < ANNOUNCEMENT_LEASE).map(|stop| stop.since)
     }
 
+    /// Declares that this node's next orderly stop is a restart, so that its peers keep messages for its durable classic
+    /// queues until it is back. That needs `warren_0.7.0`. Ending maintenance mode withdraws the declaration.
+    pub fn expect_back(&self) {
+        self.is_expected_back.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_expected_back(&self) -> bool {
+        self.is_expected_back.load(Ordering::Relaxed)
+    }
+
     /// Running nodes other than this one that may take over what it leads.
     fn successors(&self) -> Vec<NodeId> {
         let nodes = self.metadata.nodes();
@@ -110,6 +122,7 @@ impl Maintenance {
     pub async fn end_maintenance(&self) -> Result<(), WriteError> {
         self.metadata.write(NodeMaintenance::delete(&self.config.name)).await?;
         self.set_abstains(false);
+        self.is_expected_back.store(false, Ordering::Relaxed);
         *self.announced_stop.lock() = None;
         Ok(())
     }

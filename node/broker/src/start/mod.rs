@@ -173,7 +173,7 @@ impl Broker {
             tracing::warn!("stopping during a feature flag change; the other nodes will resolve it");
         }
 
-        self.router.announce_stop(&self.transport).await;
+        self.router.announce_stop().await;
         self.sessions.close_all(&CloseReason::Shutdown);
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         while self.sessions.connection_count() > 0 && Instant::now() < deadline {
@@ -186,6 +186,11 @@ impl Broker {
         }
         self.router.history.hand_over().await;
         self.legacy.leave_legacy_store().await;
+
+        // The restart is announced last, because the peers hold their publishes back from then on.
+        if self.maintenance.is_expected_back() {
+            self.router.announce_restart().await;
+        }
         self.stop_hosts().await;
         self.transport.shutdown().await;
     }

@@ -152,6 +152,7 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
         locator: hosts.clone(),
         streams: Arc::clone(&hosts.streams),
         stopped: Default::default(),
+        restarts: Default::default(),
     });
     router.register_calls(&boot.calls);
     key_eviction::register_calls(hosts, &boot.calls);

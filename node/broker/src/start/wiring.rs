@@ -227,6 +227,7 @@ impl Shared {
             queues: self.hosts.quorum.clone(),
             drained: Default::default(),
             announced_stop: Default::default(),
+            is_expected_back: Default::default(),
         })
     }
 

@@ -14,9 +14,10 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{NodeId, SessionRef};
-use warren_raft::transport::{CallTarget, Transport};
+use warren_raft::transport::CallTarget;
 
 use super::protocol::{QueueReply, QueueRequest};
+use super::restarts::RESTARTING;
 use super::router::QueueRouter;
 use crate::error::{BrokerError, Missing};
 
@@ -49,14 +50,26 @@ impl QueueRouter {
             }
             reply_json(&(), &replies).await;
         });
+        calls.register(RESTARTING, Callers::Nodes, Arc::downgrade(self), |router, payload, replies| async move {
+            if let Ok(node) = serde_json::from_slice(&payload) {
+                router.prepare_for_restart(NodeId(node)).await;
+            }
+            reply_json(&(), &replies).await;
+        });
     }
 
     /// Tells the running peers that this node is shutting down cleanly.
     #[warren_env::boxed]
-    pub async fn announce_stop(&self, transport: &Transport) {
+    pub async fn announce_stop(&self) {
+        self.tell_peers(STOPPING, STOPPING_TIMEOUT).await;
+    }
+
+    /// Calls `method` with this node's id on all reachable peers, and waits up to `timeout` for their replies.
+    pub(super) async fn tell_peers(&self, method: &'static str, timeout: Duration) {
+        let transport = &self.queue_transport.transport;
         let nodes = self.metadata.nodes().into_iter().map(|node| node.id);
         let tell = |node| async move {
-            let call = transport.call(CallTarget::Node(node), STOPPING, self.me.0.to_string(), STOPPING_TIMEOUT);
+            let call = transport.call(CallTarget::Node(node), method, self.me.0.to_string(), timeout);
             if let Ok(mut replies) = call.await {
                 replies.next().await;
             }

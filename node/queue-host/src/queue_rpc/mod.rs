@@ -16,6 +16,7 @@ pub mod protocol;
 pub mod queue_transport;
 mod read_ahead;
 pub mod registry;
+pub mod restarts;
 pub mod router;
 pub(crate) mod sequencer;
 mod shared_frame;

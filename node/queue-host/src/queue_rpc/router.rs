@@ -16,6 +16,7 @@ use crate::queue_rpc::home::{StoppedPeers, home_is_down};
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
 use crate::queue_rpc::queue_transport::QueueTransport;
 use crate::queue_rpc::registry::Sessions;
+use crate::queue_rpc::restarts::{HomeStatus, Restarts};
 
 /// How long an operation waits for a queue that has no leader.
 pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -71,6 +72,8 @@ pub struct QueueRouter {
     pub history: Arc<crate::recent_history::RecentHistory>,
     /// Peers that have announced a clean shutdown.
     pub stopped: StoppedPeers,
+    /// The peers that are expected back from a planned restart.
+    pub restarts: Restarts,
 }
 
 impl QueueRouter {
@@ -121,16 +124,19 @@ impl QueueRouter {
         self.locator.home_is_lost(target)
     }
 
-    /// Whether a queue lacks its node or its majority only because of suspected nodes. That ends within `net_ticktime`.
+    /// Whether a queue lacks its node or its majority only because of nodes that are suspected or expected back from a
+    /// restart. Both conditions end within `net_ticktime`.
     pub fn is_paused(&self, target: &QueueTarget) -> bool {
         let transport = &self.queue_transport;
         if let Some(home) = target.sole_node() {
-            return transport.status(home) == PeerStatus::Suspected;
+            return transport.status(home) == PeerStatus::Suspected
+                || self.home_status(target) == HomeStatus::Restarting;
         }
         let members = target.members();
         let reachable = members.iter().filter(|member| transport.is_up(member.node)).count();
-        let not_gone = members.iter().filter(|member| !transport.is_gone(member.node)).count();
-        reachable <= members.len() / 2 && not_gone > members.len() / 2
+        let may_return = |node| self.is_expected_back(node) || !transport.is_gone(node);
+        reachable <= members.len() / 2
+            && members.iter().filter(|member| may_return(member.node)).count() > members.len() / 2
     }
 
     /// Whether a queue may refuse what is published to it, because it has a limit.

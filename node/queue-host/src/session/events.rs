@@ -127,11 +127,11 @@ impl Session {
 
         let due = self.driver.streams.select(|stream| {
             stream.poll_timeout().is_some_and(|at| at <= now)
-                || stream.is_home_lost() != self.driver.router.home_is_lost(stream.target())
+                || stream.home_status() != self.driver.router.home_status(stream.target())
         });
         for group in due {
             self.drive(group, now, |stream, router, events| {
-                stream.set_home_lost(router.home_is_lost(stream.target()), events);
+                stream.set_home_status(router.home_status(stream.target()), events);
                 stream.handle_timeout(now, router, events);
             });
         }

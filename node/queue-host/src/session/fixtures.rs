@@ -54,7 +54,13 @@ pub(super) fn message(bytes: usize) -> QueuedMessage {
 }
 
 pub(super) fn publish(confirm: u64) -> PendingPublish {
-    PendingPublish { confirm: Some(confirm), message: message(1), addressing: Addressing::Direct, charge: None }
+    PendingPublish {
+        confirm: Some(confirm),
+        message: message(1),
+        addressing: Addressing::Direct,
+        awaits_restart: false,
+        charge: None,
+    }
 }
 
 /// A consumer of [`GROUP`] with `unsettled` deliveries.

@@ -1,5 +1,6 @@
 //! Ends links, at the client's request or with an error.
 
+use warren_broker::HomeStatus;
 use warren_broker::access::{Permission, Resource};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::amqp10::{Attach, Decode, Detach, Value, condition};
@@ -92,7 +93,7 @@ impl Session {
                 // Fail the link if the queue's node is lost, unless the link is still attaching and may wait for the
                 // crashed node to return.
                 Origin::Queue(queue)
-                    if broker.router().home_is_lost(queue)
+                    if broker.router().home_status(queue) == HomeStatus::Lost
                         && !(link.unsent_attach.is_some()
                             && broker.router().waits_for_home(queue, link.created_at)) =>
                 {

@@ -206,6 +206,7 @@ impl Connection {
         session.count_as(protocol(connect.version), &login.vhost);
         if connect.version != Version::V5 {
             session.report_all_failures();
+            session.wait_for_restarts();
         }
 
         let short = |id| connect.properties.number(id).map(|number| number as u16);

@@ -94,6 +94,7 @@ impl Connection {
         listed.set_protocol_state(state.clone());
 
         let mut session = Session::open(broker.router(), sender);
+        session.wait_for_restarts();
         session.report_as(listed, 0);
         session.count_as(Protocol::Stomp, &vhost);
 

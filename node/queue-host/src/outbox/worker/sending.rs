@@ -16,6 +16,7 @@ use crate::outbox::link::BATCH;
 use crate::outbox::pipeline::MIN_BACKOFF;
 use crate::outbox::reader::CHUNK;
 use crate::outbox::source::Strategy;
+use crate::queue_rpc::restarts::HomeStatus;
 use crate::session::confirms::{Cause, Token};
 
 /// Unconfirmed envelopes for one target, unless another limit is configured. The quota and the session bound their
@@ -155,7 +156,8 @@ impl Worker {
 
     /// The longest pause before a refused envelope is sent again; `None` if it is dropped.
     fn max_backoff(&self, target: GroupId, cause: Cause) -> Option<Duration> {
-        let is_lost = || self.find_queue(target).is_some_and(|queue| self.cx.router.home_is_lost(&queue));
+        let is_lost =
+            || self.find_queue(target).is_some_and(|queue| self.cx.router.home_status(&queue) == HomeStatus::Lost);
         match (self.outbox.config.strategy, cause) {
             (Strategy::AtMostOnce, Cause::Full) => None,
             (Strategy::AtMostOnce, Cause::Unavailable) if is_lost() => None,

@@ -31,6 +31,12 @@ impl Session {
         self.driver.options.waits_for_leaders = true;
     }
 
+    /// Lets publishes that ask for a confirm wait for a planned restart of their queue's node, as those without a confirm
+    /// do. This is for protocols that can reject a publish only by closing the connection.
+    pub fn wait_for_restarts(&mut self) {
+        self.driver.options.waits_for_restarts = true;
+    }
+
     /// Makes the session resend the publishes that an unreplicated queue had not confirmed when it restarted, marked as
     /// redelivered. If they were rejected instead, later messages would overtake the caller's retry. Call this before
     /// the session uses a queue.

@@ -18,6 +18,7 @@ use crate::direct_reply::NO_QUEUE;
 use crate::error::BrokerError;
 use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, QueueItem, QueueReply, QueueRequest, ToQueue, ToSession};
 use crate::queue_rpc::registry::{EventReceiver, EventSender, SessionEvent, Sessions};
+use crate::queue_rpc::restarts::PublishPermit;
 use crate::queue_rpc::router::QueueRouter;
 
 impl ClusterView for QueueRouter {
@@ -40,6 +41,10 @@ impl ClusterView for QueueRouter {
     fn is_paused(&self, target: &QueueTarget) -> bool {
         QueueRouter::is_paused(self, target)
     }
+
+    fn publish_permit(&self, node: NodeId) -> Option<PublishPermit> {
+        QueueRouter::publish_permit(self, node)
+    }
 }
 
 /// How a session reacts to queues that are unavailable, restart or refuse publishes. A stream keeps the options with
@@ -49,6 +54,8 @@ pub(super) struct Options {
     pub waits_for_leaders: bool,
     /// See [`wait_for_crashed_nodes`](super::Session::wait_for_crashed_nodes).
     pub waits_for_homes: bool,
+    /// See [`wait_for_restarts`](super::Session::wait_for_restarts).
+    pub waits_for_restarts: bool,
     /// See [`resend_after_restarts`](super::Session::resend_after_restarts).
     pub in_doubt: InDoubt,
     /// See [`retry_refused`](super::Session::retry_refused).
@@ -97,6 +104,7 @@ impl Driver {
             options: Options {
                 waits_for_leaders: false,
                 waits_for_homes: false,
+                waits_for_restarts: false,
                 in_doubt: InDoubt::Refuse,
                 retries_refused: false,
             },
@@ -143,7 +151,7 @@ impl Driver {
             }
             legacy::prepare(&mut stream, &self.router.flags);
             // The events can be discarded, because an empty stream produces none.
-            stream.set_home_lost(self.router.home_is_lost(target), &mut Events::new());
+            stream.set_home_status(self.router.home_status(target), &mut Events::new());
             stream
         })
     }

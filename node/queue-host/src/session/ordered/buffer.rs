@@ -37,6 +37,8 @@ pub(in crate::session) struct PendingPublish {
     pub confirm: Option<u64>,
     pub message: QueuedMessage,
     pub addressing: Addressing,
+    /// Whether the publish waits for a planned restart of its queue's node. Otherwise its publisher gets a rejection.
+    pub awaits_restart: bool,
     /// Counts a large message against the intake.
     pub charge: Option<Arc<MessageCharge>>,
 }
@@ -195,6 +197,11 @@ impl SendBuffer {
 
     pub(super) fn has_publishes_in_flight(&self) -> bool {
         self.cursor > self.head
+    }
+
+    /// The publishes that were sent at least once and have no reply.
+    pub(super) fn unanswered(&self) -> impl ExactSizeIterator<Item = &PendingPublish> {
+        self.publishes.iter().take((self.high_water - self.head) as usize)
     }
 
     pub(super) fn has_in_flight(&self) -> bool {

@@ -111,5 +111,6 @@ impl OrderedStream {
             *held_from = self.buffer.end();
         }
         self.stop_timer_if_done();
+        self.release_permit();
     }
 }

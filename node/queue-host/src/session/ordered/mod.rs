@@ -40,6 +40,7 @@ use warren_proto::ids::{NodeId, Reference, SessionRef};
 use super::confirms::Cause;
 use crate::queue::put::is_put;
 use crate::queue_rpc::protocol::{Position, QueueRequest, Settlement, ToQueue};
+use crate::queue_rpc::restarts::{HomeStatus, PublishPermit};
 pub(super) use buffer::{BYTES_SOFT_LIMIT, PendingPublish, SendBuffer};
 use leader::Leader;
 use legacy::Pipelining;
@@ -60,6 +61,8 @@ pub(super) trait ClusterView {
     fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId>;
     /// Whether the queue is out of reach only because of nodes that are suspected, and may be back at any moment.
     fn is_paused(&self, target: &QueueTarget) -> bool;
+    /// Allows new publishes to an unreplicated queue on `node`, unless that node is about to restart.
+    fn publish_permit(&self, node: NodeId) -> Option<PublishPermit>;
 }
 
 /// What the session has to act on, before it calls the stream again.
@@ -95,6 +98,8 @@ enum State {
     Backoff { until: Instant },
     /// The queue's only node is gone. Publishes fail, and commands wait for its return.
     HomeLost,
+    /// Like `HomeLost`, but the node is expected back, so [some publishes](PendingPublish::awaits_restart) wait too.
+    HomeRestarting,
     /// The queue is deleted. This is final.
     Closed,
 }
@@ -117,6 +122,8 @@ pub(super) struct OrderedStream {
     /// The process that last received publishes of this sequence. Set only for a classic queue on another node.
     recipient: Option<Recipient>,
     in_doubt: InDoubt,
+    /// Held while an unreplicated queue on another node has not answered all publishes that it was sent.
+    permit: Option<PublishPermit>,
 }
 
 impl OrderedStream {
@@ -135,6 +142,7 @@ impl OrderedStream {
             recovery: Recovery::default(),
             recipient: None,
             in_doubt: InDoubt::Refuse,
+            permit: None,
         }
     }
 
@@ -154,7 +162,7 @@ impl OrderedStream {
 
     /// The memory of the publishes that wait because the queue cannot be reached or has refused them.
     pub fn memory_held(&self) -> usize {
-        if let State::Backoff { .. } = self.state { self.buffer.memory_unsent() } else { 0 }
+        if let State::Backoff { .. } | State::HomeRestarting = self.state { self.buffer.memory_unsent() } else { 0 }
     }
 
     /// Lets `scale` times the usual amount be in flight, for a queue that is far away, but no more than `max_bytes`.
@@ -169,7 +177,16 @@ impl OrderedStream {
 
     /// Whether the queue is unreplicated, and its node is gone.
     pub fn is_home_lost(&self) -> bool {
-        self.state == State::HomeLost
+        self.home_status() != HomeStatus::Present
+    }
+
+    /// The status of the queue's node, as it was last [set](Self::set_home_status).
+    pub fn home_status(&self) -> HomeStatus {
+        match self.state {
+            State::HomeLost => HomeStatus::Lost,
+            State::HomeRestarting => HomeStatus::Restarting,
+            State::Ready | State::InFlight { .. } | State::Backoff { .. } | State::Closed => HomeStatus::Present,
+        }
     }
 
     /// Whether the queue may know the session: it was sent something, or has replied or delivered.
@@ -182,12 +199,23 @@ impl OrderedStream {
     pub fn refusal(&self) -> Option<Cause> {
         match self.state {
             State::Closed => Some(Cause::Deleted),
-            State::HomeLost => Some(Cause::Unavailable),
+            State::HomeLost | State::HomeRestarting => Some(Cause::Unavailable),
             State::Ready | State::InFlight { .. } | State::Backoff { .. } => self.is_full().then_some(Cause::Full),
         }
     }
 
-    /// Appends a publish for which there is no [`refusal`](Self::refusal), or a [put](is_put) to a full queue.
+    /// The [`refusal`](Self::refusal) that applies to this particular publish.
+    #[inline]
+    pub fn refusal_of(&self, publish: &PendingPublish) -> Option<Cause> {
+        self.refusal().filter(|cause| match cause {
+            // A put is sent even to a full queue, which decides for each put whether the limit applies.
+            Cause::Full => !is_put(&publish.message.head),
+            Cause::Unavailable => !(publish.awaits_restart && self.state == State::HomeRestarting),
+            Cause::Deleted => true,
+        })
+    }
+
+    /// Appends a publish for which [`refusal_of`](Self::refusal_of) gives no cause.
     #[inline]
     pub fn publish(&mut self, publish: PendingPublish) {
         debug_assert!(!self.is_closed());
@@ -249,6 +277,12 @@ impl OrderedStream {
             self.hold(now);
             return None;
         }
+        let send_limit = self.send_limit().min(self.acquire_permit(cluster));
+        if !self.buffer.has_unsent(send_limit) {
+            self.hold(now);
+            return None;
+        }
+
         self.follow(leader, events);
         self.note_recipient(leader, cluster);
 
@@ -258,7 +292,7 @@ impl OrderedStream {
         let chained = self.buffer.has_in_flight();
         let position = Some(Position { session: self.session.id, number: self.last_request, chained });
 
-        let (from, items) = self.buffer.next_request(self.session, self.enqueuer, self.send_limit());
+        let (from, items) = self.buffer.next_request(self.session, self.enqueuer, send_limit);
         debug_assert!(!items.is_empty());
         self.on_transmit(&items, now);
         Some((leader, ToQueue { group: self.target.group, from, items, position }))

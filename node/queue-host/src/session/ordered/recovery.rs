@@ -12,6 +12,7 @@ use warren_proto::ids::NodeId;
 use super::buffer::FIRST_SEQ;
 use super::{ClusterView, Event, Events, Limit, OrderedStream, State};
 use crate::queue_rpc::protocol::QueueItem;
+use crate::queue_rpc::restarts::HomeStatus;
 use crate::session::confirms::Cause;
 
 /// Pause after a refusal, and between two attempts to find a leader.
@@ -95,7 +96,7 @@ impl OrderedStream {
             State::InFlight { check_at: at, .. } | State::Backoff { until: at } => {
                 Some(self.limit.probe_at().map_or(at, |probe_at| probe_at.min(at)))
             }
-            State::HomeLost | State::Closed => None,
+            State::HomeLost | State::HomeRestarting | State::Closed => None,
         }
     }
 
@@ -126,24 +127,31 @@ impl OrderedStream {
             return;
         }
 
-        self.set_home_lost(false, events);
+        self.set_home_status(HomeStatus::Present, events);
         self.probe_limit(now, events);
         self.reconnect(node, events);
     }
 
-    /// Says whether the only node of an unreplicated queue is gone.
-    pub fn set_home_lost(&mut self, is_lost: bool, events: &mut Events) {
-        match self.state {
-            State::HomeLost if !is_lost => {
-                self.state = State::Ready;
-                events.push(Event::Unblocked);
-            }
-            State::Ready | State::InFlight { .. } | State::Backoff { .. } if is_lost => {
-                self.give_up(events);
-                self.state = State::HomeLost;
-            }
-            _ => {}
+    /// Tells the stream whether the only node of its unreplicated queue is gone, and whether it is expected back.
+    pub fn set_home_status(&mut self, status: HomeStatus, events: &mut Events) {
+        if self.is_closed() || status == self.home_status() {
+            return;
         }
+
+        self.state = match status {
+            HomeStatus::Present => {
+                events.push(Event::Unblocked);
+                State::Ready
+            }
+            HomeStatus::Restarting => {
+                self.await_restart(events);
+                State::HomeRestarting
+            }
+            HomeStatus::Lost => {
+                self.give_up(events);
+                State::HomeLost
+            }
+        };
     }
 
     /// The replies on their way will not arrive. Sends again at once if that is cheap, and otherwise soon.

@@ -76,6 +76,7 @@ impl OrderedStream {
             self.restart_timer(now);
         }
         self.stop_timer_if_done();
+        self.release_permit();
         Some(to)
     }
 

@@ -26,8 +26,8 @@ pub(in crate::session) enum InDoubt {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Recipient {
     node: NodeId,
-    /// See [`ClusterView::start_of`].
-    start: u64,
+    /// See [`ClusterView::start_of`]. It is `None` for the session's own node.
+    start: Option<u64>,
     /// Whether the queue was replicated at that time.
     was_replicated: bool,
 }
@@ -48,7 +48,7 @@ impl OrderedStream {
         // happened just after the check in `has_queue_restarted`.
         let was_replicated = self.target.is_replicated();
         if was_replicated || self.recipient.is_none_or(|last| last.node != node || last.was_replicated) {
-            self.recipient = cluster.start_of(node).map(|start| Recipient { node, start, was_replicated });
+            self.recipient = Some(Recipient { node, start: cluster.start_of(node), was_replicated });
         }
     }
 
@@ -56,8 +56,54 @@ impl OrderedStream {
     /// that has stayed replicated, whose log keeps those numbers.
     pub(super) fn has_queue_restarted(&self, cluster: &dyn ClusterView) -> bool {
         let Some(Recipient { node, start, was_replicated }) = self.recipient else { return false };
-        let is_in_log = was_replicated && self.target.is_replicated();
-        self.buffer.publishes() > 0 && !is_in_log && cluster.start_of(node).is_some_and(|current| current != start)
+        if self.buffer.publishes() == 0 || (was_replicated && self.target.is_replicated()) {
+            return false;
+        }
+
+        // A queue that has moved while the stream was idle may have restarted on its new node unnoticed. With no publish in
+        // doubt, a new sequence is always safe.
+        let has_moved = self.buffer.unanswered().len() == 0 && self.target.sole_node().is_some_and(|home| home != node);
+        has_moved || start.is_some_and(|start| cluster.start_of(node).is_some_and(|current| current != start))
+    }
+
+    /// Takes a permit if the next request needs one, and returns the index of the first publish that must not be sent.
+    /// A node that is about to restart gets only resends, which it recognises and answers.
+    pub(super) fn acquire_permit(&mut self, cluster: &dyn ClusterView) -> u64 {
+        if self.target.kind != QueueKind::Classic || !self.buffer.has_unsent_publishes() {
+            return u64::MAX;
+        }
+        let Some(home) = self.target.sole_node().filter(|home| *home != self.session.node) else { return u64::MAX };
+        let Some(permit) = cluster.publish_permit(home) else { return self.buffer.high_water() };
+        self.permit = Some(permit);
+        u64::MAX
+    }
+
+    pub(super) fn release_permit(&mut self) {
+        if self.buffer.unanswered().len() == 0 {
+            self.permit = None;
+        }
+    }
+
+    /// Refuses the publishes that do not wait for a planned restart of the queue's node, and keeps the others in order.
+    pub(super) fn await_restart(&mut self, events: &mut Events) {
+        self.rewind(events);
+        self.permit = None;
+        let refused = |confirm| Event::Refused { confirm, cause: Cause::Unavailable };
+
+        // Publishes are unanswered only if the handshake has timed out. A sequence cannot have holes, so if one of them has
+        // to be refused now, all of them are.
+        if self.buffer.unanswered().any(|publish| !publish.awaits_restart) {
+            self.buffer.remove_below(self.buffer.high_water(), |confirm| events.push(refused(confirm)));
+            events.push(Event::SequenceBroken);
+        }
+
+        for publish in self.buffer.truncate(self.buffer.high_water()) {
+            if publish.awaits_restart {
+                self.buffer.push(publish);
+            } else {
+                events.push(refused(publish.confirm));
+            }
+        }
     }
 
     /// Ends a sequence that the queue has forgotten. The publishes below the index `in_doubt_below` are in doubt.
@@ -71,6 +117,7 @@ impl OrderedStream {
             }
             InDoubt::Resend => self.buffer.mark_in_doubt(in_doubt_below),
         }
+        self.release_permit();
         events.push(Event::SequenceBroken);
     }
 }

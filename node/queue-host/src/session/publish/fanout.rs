@@ -14,6 +14,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 
 use super::Publishing;
+use crate::queue_rpc::restarts::HomeStatus;
 use crate::session::driver::Driver;
 use crate::session::driver::transmit::MAX_PENDING;
 use crate::session::ordered::{BYTES_SOFT_LIMIT, PendingPublish};
@@ -187,8 +188,10 @@ impl Publishing {
 
             // Without room, only queues with nothing pending get a few messages, so that they pass the stalled ones.
             let limit = match stream {
-                // Hand over all publishes if the stream refuses them, because they then take no room.
-                Some(stream) if stream.refusal().is_some() => usize::MAX,
+                // Refused publishes take no room.
+                Some(stream) if stream.refusal().is_some() && stream.home_status() != HomeStatus::Restarting => {
+                    usize::MAX
+                }
                 _ if has_room => {
                     backlog.served_at = now;
                     BATCH

@@ -181,7 +181,9 @@ impl Publishing {
         }
 
         let charge = driver.router.sessions().budget().intake.charge(&targets[0].vhost, message.len());
-        self.enqueue_at_all(driver, targets, PendingPublish { confirm, message, addressing, charge });
+        let awaits_restart =
+            driver.options.waits_for_restarts || token.is_none_or(|token| token & confirms::UNREPORTED != 0);
+        self.enqueue_at_all(driver, targets, PendingPublish { confirm, message, addressing, awaits_restart, charge });
     }
 
     /// Hands a message to those of `targets` that are no mailboxes.
@@ -204,8 +206,7 @@ impl Publishing {
     /// Appends a publish to one queue's stream, unless the stream refuses publishes.
     fn enqueue_at(&mut self, driver: &mut Driver, target: &Arc<QueueTarget>, publish: PendingPublish) {
         let stream = driver.stream_to(target);
-        // A put is sent even to a full queue, which decides for each put whether the limit applies.
-        match stream.refusal().filter(|cause| *cause != Cause::Full || !is_put(&publish.message.head)) {
+        match stream.refusal_of(&publish) {
             None => {
                 stream.publish(publish);
                 driver.note_gathered();

@@ -24,6 +24,7 @@ struct View {
     leader: Option<NodeId>,
     suspected: Option<NodeId>,
     restarts: u64,
+    is_about_to_restart: bool,
 }
 
 impl ClusterView for View {
@@ -46,6 +47,10 @@ impl ClusterView for View {
     fn is_paused(&self, _: &QueueTarget) -> bool {
         self.suspected.is_some()
     }
+
+    fn publish_permit(&self, _: NodeId) -> Option<PublishPermit> {
+        (!self.is_about_to_restart).then(PublishPermit::default)
+    }
 }
 
 struct Client {
@@ -53,6 +58,7 @@ struct Client {
     view: View,
     now: Instant,
     published: u64,
+    awaits_restart: bool,
     requests: Vec<(NodeId, ToQueue)>,
     /// The outcome of each publish that has one. They come in order.
     outcomes: Vec<Result<(), Cause>>,
@@ -62,9 +68,10 @@ impl Client {
     fn new(kind: QueueKind, limit: Limit) -> Self {
         Client {
             stream: OrderedStream::new(target(kind, GROUP), SESSION, limit),
-            view: View { leader: Some(A), suspected: None, restarts: 0 },
+            view: View { leader: Some(A), suspected: None, restarts: 0, is_about_to_restart: false },
             now: Instant::now(),
             published: 0,
+            awaits_restart: false,
             requests: Vec::new(),
             outcomes: Vec::new(),
         }
@@ -78,7 +85,13 @@ impl Client {
         let message = QueuedMessage { body: vec![0; bytes].into(), ..QueuedMessage::default() };
         let confirm = Some(self.published);
         self.published += 1;
-        self.stream.publish(PendingPublish { confirm, message, addressing: Addressing::Direct, charge: None });
+        self.stream.publish(PendingPublish {
+            confirm,
+            message,
+            addressing: Addressing::Direct,
+            awaits_restart: self.awaits_restart,
+            charge: None,
+        });
     }
 
     /// Publishes small messages and flushes.

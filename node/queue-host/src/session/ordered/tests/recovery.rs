@@ -132,7 +132,7 @@ fn publishes_for_a_node_that_is_gone_fail_and_commands_wait_for_it() {
     c.send(1);
     c.ack(0);
     c.view.suspected = Some(A);
-    c.drive(|stream, _, _, events| stream.set_home_lost(true, events));
+    c.drive(|stream, _, _, events| stream.set_home_status(HomeStatus::Lost, events));
     assert_eq!(c.outcomes, [Err(Cause::Unavailable)]);
     assert_eq!(c.stream.refusal(), Some(Cause::Unavailable));
 

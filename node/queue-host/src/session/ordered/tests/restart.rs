@@ -85,3 +85,45 @@ fn a_queue_that_reports_an_unknown_enqueuer_gets_only_what_it_cannot_have_taken(
         assert_eq!(c.outcomes[1..], vec![REFUSED; refused]);
     }
 }
+
+/// The node announces its restart while a publish is in flight, and stops once it has answered that publish. Of two later
+/// publishes, only the second waits for restarts.
+fn stopped_as_planned() -> Client {
+    let mut c = classic(0);
+    c.send(1);
+    c.view.is_about_to_restart = true;
+    c.send(1);
+    c.awaits_restart = true;
+    c.send(1);
+    assert!(c.stream.permit.is_some());
+
+    c.enqueued(1, 1, EnqueueOutcome::Enqueued);
+    c.wait(RESEND_AFTER);
+    assert!(c.stream.permit.is_none());
+    assert_eq!(c.sent(), "A: publish 1");
+
+    c.view.suspected = Some(A);
+    c.drive(|stream, _, _, events| stream.set_home_status(HomeStatus::Restarting, events));
+    assert_eq!(c.outcomes, [Ok(()), REFUSED]);
+    c
+}
+
+#[test]
+fn a_publish_that_waits_for_a_planned_restart_is_sent_once() {
+    let mut c = stopped_as_planned();
+    c.view.is_about_to_restart = false;
+    c.view.restarts += 1;
+    c.resume();
+    c.wait(TICK);
+    assert_eq!(c.sent(), "A: publish 1");
+    c.enqueued(1, 1, EnqueueOutcome::Enqueued);
+    assert_eq!(c.outcomes[2..], [Ok(())]);
+}
+
+#[test]
+fn a_publish_stops_waiting_for_a_node_that_is_overdue() {
+    let mut c = stopped_as_planned();
+    assert!(c.stream.memory_held() > 0);
+    c.drive(|stream, _, _, events| stream.set_home_status(HomeStatus::Lost, events));
+    assert_eq!(c.outcomes[2..], [REFUSED]);
+}
