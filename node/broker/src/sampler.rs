@@ -41,8 +41,8 @@ pub(crate) async fn run(broker: Weak<Broker>) {
         tokio::time::sleep(Duration::from_secs(next_s) - now).await;
 
         let Some(broker) = broker.upgrade() else { return };
-        // Prune the drop counters of deleted queues first, because drops are counted even while statistics are off.
-        broker.dead_letters().queue_drops().retain(|group| broker.metadata().queue_of_group(group).is_some());
+        // Drops are counted even while statistics are off.
+        broker.sessions().queue_drops().retain(|group| broker.metadata().queue_of_group(group).is_some());
         if !broker.stats().is_enabled() {
             continue;
         }

@@ -85,7 +85,6 @@ pub struct DeadLetters {
     quorum_counts: Counts,
     pub(crate) confirmed: AtomicU64,
     drops: Drops,
-    queue_drops: QueueDrops,
     phase: watch::Sender<Phase>,
     pub(crate) readers: Semaphore,
     pub(crate) workers: Registry,
@@ -103,7 +102,6 @@ impl DeadLetters {
             quorum_counts: Counts::default(),
             confirmed: AtomicU64::new(0),
             drops: Drops::default(),
-            queue_drops: QueueDrops::default(),
             phase: watch::Sender::new(Phase::Booting),
             readers: Semaphore::new(READERS),
             workers: Registry::default(),
@@ -184,20 +182,23 @@ impl DeadLetters {
         &self.drops
     }
 
-    /// What each queue dropped.
-    pub fn queue_drops(&self) -> &QueueDrops {
-        &self.queue_drops
+    fn count_for_queue(&self, group: GroupId, reason: &'static str, count: u64) {
+        if count > 0
+            && let Some(router) = self.router()
+        {
+            router.sessions().queue_drops().add(group, reason, count);
+        }
     }
 
     /// Counts messages that died in a queue without a dead-letter exchange.
     pub(crate) fn discarded(&self, group: GroupId, kind: QueueKind, reason: DeadReason, count: u64) {
         self.count(kind, reason, Treatment::Disabled, count);
-        self.queue_drops.add(group, reason.name(), count);
+        self.count_for_queue(group, reason.name(), count);
     }
 
     /// Counts and logs dropped dead letters of the group's queue. Only the caller knows the `name` of a deleted one.
     pub(crate) fn dropped(&self, group: GroupId, name: Option<&SourceName>, cause: DropCause, count: u64) {
-        self.queue_drops.add(group, cause.name(), count);
+        self.count_for_queue(group, cause.name(), count);
         if count > 0
             && let Some(cause) = self.drops.add(cause, count)
         {

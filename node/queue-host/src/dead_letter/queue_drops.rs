@@ -24,12 +24,13 @@ impl DropCount {
     }
 }
 
-/// What queues dropped while this node led them. A reason is the name of a `DeadReason` or of a `DropCause`.
+/// The messages that this node has dropped from each queue, or on their way to it. Listings show the reasons by name.
 #[derive(Default)]
 pub struct QueueDrops(Mutex<FxHashMap<GroupId, BTreeMap<&'static str, DropCount>>>);
 
 impl QueueDrops {
-    pub(crate) fn add(&self, queue: GroupId, reason: &'static str, messages: u64) {
+    /// Counts dropped messages for a queue.
+    pub fn add(&self, queue: GroupId, reason: &'static str, messages: u64) {
         if messages > 0 {
             self.0.lock().entry(queue).or_default().entry(reason).or_default().add(messages);
         }

@@ -675,7 +675,11 @@ struct Drops {
 impl Drops {
     fn count(&self, message: &peer::BrokerMessage) {
         if let Some(peer::broker_message::Kind::Mail(mail)) = &message.kind {
-            self.mailboxes.count_dropped(mail.groups.len() * MailBatch(mail.batch.clone()).iter().count());
+            let messages = MailBatch(mail.batch.clone()).iter().count();
+            self.mailboxes.count_dropped(mail.groups.len() * messages);
+            for group in &mail.groups {
+                self.sessions.queue_drops().add(GroupId(*group), "unavailable", messages as u64);
+            }
         } else {
             self.sessions.count_dropped_reply();
         }

@@ -7,15 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::oneshot;
-use warren_proto::ids::{NodeId, SessionRef};
+use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 
 use super::inbox;
 use super::pacing::Pacing;
 use crate::admission::TenantWindows;
 use crate::budget::{self, Budget};
+use crate::dead_letter::QueueDrops;
 use crate::direct_reply::NO_QUEUE;
 use crate::queue_rpc::protocol::{QueueEvent, ToSession};
+use crate::session::confirms::Cause;
 
 pub use super::inbox::{CloseReason, EventReceiver, EventSender, SessionEvent};
 
@@ -34,6 +36,7 @@ pub struct Sessions {
     next_call: AtomicU64,
     dropped_replies: AtomicU64,
     dropped_publishes: AtomicU64,
+    queue_drops: QueueDrops,
     shards: [Mutex<FxHashMap<u64, EventSender>>; SHARDS],
     connections: Mutex<HashMap<u64, EventSender>>,
     calls: Mutex<FxHashMap<u64, oneshot::Sender<ToSession>>>,
@@ -52,6 +55,7 @@ impl Sessions {
             next_call: AtomicU64::new(CALL),
             dropped_replies: AtomicU64::new(0),
             dropped_publishes: AtomicU64::new(0),
+            queue_drops: QueueDrops::default(),
             shards: std::array::from_fn(|_| Mutex::default()),
             connections: Mutex::default(),
             calls: Mutex::default(),
@@ -81,6 +85,21 @@ impl Sessions {
     /// Counts publishes that are lost without their publishers being told.
     pub fn count_dropped_publishes(&self, count: u64) {
         self.dropped_publishes.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// Like [`Self::count_dropped_publishes`], and also counts the publishes for the queue that did not get them.
+    pub fn count_dropped_for(&self, queue: GroupId, cause: Cause, count: u64) {
+        self.count_dropped_publishes(count);
+        match cause {
+            Cause::Full => self.queue_drops.add(queue, "full", count),
+            Cause::Unavailable => self.queue_drops.add(queue, "unavailable", count),
+            Cause::Deleted => {}
+        }
+    }
+
+    /// The messages that this node has dropped, by queue and reason.
+    pub fn queue_drops(&self) -> &QueueDrops {
+        &self.queue_drops
     }
 
     /// Direct replies dropped so far: their requester or its node was gone, or too many waited for it.

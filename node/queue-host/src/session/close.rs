@@ -94,8 +94,7 @@ impl Session {
             self.flush();
         }
 
-        let dropped = self.publishing.pending_copies(&self.driver.streams);
-        self.driver.router.sessions().count_dropped_publishes(dropped as u64);
+        self.publishing.count_abandoned(&self.driver);
         drop(self);
         linger.release_caller();
     }

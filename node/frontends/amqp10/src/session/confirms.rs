@@ -65,6 +65,10 @@ impl Session {
         let channel = self.channel;
         let resolved = self.queues.take_confirms().unwrap_or_default();
         for failures in resolved.failures.chunk_by(|a, b| (a.group, a.cause) == (b.group, b.cause)) {
+            // The sender of a pre-settled message gets no outcome, so only the counters show the loss.
+            let presettled = failures.iter().filter(|failure| failure.token & UNREPORTED != 0).count();
+            self.cx.broker.sessions().count_dropped_for(failures[0].group, failures[0].cause, presettled as u64);
+
             let fault = rejection(&self.cx, &failures[0]);
             let ids = failures.iter().filter_map(|failure| self.confirmed(failure.token));
             match fault {

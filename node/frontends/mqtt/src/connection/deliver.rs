@@ -149,6 +149,7 @@ impl Connection {
                     if let Some((_, queue)) = self.session.consumed().find(|(tag, _)| **tag == delivery.tag) {
                         self.mqtt.broker.dead_letters().count(queue.kind, DeadReason::Expired, Treatment::Disabled, 1);
                     }
+                    self.count_drop(delivery, DeadReason::Expired.name());
                     Settlement::Ack
                 }
                 Some(Err(Unsendable::TooLarge(size))) if own.is_none() => {
@@ -198,9 +199,10 @@ impl Connection {
 
         let (outcome, wanted) = assigned.unwrap_or_else(|| match (publish.qos, delivery) {
             (_, None) => (SendStatus::Done, true),
-            (Qos::Zero, Some(delivery)) => {
-                (SendStatus::Done, !delivery.redelivered || self.admit_repeat(source, prepared.template.attributes.qos))
-            }
+            (Qos::Zero, Some(delivery)) => (
+                SendStatus::Done,
+                !delivery.redelivered || self.admit_repeat(delivery, source, prepared.template.attributes.qos),
+            ),
             _ if self.is_window_full() => (SendStatus::Blocked, false),
             (_, Some(delivery)) => self.begin_delivery(&mut publish, &prepared, delivery),
         });
@@ -225,7 +227,7 @@ impl Connection {
 
     /// Whether to send a redelivered message with QoS 0. It may never have been sent, so it is dropped only if the QoS
     /// of its publisher rules out a duplicate (section 3.8.4).
-    fn admit_repeat(&self, source: Source, published: Qos) -> bool {
+    fn admit_repeat(&self, delivery: &Delivered, source: Source, published: Qos) -> bool {
         let admitted = match published {
             Qos::Zero => false,
             Qos::One => true,
@@ -234,8 +236,16 @@ impl Connection {
         };
         if !admitted {
             self.mqtt.broker.stats().totals::<MqttStats>().dropped_redeliveries.fetch_add(1, Relaxed);
+            self.count_drop(delivery, "qos0_redelivery");
         }
         admitted
+    }
+
+    /// Counts a delivery that is acknowledged without being sent as a drop of its queue.
+    fn count_drop(&self, delivery: &Delivered, reason: &'static str) {
+        if let Some((_, queue)) = self.session.consumed().find(|(tag, _)| **tag == delivery.tag) {
+            self.mqtt.broker.sessions().queue_drops().add(queue.group, reason, 1);
+        }
     }
 
     /// When a message expires, if the session has to keep a copy of it from its PUBLISH until its PUBREC.

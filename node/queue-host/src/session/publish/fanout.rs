@@ -98,7 +98,11 @@ impl FanoutBacklog {
 
     /// The number of message copies that have yet to be handed to queues.
     pub fn copies(&self) -> usize {
-        self.shares.values().flat_map(|share| &share.runs).map(ExactSizeIterator::len).sum()
+        self.copies_by_queue().map(|(_, copies)| copies).sum()
+    }
+
+    pub fn copies_by_queue(&self) -> impl Iterator<Item = (GroupId, usize)> {
+        self.shares.iter().map(|(group, share)| (*group, share.runs.iter().map(ExactSizeIterator::len).sum()))
     }
 
     /// Gives `take` up to `limit` of the oldest publishes for the queue whose turn it is, and passes the turn on.

@@ -232,7 +232,7 @@ impl Publishing {
     pub fn refuse(&mut self, driver: &Driver, confirm: Option<u64>, group: GroupId, cause: Cause) {
         match confirm {
             Some(number) => self.confirms.nack(number, group, cause),
-            None => driver.router.sessions().count_dropped_publishes(1),
+            None => driver.router.sessions().count_dropped_for(group, cause, 1),
         }
     }
 
@@ -290,6 +290,16 @@ impl Publishing {
         streams.load().publishes
             + self.backlog.as_ref().map_or(0, |backlog| backlog.copies())
             + self.stranded.as_ref().map_or(0, |stranded| stranded.len())
+    }
+
+    /// Counts all copies without a reply as dropped, when a closed session gives up on them.
+    pub fn count_abandoned(&self, driver: &Driver) {
+        let sessions = driver.router.sessions();
+        let in_streams = driver.streams.values().map(|stream| (stream.target().group, stream.pending().publishes()));
+        for (group, copies) in in_streams.chain(self.backlog.iter().flat_map(|backlog| backlog.copies_by_queue())) {
+            sessions.count_dropped_for(group, Cause::Unavailable, copies as u64);
+        }
+        sessions.count_dropped_publishes(self.stranded.as_ref().map_or(0, |stranded| stranded.len() as u64));
     }
 
     pub fn flush_mail(&mut self, driver: &Driver) {

@@ -32,7 +32,7 @@ pub fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Ve
         let reading = Reading { value: count.messages, changed_at, ..Reading::default() };
         Some(Row { key, readings: [(format!("{PREFIX}{reason}"), reading)].into(), ..Row::default() })
     };
-    broker.dead_letters().queue_drops().list().into_iter().chain(slow).filter_map(row).collect()
+    broker.sessions().queue_drops().list().into_iter().chain(slow).filter_map(row).collect()
 }
 
 /// The drops in a queue's merged row.
