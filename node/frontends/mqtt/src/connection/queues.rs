@@ -61,8 +61,8 @@ impl Connection {
     pub(super) fn plan_session_queue(&mut self, which: SessionQueue) -> Result<Queue, Fault> {
         let kind = match (which, self.expiry) {
             (SessionQueue::Qos0, 0) => QueueKind::MqttQos0,
-            (SessionQueue::Qos1, 1..) => self.mqtt.settings.durable_queue_type,
-            (SessionQueue::Qos0, 1..) | (SessionQueue::Qos1, 0) => QueueKind::Classic,
+            (SessionQueue::Qos1, 0) => QueueKind::Classic,
+            (SessionQueue::Qos0 | SessionQueue::Qos1, 1..) => self.mqtt.settings.durable_queue_type,
         };
         let queue = self.plan_queue(which.name(&self.client_id), kind, Lifetime::Session(self.expiry))?;
         if kind == QueueKind::MqttQos0 {

@@ -35,9 +35,10 @@ pub(in crate::session) struct Load {
 impl Load {
     fn of(stream: &OrderedStream) -> Self {
         let pending = stream.pending();
+        let holds_up_publisher = !stream.is_decoupled();
         Load {
-            blocked: pending.is_full().into(),
-            holding: (stream.memory_held() > 0).into(),
+            blocked: (holds_up_publisher && pending.is_full()).into(),
+            holding: (holds_up_publisher && stream.memory_held() > 0).into(),
             busy: (!pending.is_empty()).into(),
             rejecting: (stream.refusal().is_some() && !stream.is_closed()).into(),
             publishes: pending.publishes(),

@@ -64,7 +64,16 @@ impl Driver {
     pub fn is_blocked_at(&self, queue: GroupId) -> bool {
         let is_blocked =
             |stream: &OrderedStream| stream.pending().is_full() || (stream.memory_held() > 0 && !self.may_hold_more());
-        self.streams.get(&queue).is_some_and(is_blocked)
+        self.streams.get(&queue).is_some_and(|stream| !stream.is_decoupled() && is_blocked(stream))
+    }
+
+    /// Whether one more copy can wait for a [decoupled](OrderedStream::is_decoupled) queue without reaching any of the
+    /// limits at which a publisher has to wait.
+    pub fn has_room_for_decoupled(&mut self, queue: GroupId) -> bool {
+        self.streams.recount();
+        self.may_hold_more()
+            && self.streams.counted_publishes() < MAX_PENDING / 2
+            && self.streams.get(&queue).is_some_and(|stream| !stream.pending().is_full())
     }
 
     /// Whether the node has room for more publishes to queues that cannot be reached. If not, only the sessions that

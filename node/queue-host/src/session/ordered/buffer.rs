@@ -43,6 +43,16 @@ pub(in crate::session) struct PendingPublish {
     pub charge: Option<Arc<MessageCharge>>,
 }
 
+impl PendingPublish {
+    /// Lets this copy wait without its publisher, and returns the confirm that the publisher is owed now.
+    pub fn release_publisher(&mut self) -> Option<u64> {
+        // The copy counts against the budget for held publishes. In the intake it would hold up other large messages.
+        self.charge = None;
+        self.awaits_restart = true;
+        self.confirm.take()
+    }
+}
+
 /// Names an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OperationId {
@@ -360,6 +370,11 @@ impl SendBuffer {
     pub(super) fn possibly_taken_below(&self, first_refused: u64) -> u64 {
         let unanswered = self.head.saturating_add(first_refused.saturating_sub(self.head_seq()));
         unanswered.min(self.high_water).max(self.resent_below)
+    }
+
+    /// Calls [`PendingPublish::release_publisher`] for all publishes.
+    pub(super) fn release_publishers(&mut self) -> impl Iterator<Item = u64> {
+        self.publishes.iter_mut().filter_map(PendingPublish::release_publisher)
     }
 
     /// Marks the publishes below an index, so that they are resent with `may_repeat`.

@@ -24,6 +24,7 @@ mod commands;
 mod leader;
 mod legacy;
 mod limit;
+mod qos0;
 mod recovery;
 mod replies;
 mod restart;
@@ -37,6 +38,7 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{NodeId, Reference, SessionRef};
 
+use self::qos0::Coupling;
 use super::confirms::Cause;
 use crate::queue::put::is_put;
 use crate::queue_rpc::protocol::{Position, QueueRequest, Settlement, ToQueue};
@@ -124,12 +126,14 @@ pub(super) struct OrderedStream {
     in_doubt: InDoubt,
     /// Held while an unreplicated queue on another node has not answered all publishes that it was sent.
     permit: Option<PublishPermit>,
+    coupling: Coupling,
 }
 
 impl OrderedStream {
     /// An empty stream. `limit` is what the metadata says of the queue's length limit.
     pub fn new(target: Arc<QueueTarget>, session: SessionRef, limit: Limit) -> Self {
         OrderedStream {
+            coupling: Coupling::of(&target),
             target,
             session,
             enqueuer: session,

@@ -104,6 +104,7 @@ impl OrderedStream {
     pub fn handle_timeout(&mut self, now: Instant, cluster: &dyn ClusterView, events: &mut Events) {
         let Some(due) = self.poll_timeout().filter(|due| *due <= now) else { return };
 
+        self.decouple_if_unavailable(now, cluster, events);
         if self.has_queue_restarted(cluster) {
             self.break_sequence(self.buffer.high_water(), events);
         }
@@ -136,6 +137,12 @@ impl OrderedStream {
     pub fn set_home_status(&mut self, status: HomeStatus, events: &mut Events) {
         if self.is_closed() || status == self.home_status() {
             return;
+        }
+
+        if status != HomeStatus::Present {
+            self.decouple(events);
+        } else if self.buffer.publishes() == 0 {
+            self.couple();
         }
 
         self.state = match status {

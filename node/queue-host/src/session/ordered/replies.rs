@@ -97,6 +97,7 @@ impl OrderedStream {
                 }
             }
             EnqueueOutcome::Enqueued => {
+                self.couple();
                 self.recovery.on_accepted();
                 self.buffer.complete_publishes(last, |confirm| push_confirmed(events, confirm));
             }

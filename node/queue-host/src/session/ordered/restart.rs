@@ -112,6 +112,9 @@ impl OrderedStream {
 
         match self.in_doubt {
             InDoubt::Refuse => {
+                if self.buffer.unanswered().len() > 0 {
+                    self.decouple(events);
+                }
                 let refuse = |confirm| events.push(Event::Refused { confirm, cause: Cause::Unavailable });
                 self.buffer.remove_below(in_doubt_below, refuse);
             }

@@ -204,8 +204,22 @@ impl Publishing {
     }
 
     /// Appends a publish to one queue's stream, unless the stream refuses publishes.
-    fn enqueue_at(&mut self, driver: &mut Driver, target: &Arc<QueueTarget>, publish: PendingPublish) {
-        let stream = driver.stream_to(target);
+    fn enqueue_at(&mut self, driver: &mut Driver, target: &Arc<QueueTarget>, mut publish: PendingPublish) {
+        let mut stream = driver.stream_to(target);
+        if publish.addressing == Addressing::Direct {
+            stream.require_confirms();
+        }
+
+        if stream.is_decoupled() && !stream.is_closed() {
+            if let Some(number) = publish.release_publisher() {
+                self.confirms.ack(number);
+            }
+            if !driver.has_room_for_decoupled(target.group) {
+                return self.refuse(driver, None, target.group, Cause::Unavailable);
+            }
+            stream = driver.stream_to(target);
+        }
+
         match stream.refusal_of(&publish) {
             None => {
                 stream.publish(publish);
