@@ -93,7 +93,10 @@ impl QueueRouter {
     /// exited, so such a queue is deleted only when a client declares its name again.
     pub fn has_ended_with_home(&self, target: &QueueTarget) -> bool {
         let transport = &self.queue_transport;
-        let has_ended = |home| transport.is_evicted(home) && transport.transport.has_exited(home);
+        let has_ended = |home| {
+            transport.is_evicted(home)
+                && (transport.transport.has_exited(home) || self.stopped.0.lock().contains(&home))
+        };
         target.sole_node().is_some_and(has_ended) && !target.record().durable
     }
 

@@ -137,6 +137,7 @@ impl Session {
         }
 
         self.driver.report_paused_publishes();
+        self.cancel_consumers_of_ended_queues(out);
         // Resume all waiting consumers if the window has room, so that one whose queue does not answer cannot hold up
         // the others.
         self.share_window(usize::MAX);
@@ -169,6 +170,23 @@ impl Session {
     fn share_window(&mut self, turns: usize) {
         if self.consuming.share_window(&mut self.driver, turns) {
             self.flush();
+        }
+    }
+
+    /// Cancels the consumers of transient queues that have ended with their node, so that clients declare them anew.
+    /// The queue is still sent each cancel, in case a firewall has only made its node look dead.
+    fn cancel_consumers_of_ended_queues(&mut self, out: &mut Vec<Output>) {
+        let router = &self.driver.router;
+        let ended =
+            self.driver.streams.select(|stream| stream.is_home_lost() && router.has_ended_with_home(stream.target()));
+        for group in ended {
+            let consumers = self.consuming.consumers().of(group).map(|(_, consumer)| consumer);
+            let live = consumers.filter(|consumer| !consumer.cancelled && !consumer.cancelling);
+            for tag in live.map(|consumer| consumer.tag.clone()).collect::<Vec<_>>() {
+                self.cancel(&tag);
+                self.cancelled(&tag);
+                out.push(Output::Cancelled { tag });
+            }
         }
     }
 
