@@ -139,10 +139,27 @@ impl Connection {
             user: self.caller.user.name.to_string(),
             timeout_ms: None,
         };
-        self.session.consume(queue, spec).await
+        if own.is_some() || !queue.durable {
+            return self.session.consume(queue, spec).await;
+        }
+
+        // A shared subscription ends with its last member, so a member must outlast an outage of the group's queue.
+        if !self.mqtt.broker.router().is_paused(queue) {
+            match self.session.consume(queue, spec.clone()).await {
+                Err(error) if self.is_outage(queue, &error) => {}
+                outcome => return outcome,
+            }
+        }
+        self.session.consume_when_available(queue, spec)
     }
 
-    fn session_queue(&self, name: &str) -> Option<SessionQueue> {
+    /// Whether `error` means that the queue exists, but lacks its node or a leader.
+    pub(super) fn is_outage(&self, queue: &QueueTarget, error: &BrokerError) -> bool {
+        matches!(error, BrokerError::NotFound(_) | BrokerError::Timeout(_))
+            && self.mqtt.broker.metadata().has_queue(queue.group)
+    }
+
+    pub(super) fn session_queue(&self, name: &str) -> Option<SessionQueue> {
         SessionQueue::BOTH.into_iter().find(|queue| queue.name(&self.client_id) == name)
     }
 

@@ -92,7 +92,11 @@ impl Connection {
                 // Tell the queue that the previous connection is gone. The queue would otherwise wait for a dead node's
                 // consumer, and deliver newer messages ahead of that consumer's unacknowledged ones.
                 let request = QueueRequest::SessionGone { session: sessions::owner(previous) };
-                mqtt.broker.call_queue(mqtt.broker.router().nobody(), queue, request).await?;
+                match mqtt.broker.call_queue(mqtt.broker.router().nobody(), queue, request).await {
+                    // A shared subscription promises no order, and its queue finds out about the old consumer by itself.
+                    Err(error) if self.session_queue(&queue.name).is_none() && self.is_outage(queue, &error) => {}
+                    outcome => drop(outcome?),
+                }
             }
         }
         writes.extend(sessions::change_expiry(&queues, self.expiry));

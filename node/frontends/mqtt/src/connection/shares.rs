@@ -105,6 +105,11 @@ impl Connection {
         !queue.durable && (self.needs_storage(share) || self.mqtt.broker.home_is_lost(queue))
     }
 
+    /// Whether a group's transient queue is on a node that is gone, so that its members have to replace it.
+    pub(super) fn has_lost_transient_share(&self) -> bool {
+        self.session.consumed().any(|(_, queue)| self.mqtt.broker.home_is_lost(queue) && !queue.record().durable)
+    }
+
     fn queue_of(&self, share: &MqttShare) -> Option<Arc<QueueTarget>> {
         self.mqtt.broker.metadata().queue_target(&self.caller.vhost, &share.queue)
     }

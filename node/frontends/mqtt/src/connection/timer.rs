@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use warren_broker::HomeStatus;
 use warren_connection::Framing;
 use warren_proto::mqtt::Reason;
 
@@ -65,6 +66,7 @@ impl Connection {
         self.session.tick(&mut outputs);
         self.take_outputs(outputs)?;
         self.check_session()?;
+        self.detached |= self.has_lost_transient_share();
         self.tick_assignments();
         self.registration.report_qos2_flows(self.flows.unfinished_qos2() as u64);
         if self.pause.is_zero() || self.session.is_waiting() {
@@ -84,7 +86,10 @@ impl Connection {
     /// Fails if the session has become unusable, so that the client reconnects and finds out.
     fn check_session(&self) -> Result<(), Fault> {
         let failed = |text: String| Err(Fault::new(Reason::IMPLEMENTATION_SPECIFIC_ERROR, text));
-        if let Some(queue) = self.consumed().find(|queue| self.mqtt.broker.home_is_lost(queue)) {
+
+        // Only the session's own queues count. Disconnecting the members of a shared subscription would delete its messages.
+        let router = self.mqtt.broker.router();
+        if let Some(queue) = self.queues.iter().flatten().find(|queue| router.home_status(queue) == HomeStatus::Lost) {
             return failed(format!("the node of queue '{}' is down", queue.name));
         }
         let Some(own) = &self.record else { return Ok(()) };

@@ -52,6 +52,14 @@ impl Session {
         self.consuming.subscribe(&mut self.driver, &mut self.reporting, target, spec).await
     }
 
+    /// Subscribes to a classic or quorum queue without waiting for it. Deliveries begin whenever the queue is available.
+    pub fn consume_when_available(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<(), BrokerError> {
+        self.consuming.check_consumer(self.driver.router.sessions().budget(), target, &spec)?;
+        self.flush();
+        self.consuming.subscribe_in_background(&mut self.driver, &mut self.reporting, target, spec, None);
+        Ok(())
+    }
+
     async fn consume_stream(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<(), BrokerError> {
         if spec.no_ack {
             return Err(not_for_streams("automatic acknowledgement", &target.vhost, &target.name));

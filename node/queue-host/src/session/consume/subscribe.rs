@@ -79,6 +79,19 @@ impl Consuming {
         Err(failure)
     }
 
+    /// Adds a consumer whose attach travels in the queue's ordered stream, which resends it until the queue replies.
+    pub fn subscribe_in_background(
+        &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
+        target: &Arc<QueueTarget>,
+        spec: ConsumerSpec,
+        credit: Option<Box<Credit>>,
+    ) {
+        let (number, request) = self.add_consumer(driver, reporting, target, spec, credit);
+        self.consumers[number as usize].attaching = driver.command(target.group, request);
+    }
+
     /// Registers a consumer. Returns its number and the request that attaches it.
     ///
     /// The caller must flush first, so that the attach follows all earlier operations and a reused tag is reported as a

@@ -32,9 +32,13 @@ impl Consuming {
     ) {
         let single_active =
             TableRef::new(&target.record().arguments).get("x-single-active-consumer") == Some(ValueRef::Bool(true));
-        let (number, request) =
-            self.add_consumer(driver, reporting, target, spec, Some(Box::new(Credit::new(batch, single_active))));
-        self.consumers[number as usize].attaching = driver.command(target.group, request);
+        self.subscribe_in_background(
+            driver,
+            reporting,
+            target,
+            spec,
+            Some(Box::new(Credit::new(batch, single_active))),
+        );
     }
 
     pub fn grant(&mut self, tag: &[u8], grant: CreditGrant) {
