@@ -20,6 +20,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
 mod admission;
+mod deferred_close;
 mod lifecycle;
 mod login;
 mod registration;
@@ -27,6 +28,7 @@ mod transport;
 pub mod websocket;
 
 pub use admission::{Admitted, Refusal, Slots, admit, reserve};
+pub use deferred_close::DeferredClose;
 pub use lifecycle::{OpenConnection, serve};
 pub use login::{LoginAttempt, PlainResponse};
 pub use registration::{Registration, close_text};

@@ -87,6 +87,7 @@ impl Drop for Registration {
 pub fn close_text(reason: &CloseReason) -> String {
     match reason {
         CloseReason::Shutdown => "the node is shutting down".to_owned(),
+        CloseReason::Maintenance => "Node was put into maintenance mode".to_owned(),
         CloseReason::Operator(text) => text.clone(),
         CloseReason::VhostDeleted(vhost) => format!("vhost '{vhost}' is deleted"),
     }

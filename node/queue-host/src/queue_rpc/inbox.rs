@@ -61,10 +61,19 @@ impl SessionEvent {
 pub enum CloseReason {
     /// The node stops.
     Shutdown,
+    /// The node is being drained.
+    Maintenance,
     /// An operator closed the connection, with this reason.
     Operator(String),
     /// The connection's vhost was deleted.
     VhostDeleted(String),
+}
+
+impl CloseReason {
+    /// Whether the close is part of planned maintenance, and so can wait for a commit that has begun.
+    pub fn is_planned(&self) -> bool {
+        matches!(self, CloseReason::Shutdown | CloseReason::Maintenance)
+    }
 }
 
 /// Body bytes of deliveries that may wait for one connection. Further ones are dropped, and requested again once half

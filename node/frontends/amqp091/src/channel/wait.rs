@@ -110,6 +110,11 @@ impl Channel {
         self.poll_wait(context, egress)
     }
 
+    /// Whether a commit has begun and has not finished.
+    pub fn is_committing(&self) -> bool {
+        self.wait.as_ref().is_some_and(|wait| matches!(wait.reason, Reason::Commit))
+    }
+
     /// Advances the commit. Progress renews its deadline, since many large commits may share the queues and the disk.
     fn poll_commit(&mut self) -> Result<bool, ProtocolError> {
         let (before, _) = self.session.uncommitted();

@@ -22,7 +22,7 @@ use tokio::time::Sleep;
 use warren_broker::metadata::RouteBarrier;
 use warren_broker::quota::{Blockers, PublishGate};
 use warren_broker::{BackPressure, Broker, ConnectionInfo, EventReceiver, EventSender, Output, operations};
-use warren_connection::{OpenConnection, Registration};
+use warren_connection::{DeferredClose, OpenConnection, Registration};
 use warren_env::time::Instant;
 use warren_proto::amqp091::{
     BasicPublish, ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, Frame, FrameKind, FrameSink, Frames,
@@ -94,6 +94,7 @@ pub struct Running {
     bodies: usize,
     /// Set if the socket has ended while methods that the client sent before are unfinished.
     left: Option<FramedError>,
+    deferred_close: Option<Box<DeferredClose>>,
     /// Frames that waited for a channel which is ready again. They come before [`held`](Self::held).
     late: VecDeque<Late>,
     /// The channel of each session.
@@ -187,6 +188,7 @@ impl Running {
             backlog: 0,
             bodies: 0,
             left: None,
+            deferred_close: None,
             late: VecDeque::new(),
             sessions: FxHashMap::default(),
             channel_max: tuning.channel_max,
@@ -236,6 +238,8 @@ impl Running {
                 armed = self.arm(timer.as_mut(), armed);
                 continue;
             }
+
+            self.check_deferred_close()?;
 
             // A connection whose socket has ended lasts until its last method has finished, and its last publish
             // can be routed.
@@ -307,7 +311,8 @@ impl Running {
         };
 
         let next = Instant::now() + pause;
-        let due = [self.framed.heartbeat.deadline(), self.registration.access_expiry()]
+        let close_at = self.deferred_close.as_ref().map(|close| close.deadline);
+        let due = [self.framed.heartbeat.deadline(), close_at, self.registration.access_expiry()]
             .into_iter()
             .flatten()
             .fold(next, Instant::min);

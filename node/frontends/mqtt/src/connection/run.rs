@@ -312,7 +312,7 @@ impl Connection {
 
 fn forced(broker: &warren_broker::Broker, reason: CloseReason) -> Fault {
     let code = match reason {
-        CloseReason::Shutdown => Reason::SERVER_SHUTTING_DOWN,
+        CloseReason::Shutdown | CloseReason::Maintenance => Reason::SERVER_SHUTTING_DOWN,
         CloseReason::Operator(_) if broker.maintenance().is_in_maintenance() => Reason::SERVER_SHUTTING_DOWN,
         CloseReason::Operator(_) | CloseReason::VhostDeleted(_) => Reason::ADMINISTRATIVE_ACTION,
     };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use warren_broker::queue::protocol::QueueEvent;
 use warren_broker::{BackPressure, SessionEvent};
+use warren_connection::DeferredClose;
 use warren_env::time::Instant;
 
 use super::{Connection, Scratch};
@@ -87,7 +88,14 @@ impl Connection {
             let Some(event) = self.events.try_recv() else { break };
             self.handle_event(event)?;
         }
+        self.check_deferred_close()?;
         if self.next_tick <= Instant::now() { self.tick() } else { Ok(()) }
+    }
+
+    /// Fails if a drain or a stop has asked for a close during a commit, and that commit has finished or is overdue.
+    pub(super) fn check_deferred_close(&mut self) -> Result<(), Fault> {
+        let due = self.deferred_close.take_if(|close| close.is_due(self.is_committing));
+        due.map_or(Ok(()), |close| Err(Fault::Forced(close.reason)))
     }
 
     fn pace_deliveries(&mut self) {
@@ -105,6 +113,9 @@ impl Connection {
             SessionEvent::Queue(to) => self.session.handle(to, &mut outputs),
             SessionEvent::Missed { group, .. } => self.session.missed(group),
             SessionEvent::NodeUp(node) => self.session.node_up(node),
+            SessionEvent::Close(reason) if reason.is_planned() && self.is_committing => {
+                self.deferred_close.get_or_insert_with(|| DeferredClose::new(reason));
+            }
             SessionEvent::Close(reason) => return Err(Fault::Forced(reason)),
         }
         self.send_outputs(outputs)

@@ -18,6 +18,7 @@ impl Connection {
         // any wait, and a frame beyond these bytes arms the barrier again.
         let mut armed_for = 0_usize;
         loop {
+            self.check_deferred_close()?;
             if self.reply_hold() != BackPressure::Nothing {
                 self.wait_out(Self::reply_hold).await?;
             }
@@ -72,7 +73,12 @@ impl Connection {
             b"SUBSCRIBE" => return Ok(Box::pin(self.subscribe(headers)).await?),
             b"UNSUBSCRIBE" => Box::pin(self.unsubscribe(headers)).await?,
             b"BEGIN" => self.begin(headers)?,
-            b"COMMIT" => Box::pin(self.commit(headers)).await?,
+            b"COMMIT" => {
+                self.is_committing = true;
+                let committed = Box::pin(self.commit(headers)).await;
+                self.is_committing = false;
+                committed?;
+            }
             b"ABORT" => self.abort(headers)?,
             b"DISCONNECT" => return Err(self.disconnect().await),
             b"CONNECT" | b"STOMP" => return Err(Fault::AlreadyConnected.into()),

@@ -21,7 +21,7 @@ use warren_broker::operations::Context;
 use warren_broker::quota::PublishGate;
 use warren_broker::stats::Protocol;
 use warren_broker::{EventReceiver, Publisher, Session, SessionEvent};
-use warren_connection::{OpenConnection, Registration};
+use warren_connection::{DeferredClose, OpenConnection, Registration};
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
@@ -63,6 +63,8 @@ pub struct Connection {
     publisher: Publisher,
     receipts: Receipts,
     transactions: transaction::Transactions,
+    is_committing: bool,
+    deferred_close: Option<Box<DeferredClose>>,
     /// The queues that it has declared. Later frames need not repeat their arguments.
     declared: FxHashSet<GroupId>,
     /// By consumer tag.
@@ -115,6 +117,8 @@ impl Connection {
             last_receipt: None,
             receipts: Receipts::default(),
             transactions: Default::default(),
+            is_committing: false,
+            deferred_close: None,
             declared: FxHashSet::default(),
             subscriptions: HashMap::new(),
             ended: HashMap::new(),

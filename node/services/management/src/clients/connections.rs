@@ -252,6 +252,7 @@ pub async fn close_all(broker: &Broker, actor: &Actor, filter: Filter<'_>, reaso
         CloseReason::VhostDeleted(name) => ("vhost_deleted", name.as_str()),
         CloseReason::Operator(text) => ("operator", text.as_str()),
         CloseReason::Shutdown => ("operator", "shutdown"),
+        CloseReason::Maintenance => ("operator", "maintenance"),
     };
     let request =
         Request::default().with("vhost", filter.vhost).with("user", filter.user).with("kind", kind).with("text", text);

@@ -11,8 +11,6 @@ use warren_proto::table::FieldTable;
 
 use crate::{Actor, Process, Result};
 
-/// The close reason that clients see.
-const REASON: &str = "Node was put into maintenance mode";
 /// How long clients may take to complete the close handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between comparisons of the node with its stored state.
@@ -147,7 +145,7 @@ async fn shut_out_clients(process: &dyn Process, broker: &Broker) -> Result<usiz
     let (staying, leaving): (Vec<_>, Vec<_>) =
         broker.connections().list().into_iter().partition(|connection| connection.ignores_maintenance());
     for connection in leaving {
-        broker.sessions().close_connection(connection.id, CloseReason::Operator(REASON.to_owned()));
+        broker.sessions().close_connection(connection.id, CloseReason::Maintenance);
     }
     broker.metadata().events().emit(EventKind::MaintenanceConnectionsClosed, FieldTable::new);
     Ok(staying.len())

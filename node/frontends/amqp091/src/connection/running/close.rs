@@ -63,6 +63,14 @@ impl Running {
         }
     }
 
+    /// Ends the connection if a drain or a stop has asked for that, and no commit is worth waiting for.
+    pub(super) fn check_deferred_close(&self) -> Result<(), End> {
+        let Some(close) = &self.deferred_close else { return Ok(()) };
+        let is_committing =
+            |number| matches!(self.channels.get(number), Some(Slot::Open(channel)) if channel.is_committing());
+        if close.is_due(self.parked.keys().any(is_committing)) { Err(forced(&close.reason).into()) } else { Ok(()) }
+    }
+
     fn close_timeout(&self) -> Duration {
         match self.heartbeat {
             0 => CLOSE_TIMEOUT,
@@ -153,7 +161,7 @@ fn ends_handshake(frame: &Frame, framed: &mut FramedSocket) -> bool {
 pub(super) fn forced(reason: &CloseReason) -> ProtocolError {
     let text = match reason {
         CloseReason::Shutdown => "broker forced connection closure with reason 'shutdown'".to_owned(),
-        CloseReason::Operator(_) | CloseReason::VhostDeleted(_) => close_text(reason),
+        CloseReason::Maintenance | CloseReason::Operator(_) | CloseReason::VhostDeleted(_) => close_text(reason),
     };
     ProtocolError::new(ReplyCode::ConnectionForced, text)
 }

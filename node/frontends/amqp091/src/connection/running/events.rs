@@ -1,6 +1,7 @@
 //! Hands events from queues and from the broker to the channels.
 
 use warren_broker::SessionEvent;
+use warren_connection::DeferredClose;
 use warren_proto::ids::SessionRef;
 
 use super::close::forced;
@@ -58,6 +59,10 @@ impl Running {
                     }
                 }
                 Ok(())
+            }
+            SessionEvent::Close(reason) if reason.is_planned() => {
+                self.deferred_close.get_or_insert_with(|| DeferredClose::new(reason));
+                self.check_deferred_close()
             }
             SessionEvent::Close(reason) => Err(End::Error(forced(&reason))),
         }

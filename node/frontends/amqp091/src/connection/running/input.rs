@@ -1,7 +1,7 @@
 //! Takes frames from the socket, and holds them back under back-pressure and alarms.
 
 use warren_broker::BackPressure;
-use warren_proto::amqp091::{BasicPublish, ConnectionClose, ConnectionUnblocked, Frame, Frames};
+use warren_proto::amqp091::{BasicPublish, ConnectionClose, ConnectionUnblocked, Frame, Frames, TxCommit};
 
 use super::{End, FLUSH_AT, Running, method_of};
 use crate::connection::blocked;
@@ -77,6 +77,7 @@ impl Running {
             || (self.holding && is_publish(frame))
             || (self.routes.is_closed() && is_publish(frame))
             || (self.has_unfinished_methods() && self.must_wait(frame))
+            || (self.deferred_close.is_some() && method_of(frame) == Some(TxCommit::IDS))
     }
 
     /// Holds a frame back, and all that were read behind it.
