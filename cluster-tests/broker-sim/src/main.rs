@@ -29,6 +29,7 @@ mod pairs;
 mod pauses;
 mod placements;
 mod plan;
+mod planned;
 mod process;
 mod replicas;
 mod run;
@@ -93,6 +94,9 @@ struct Run {
     /// Runs two clusters, of which one is the other's standby
     #[arg(long, conflicts_with_all = ["script", "control"])]
     standby: Option<standby::Story>,
+    /// Runs planned maintenance in place of faults, and accepts no excuse of a crash
+    #[arg(long, conflicts_with_all = ["script", "control", "standby"])]
+    planned: bool,
 }
 
 impl Run {
@@ -105,7 +109,7 @@ impl Run {
         }
         let run = || match self.standby {
             Some(story) => standby::run(self.seed, story),
-            None => run::run(self.seed, self.script, self.control),
+            None => run::run(self.seed, self.script, self.control, self.planned),
         };
         let stats = std::panic::catch_unwind(run).unwrap_or_default();
         let (hash, violation) = trace::summary();

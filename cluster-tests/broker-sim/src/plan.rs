@@ -21,6 +21,8 @@ pub struct Plan {
     pub step_ms: u64,
     /// Nodes only pause and lose their connections, for less than any timeout. No node is ever gone.
     pub pauses_only: bool,
+    /// Nothing fails, and an operator does [planned maintenance](crate::planned).
+    pub is_planned: bool,
     pub faults: Vec<Fault>,
     /// How many may be in effect at once.
     pub overlap: usize,
@@ -169,6 +171,7 @@ impl Plan {
             nodes: pick(rng, &[3, 3, 3, 5]),
             step_ms: pick(rng, &[1, 2, 5, 5, 10, 10]),
             pauses_only: false,
+            is_planned: false,
             faults,
             overlap: pick(rng, &[1, 1, 2, 3]),
             fault_interval_ms: pick(rng, &[2_000, 6_000, 14_000]),

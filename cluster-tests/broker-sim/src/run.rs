@@ -53,12 +53,13 @@ struct Run {
     tasks: LocalSet,
 }
 
-pub fn run(seed: u64, script: Option<Script>, control: Option<Control>) -> Stats {
+pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_planned: bool) -> Stats {
     let mut rng = Rng::with_seed(seed);
     let plan = match script {
         Some(Script::SparseBacklog) => Plan { segment_bytes: Some(costs::SEGMENT_BYTES), ..Plan::quiet(3, &mut rng) },
         Some(script) => Plan::quiet(script.nodes(), &mut rng),
         None if control.is_some() => Plan::quiet(controls::NODES, &mut rng),
+        None if is_planned => Plan::draw_planned(seed, &mut rng),
         None => Plan::draw(seed, &mut rng).with_grey_faults(seed),
     };
     note!("{plan:?}");
@@ -131,8 +132,12 @@ impl Run {
         self.wait(BOOT_TIMEOUT_MS, |_| (!set_up.is_finished()).then(|| "the workloads are not set up".into()))?;
 
         world.phase.set(Phase::Faults);
-        self.faults.begin(&world);
-        self.pass(world.plan.duration_ms)?;
+        if world.plan.is_planned {
+            self.play(crate::planned::operator::run(Rc::clone(&world)))?;
+        } else {
+            self.faults.begin(&world);
+            self.pass(world.plan.duration_ms)?;
+        }
 
         world.phase.set(Phase::Recovery);
         self.faults.end(&world);
@@ -189,6 +194,12 @@ impl Run {
 }
 
 async fn set_up(world: Rc<World>) {
+    // Bystanders rely on queues that stay where they are, so planned maintenance has clients of its own instead.
+    if world.plan.is_planned {
+        tokio::join!(crate::planned::start_clients(&world), workloads::start(Rc::clone(&world)));
+        return;
+    }
+
     if world.plan.is_grey() {
         crate::grey::start(&world).await;
     }

@@ -54,6 +54,9 @@ pub struct Sweep {
     /// Chooses seeds for each pair of a workload and a fault in turn, and names the pairs that it did not reach
     #[arg(long, conflicts_with_all = ["with", "standby", "mixed"])]
     pairs: bool,
+    /// Runs planned maintenance in place of faults, and accepts no excuse of a crash
+    #[arg(long, conflicts_with_all = ["standby", "mixed", "pairs"])]
+    planned: bool,
 }
 
 #[derive(Default)]
@@ -120,7 +123,11 @@ impl Sweep {
     }
 
     fn check_seed(&self, seed: u64, totals: &Mutex<Totals>) {
-        let plan = Plan::of_seed(seed);
+        let plan = if self.planned {
+            Plan::draw_planned(seed, &mut fastrand::Rng::with_seed(seed))
+        } else {
+            Plan::of_seed(seed)
+        };
         let description = format!("{plan:?}").replace(": ", "=");
         if !self.with.iter().all(|wanted| description.contains(wanted)) {
             totals.lock().skipped += 1;
@@ -169,6 +176,7 @@ impl Sweep {
         if let Some(defect) = self.defect.and_then(|defect| defect.to_possible_value()) {
             arguments.extend(["--defect", defect.get_name()].map(str::to_owned));
         }
+        arguments.extend(self.planned.then(|| "--planned".to_owned()));
         arguments.extend(self.ignore.iter().map(|text| format!("--ignore={text}")));
         arguments
     }

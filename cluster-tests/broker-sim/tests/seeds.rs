@@ -29,6 +29,11 @@ fn seeds_from_17() {
 }
 
 #[test]
+fn planned_maintenance_loses_nothing() {
+    passes("sweep --from 1 --count 6 --jobs 1 --planned");
+}
+
+#[test]
 fn those_seeds_run_every_workload_and_fault_that_others_do() {
     let names = |count: u32| -> BTreeSet<String> {
         let plans = simulate(&format!("sweep --from 5 --count {count} --list")).unwrap();

@@ -120,7 +120,7 @@ impl Owner {
             Status::Down | Status::Paused => stable_since(Needs::Majority)? + plan.net_ticktime_ms + RECONNECT_MS,
             _ if is_isolated => stable_since(Needs::Majority)? + plan.net_ticktime_ms + RECONNECT_MS,
             Status::Ready if has_ended => stable_since(Needs::AllNodes)?,
-            Status::Ready | Status::Booting | Status::Stopping => return None,
+            Status::Ready | Status::Booting | Status::Drained | Status::Stopping => return None,
         };
 
         // Only a timeout that someone has set outlasts the node.

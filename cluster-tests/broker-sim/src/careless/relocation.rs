@@ -35,7 +35,7 @@ const STEADY: usize = 4;
 /// Moves end within this time once the faults have.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 
-async fn start(world: &World, asked: usize, wish: Wish) -> Attempt {
+pub async fn start(world: &World, asked: usize, wish: Wish) -> Attempt {
     note!("{} starts {wish:?}", HOSTS[asked]);
     world
         .operate(asked, |broker| async move { relocation::start(&broker, &Actor::Operator, wish).await.map(drop) })
@@ -72,7 +72,7 @@ pub(super) fn note_moves(world: &World) {
 }
 
 /// Whatever the faults have interrupted has to end by itself.
-pub(super) async fn await_end(world: &World) {
+pub async fn await_end(world: &World) {
     let ended = async {
         while is_moving(world) {
             note_moves(world);

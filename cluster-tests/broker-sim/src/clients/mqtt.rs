@@ -80,7 +80,7 @@ impl Connection {
         self.output.extend_from_slice(publish.payload);
     }
 
-    fn ack(&mut self, kind: Ack, packet_id: u16) {
+    pub fn ack(&mut self, kind: Ack, packet_id: u16) {
         write::ack(&mut self.output, VERSION, kind, packet_id, Reason::SUCCESS);
     }
 

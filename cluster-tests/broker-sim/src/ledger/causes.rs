@@ -37,7 +37,8 @@ impl History<'_> {
     pub fn was_given_up(&self, consumer: &Consumer, from: u64, to: u64) -> bool {
         let plan = &self.world.plan;
         let timeout_ms = plan.consumer_timeout_ms(self.world.placements.was_replicated(self.queue(consumer.stage)));
-        self.health.was_gone(consumer.node, timeout_ms, from, to)
+        // A node in planned maintenance closes its consumers itself.
+        (!plan.is_planned && self.health.was_gone(consumer.node, timeout_ms, from, to))
             || self.home_was_gone(consumer.stage, plan.net_ticktime_ms, from, to)
     }
 
@@ -111,7 +112,9 @@ impl History<'_> {
         let furthest = if self.ledger.promises.can_go_back() { stages.len() - 1 } else { stage };
         // A restart copies only what passes between queues, and never a client's publish.
         let is_passed_on = stages[furthest].arrival != Arrival::Published;
-        let by_restart = |step: usize| is_passed_on && self.home_was_gone(step, NEVER, message.sent_at, by);
+        let by_restart = |step: usize| {
+            is_passed_on && !self.world.plan.is_planned && self.home_was_gone(step, NEVER, message.sent_at, by)
+        };
         (0..=furthest).any(|step| by_step(step) || by_restart(step))
     }
 

@@ -39,6 +39,7 @@ impl History<'_> {
         // What befalls a source explains nothing once a later queue has delivered the message.
         let rejection = message.rejection.filter(|_| message.deliveries.is_empty());
         let applies = |loss: &Loss| match loss {
+            Loss::TargetGone | Loss::CutOff if self.world.plan.is_planned => false,
             Loss::Disk | Loss::Unsynced => {
                 message.exposures.iter().any(|exposure| exposure.loss == *loss && self.was_only_copy(message, exposure))
             }

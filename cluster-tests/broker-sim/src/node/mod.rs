@@ -2,6 +2,7 @@
 
 mod config;
 mod intervention;
+mod listeners;
 mod server;
 
 use std::net::IpAddr;
@@ -63,6 +64,8 @@ pub enum Status {
     Booting,
     Ready,
     Paused,
+    /// The node runs, but maintenance mode has closed its listeners.
+    Drained,
     Stopping,
 }
 
@@ -123,6 +126,7 @@ impl Node {
             None => Status::Down,
             Some(_) if self.is_paused => Status::Paused,
             Some(running) if running.is_stopping => Status::Stopping,
+            Some(_) if self.listeners().is_some_and(|listeners| !listeners.are_open()) => Status::Drained,
             Some(running) if running.control.broker.get().is_some() => Status::Ready,
             Some(_) => Status::Booting,
         }
@@ -132,6 +136,10 @@ impl Node {
     pub fn broker(&self) -> Option<(Arc<Broker>, Handle)> {
         let running = self.running.as_ref()?;
         Some((running.control.broker.get()?.upgrade()?, running.process.handle().clone()))
+    }
+
+    pub fn listeners(&self) -> Option<Arc<listeners::Listeners>> {
+        self.running.as_ref()?.control.listeners.get()?.upgrade()
     }
 
     pub fn start(&mut self, seed: u64, plan: &Plan, network: &Network) {
@@ -148,7 +156,11 @@ impl Node {
             process.run(async { warren_files::create_dir_all(DATA).and_then(|()| warren_files::sync_dir("/")) });
         created.expect("a directory needs no space");
         let config = config::config(self.number, plan);
-        let control = Arc::new(Control { is_given_up: self.is_given_up, ..Control::default() });
+        let control = Arc::new(Control {
+            is_given_up: self.is_given_up,
+            follows_maintenance: plan.is_planned,
+            ..Control::default()
+        });
         let server = process.handle().spawn(server::serve(config, plan.mqtt_queue_type, Arc::clone(&control)));
         self.running = Some(Running {
             process,

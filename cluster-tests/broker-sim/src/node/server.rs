@@ -1,6 +1,5 @@
 //! What `warren server` does around its broker: boot, open the listeners, and stop in order.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -11,9 +10,10 @@ use warren_broker::start::StartError;
 use warren_broker::{Broker, NodeConfig};
 use warren_management::wire::{LOCAL_CONNECTIONS, Reply};
 use warren_metastore::records::QueueKind;
-use warren_net::{AmqpDispatch, Handler, Listener, ListenerOptions};
+use warren_net::{AmqpDispatch, Handler};
 use warren_raft::transport::{CallHandler, IncomingCall, Replies};
 
+use super::listeners::Listeners;
 use super::{AMQP_PORT, MQTT_PORT, STOMP_PORT};
 use crate::trace::{note, violation};
 
@@ -24,7 +24,10 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Control {
     /// Set once clients are served.
     pub broker: OnceLock<Weak<Broker>>,
+    pub listeners: OnceLock<Weak<Listeners>>,
     pub stop: Notify,
+    /// Whether maintenance mode closes the node's clients. Amid faults, a drain only moves leaders.
+    pub follows_maintenance: bool,
     /// Its cluster may have gone on without it.
     pub is_given_up: bool,
 }
@@ -80,21 +83,20 @@ pub async fn serve(config: NodeConfig, mqtt_queue_type: QueueKind, control: Arc<
     let mqtt = warren_mqtt::Mqtt::start(Arc::clone(&broker), settings);
     let stomp = warren_stomp::Stomp::new(Arc::clone(&broker), Default::default());
     let handlers = [(AMQP_PORT, amqp(&broker)), (MQTT_PORT, mqtt.handler()), (STOMP_PORT, stomp.handler())];
-    let listeners = handlers.map(|(port, handler)| {
-        let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port);
-        Listener::bind(address, ListenerOptions::default()).expect("the port is free").serve(handler)
-    });
+    let listeners = Listeners::open(&broker, handlers.into());
+    let _ = control.listeners.set(Arc::downgrade(&listeners));
     let _ = control.broker.set(Arc::downgrade(&broker));
 
-    control.stop.notified().await;
+    tokio::select! {
+        biased;
+        () = control.stop.notified() => {}
+        never = warren_management::maintenance::follow(&*listeners), if control.follows_maintenance => match never {},
+    }
     shovels.stop().await;
     if let Some(standby) = standby {
         standby.stop().await;
     }
-    for listener in listeners {
-        listener.abort();
-        let _ = listener.await;
-    }
+    listeners.close().await;
     if tokio::time::timeout(SHUTDOWN_TIMEOUT, broker.shutdown()).await.is_err() {
         violation!("an orderly stop took more than {SHUTDOWN_TIMEOUT:?}");
     }

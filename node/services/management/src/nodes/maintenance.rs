@@ -1,6 +1,7 @@
 //! Maintenance mode, and suspending the client listeners.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -9,7 +10,7 @@ use warren_broker::events::EventKind;
 use warren_broker::{Broker, CloseReason};
 use warren_proto::table::FieldTable;
 
-use crate::{Actor, Process, Result};
+use crate::{Actor, Process, ProcessFuture, Result};
 
 /// How long clients may take to complete the close handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,6 +20,36 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 const STOP_HOOK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Queues that a drain names as still led by the node.
 const MAX_NAMED: usize = 100;
+
+/// The part of a [`Process`] that maintenance mode uses. A simulated node has only this part.
+pub trait Drainable: Sync {
+    /// See [`Process::broker`].
+    fn broker(&self) -> Result<&Arc<Broker>>;
+    /// See [`Process::require_client_listeners`].
+    fn require_client_listeners(&self) -> Result<()>;
+    /// See [`Process::suspend_listeners`].
+    fn suspend_listeners(&self) -> ProcessFuture<'_>;
+    /// See [`Process::resume_listeners`].
+    fn resume_listeners(&self) -> ProcessFuture<'_>;
+}
+
+impl<P: Process + ?Sized> Drainable for P {
+    fn broker(&self) -> Result<&Arc<Broker>> {
+        Process::broker(self)
+    }
+
+    fn require_client_listeners(&self) -> Result<()> {
+        Process::require_client_listeners(self)
+    }
+
+    fn suspend_listeners(&self) -> ProcessFuture<'_> {
+        Process::suspend_listeners(self)
+    }
+
+    fn resume_listeners(&self) -> ProcessFuture<'_> {
+        Process::resume_listeners(self)
+    }
+}
 
 /// The result of draining a node.
 #[derive(Debug, Clone, Serialize)]
@@ -35,7 +66,7 @@ pub struct Drained {
 
 /// Marks the node as under maintenance, then closes its clients and transfers its leaders as far as possible.
 #[warren_env::boxed]
-pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
+pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result<Drained> {
     actor.require_administrator()?;
     process.require_client_listeners()?;
     let broker = process.broker()?;
@@ -99,7 +130,7 @@ async fn await_closed(is_closed: impl Fn() -> bool) {
 
 /// Ends maintenance mode.
 #[warren_env::boxed]
-pub async fn revive(process: &dyn Process, actor: &Actor) -> Result<()> {
+pub async fn revive(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result<()> {
     actor.require_administrator()?;
     process.require_client_listeners()?;
     let mut drained = process.broker()?.maintenance().drained().lock().await;
@@ -112,7 +143,7 @@ pub async fn revive(process: &dyn Process, actor: &Actor) -> Result<()> {
 
 /// Keeps the node in its stored state: the write of a `drain` or `revive` that timed out may still commit.
 #[warren_env::boxed]
-pub async fn follow(process: &dyn Process) -> Infallible {
+pub async fn follow(process: &(impl Drainable + ?Sized)) -> Infallible {
     loop {
         tokio::time::sleep(FOLLOW_INTERVAL).await;
         if let Err(error) = apply_stored_state(process).await {
@@ -121,7 +152,7 @@ pub async fn follow(process: &dyn Process) -> Infallible {
     }
 }
 
-async fn apply_stored_state(process: &dyn Process) -> Result<()> {
+async fn apply_stored_state(process: &(impl Drainable + ?Sized)) -> Result<()> {
     let broker = process.broker()?;
     let mut drained = broker.maintenance().drained().lock().await;
     let is_about_to_stop = *drained && broker.maintenance().stopping_since().is_some();
@@ -140,7 +171,7 @@ async fn apply_stored_state(process: &dyn Process) -> Result<()> {
 }
 
 /// Closes the listeners and asks connections to close. Returns how many are exempt.
-async fn shut_out_clients(process: &dyn Process, broker: &Broker) -> Result<usize> {
+async fn shut_out_clients(process: &(impl Drainable + ?Sized), broker: &Broker) -> Result<usize> {
     process.suspend_listeners().await?;
     let (staying, leaving): (Vec<_>, Vec<_>) =
         broker.connections().list().into_iter().partition(|connection| connection.ignores_maintenance());
@@ -153,7 +184,7 @@ async fn shut_out_clients(process: &dyn Process, broker: &Broker) -> Result<usiz
 
 /// Stops accepting client connections. Existing ones stay open.
 #[warren_env::boxed]
-pub async fn suspend_listeners(process: &dyn Process, actor: &Actor) -> Result<()> {
+pub async fn suspend_listeners(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result<()> {
     actor.require_administrator()?;
     process.suspend_listeners().await?;
     tracing::info!(%actor, "client listeners suspended");
@@ -162,7 +193,7 @@ pub async fn suspend_listeners(process: &dyn Process, actor: &Actor) -> Result<(
 
 /// Accepts client connections again.
 #[warren_env::boxed]
-pub async fn resume_listeners(process: &dyn Process, actor: &Actor) -> Result<()> {
+pub async fn resume_listeners(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result<()> {
     actor.require_administrator()?;
     process.resume_listeners().await?;
     tracing::info!(%actor, "client listeners resumed");
