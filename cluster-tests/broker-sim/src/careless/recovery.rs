@@ -32,6 +32,8 @@ pub async fn run(world: &World) -> Attempt {
     publisher.publish_for(500).await?;
     if world.one_in(3) {
         ask(world, lost[0], Intervention::GiveUp);
+        // The node loses power only after this step. A removal that it could still answer would rightly be accepted.
+        sleep(Duration::from_millis(100)).await;
         let _ = tokio::join!(forget_node(world, survivor, lost[0]), super::remove(world, survivor, QUEUE, lost[1]));
         publisher.publish_for(500).await?;
     }
