@@ -15,38 +15,17 @@
 )]
 
 #[macro_use]
-mod output;
+mod process;
 
 mod admin;
-mod admin_socket;
-mod allocator;
-mod app;
-mod bitnami;
-mod boot_definitions;
-mod boot_error;
+mod boot;
 mod cli;
-mod closed_stdout;
 mod config;
 mod data_dir;
-mod detach;
-mod examples;
-mod exit;
-mod first_boot;
 mod frontends;
-mod http;
-mod leaving;
-mod listeners;
 mod local_cluster;
-mod log_rotation;
 mod logging;
-mod memory;
-mod notify;
-mod offline_operations;
-mod peer_lookup;
-mod process_status;
-mod processor;
 mod server;
-mod server_check;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -58,7 +37,8 @@ use warren_backup::cli::{Backup, Invocation, Messages};
 use cli::Tool;
 #[doc(hidden)]
 pub use config::fuzzing;
-use exit::Exit;
+use process::exit::Exit;
+use process::{allocator, output, processor};
 
 /// A message broker for RabbitMQ's clients.
 #[derive(Parser)]
@@ -118,7 +98,7 @@ struct Words {
 }
 
 fn parser() -> clap::Command {
-    examples::add(Warren::command(), "warren")
+    cli::examples::add(Warren::command(), "warren")
 }
 
 /// Runs the command that the name and the arguments of the process select.
@@ -146,7 +126,7 @@ fn run() -> Exit {
         arguments.insert(1, "server".into());
     }
     if arguments.get(1).is_some_and(|word| word == "server") {
-        detach::accept_erlang_flag(&mut arguments);
+        server::detach::accept_erlang_flag(&mut arguments);
     }
     // Only a tool itself knows its commands: `help ctl` becomes `ctl help`.
     if matches!(&arguments[..], [_, help, tool, ..] if help == "help" && tool.to_str().and_then(Tool::from_subcommand).is_some())

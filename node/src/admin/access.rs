@@ -13,7 +13,7 @@ use warren_metastore::records::{Permission, TopicPermission};
 use super::response::{CommandResult, done, reply, text};
 use super::state::NodeState;
 use super::{OPERATOR, invalid, item_timeout, unavailable};
-use crate::bitnami;
+use crate::boot::bitnami;
 
 /// `add_user`. A start script may add the user that Bitnami's variables have made already.
 pub async fn add_user(state: &NodeState, request: &Request) -> CommandResult {

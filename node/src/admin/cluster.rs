@@ -16,7 +16,7 @@ use warren_management::{App, Code, Error, Process, Progress, Result, definitions
 use super::response::{CommandResult, Response, done, reply, rows, rows_with_warnings, text, value};
 use super::state::{NodeState, address};
 use super::{OPERATOR, invalid, operation_timeout};
-use crate::boot_definitions::hash;
+use crate::boot::definitions::hash;
 use crate::config::settings::{NodeName, PEER_PORT};
 
 pub async fn join(state: &NodeState, request: &Request) -> CommandResult {
@@ -122,7 +122,7 @@ pub fn vote(state: &NodeState, request: &Request) -> CommandResult {
 pub async fn discover_peers(state: &NodeState) -> CommandResult {
     let settings = &state.configuration.settings;
     let failed = |error| Error::new(Code::Unavailable, format!("peer discovery failed: {error}"));
-    let names: Vec<String> = match crate::peer_lookup::look_up(state).await.map_err(failed)? {
+    let names: Vec<String> = match crate::boot::peer_lookup::look_up(state).await.map_err(failed)? {
         Some(found) => found.into_iter().map(|peer| peer.name).collect(),
         None => settings.cluster.seeds.iter().chain(&settings.cluster.pods).map(|seed| seed.node.to_string()).collect(),
     };

@@ -14,12 +14,12 @@ use super::response::{CommandResult, Response, done, reply, row, text, to_row};
 use super::state::NodeState;
 use super::{OPERATOR, invalid};
 use crate::config::value;
-use crate::process_status;
+use crate::process::status;
 
 /// Replies with the process id and its start time, so that the caller can wait for the exit.
 pub fn stop(state: &NodeState) -> CommandResult {
     lifecycle::stop(state, OPERATOR)?;
-    let start_time = process_status::start_time(rustix::process::getpid());
+    let start_time = status::start_time(rustix::process::getpid());
     Ok(Response::Value(json!({"pid": std::process::id(), "start_time": start_time})))
 }
 

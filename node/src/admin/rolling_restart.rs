@@ -22,8 +22,8 @@ use warren_proto::ids::NodeId;
 use super::response::{CommandResult, reply};
 use super::state::NodeState;
 use super::{OPERATOR, operation_timeout, unavailable};
-use crate::app;
-use crate::server_check::{self, NextBoot};
+use crate::server::app;
+use crate::server::check::{self, NextBoot};
 
 /// Checks the cluster and all nodes, and replies with a [`Plan`].
 pub const PLAN: &str = "plan_rolling_restart";
@@ -147,9 +147,9 @@ fn secret_mismatch(members: &[Member]) -> Option<String> {
 pub async fn check(state: &NodeState) -> Result<Member> {
     let broker = state.broker()?;
     let binary = app::INSTALLED.display().to_string();
-    let next = server_check::run_installed().await.map_err(|error| unavailable(format!("{binary} {error}")))?;
+    let next = check::run_installed().await.map_err(|error| unavailable(format!("{binary} {error}")))?;
 
-    let directories = server_check::directories(&state.configuration);
+    let directories = check::directories(&state.configuration);
     if let Some((old, new)) = directories.iter().zip(&next.directories).find(|(old, new)| old != new) {
         return Err(unavailable(format!("it would use {new}, but its data is in {old}: stop it to move the data")));
     }

@@ -19,9 +19,10 @@ use warren_raft::transport::Transport;
 
 use crate::config::Configuration;
 use crate::config::drift::Drift;
-use crate::listeners::{ClientListeners, ListenError};
 use crate::logging::LogFile;
-use crate::{allocator, data_dir, frontends, memory};
+use crate::process::{allocator, memory};
+use crate::server::listeners::{ClientListeners, ListenError};
+use crate::{data_dir, frontends};
 
 /// Delay before a requested exit or restart, so that its reply is sent first.
 const REPLY_DELAY: Duration = Duration::from_millis(100);

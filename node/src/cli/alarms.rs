@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::error::UsageError;
 use super::{Call, format};
-use crate::exit::Exit;
+use crate::process::exit::Exit;
 
 /// What is asked of the alarms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

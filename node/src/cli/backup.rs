@@ -12,7 +12,7 @@ use warren_management::{Code, Error};
 use super::arguments::Globals;
 use super::target::Target;
 use crate::config::environment::{self, Environment};
-use crate::exit::Exit;
+use crate::process::exit::Exit;
 
 /// For one request. The longest is the import of all definitions.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -83,7 +83,7 @@ impl Link for Remote {
     }
 
     fn is_stdout_closed(&self) -> bool {
-        crate::closed_stdout::was_closed()
+        crate::process::closed_stdout::was_closed()
     }
 
     fn call(&self, mut request: Request) -> Result<Reply, Error> {

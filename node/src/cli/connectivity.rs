@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use super::{Call, format};
-use crate::exit::Exit;
+use crate::process::exit::Exit;
 
 /// Connects to each port.
 pub async fn check(call: &Call) -> Exit {

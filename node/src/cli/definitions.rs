@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::Call;
 use super::format::Formatter;
-use crate::boot_definitions::read;
-use crate::exit::Exit;
-use crate::output::print;
+use crate::boot::definitions::read;
+use crate::process::exit::Exit;
+use crate::process::output::print;
 
 /// Bytes of standard input, at most: as of a file.
 const MAX_INPUT: u64 = 192 << 20;

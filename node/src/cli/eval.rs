@@ -4,7 +4,7 @@ use serde_json::Value;
 use warren_management::Code;
 
 use super::Call;
-use crate::exit::Exit;
+use crate::process::exit::Exit;
 
 /// What an expression asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use warren_management::{Code, Error};
 use warren_queue_jobs::{Action, Job, State};
 
 use super::{Call, format, usage};
-use crate::exit::Exit;
-use crate::output::print;
+use crate::process::exit::Exit;
+use crate::process::output::print;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between two questions doubles from the first to the second, at which progress is shown.

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::Call;
 use super::format::{self, Formatter};
-use crate::exit::Exit;
-use crate::output::print;
+use crate::process::exit::Exit;
+use crate::process::output::print;
 
 /// Whose limits a user's are, where none is named: the user that every cluster begins with.
 const DEFAULT_USER: &str = "guest";

@@ -15,7 +15,7 @@ use warren_migrate::{Command, Console, Kind, Status, TargetOptions};
 use super::arguments::Globals;
 use super::target::{Failure, NodeReply, Target};
 use crate::config::environment::{self, Environment};
-use crate::exit::Exit;
+use crate::process::exit::Exit;
 
 /// Runs a subcommand of `warren migrate`.
 pub fn run(command: &Command) -> Exit {

@@ -12,6 +12,7 @@ mod definitions;
 mod document;
 mod error;
 mod eval;
+pub mod examples;
 mod format;
 mod jobs;
 mod limits;
@@ -41,8 +42,8 @@ use warren_management::{Code, Error};
 
 use crate::admin::ZONE_COLUMN;
 use crate::config::environment::{self, Environment};
-use crate::exit::Exit;
-use crate::output::print;
+use crate::process::exit::Exit;
+use crate::process::output::print;
 use commands::{Command, Kind};
 use error::{InputError, UsageError};
 use format::Formatter;
@@ -448,7 +449,7 @@ impl Call {
     /// Repeats the JSON of a failed check on standard error, where scripts that were written for RabbitMQ parse it. A
     /// reader of both outputs together must get only one document.
     fn repeat_failure(&self, document: &Value) {
-        if self.is_check() && self.formatter().is_json() && !crate::output::is_joined() {
+        if self.is_check() && self.formatter().is_json() && !crate::process::output::is_joined() {
             complain!("{document}");
         }
     }

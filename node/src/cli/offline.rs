@@ -17,11 +17,11 @@ use warren_raft::log_store::StoreError;
 use super::format::Formatter;
 use super::{Call, format, own, print};
 use crate::admin::response::to_row;
+use crate::boot::offline_operations;
 use crate::config::environment::{self, Environment};
 use crate::config::{self, Configuration};
 use crate::data_dir::{DataDir, DataDirError, has_node, node_dir};
-use crate::exit::Exit;
-use crate::offline_operations;
+use crate::process::exit::Exit;
 
 const NO_LEGACY_STORE: &str = "DEPRECATED: found no legacy store, and on the Raft store a node starts with whichever nodes \
     make a majority. This command does nothing; force_standalone_boot is for a majority that is lost.";

@@ -18,9 +18,9 @@ use super::target::{Failure, NodeReply};
 use super::{Call, alarms, connectivity, definitions, format, limits, report, secrets, usage};
 use crate::config::environment::{self, Environment};
 use crate::config::{self, Configuration, Overrides};
-use crate::exit::Exit;
-use crate::output::heard;
-use crate::process_status::{has_ended, start_time};
+use crate::process::exit::Exit;
+use crate::process::output::heard;
+use crate::process::status::{has_ended, start_time};
 
 /// Pause between two questions.
 const POLL: Duration = Duration::from_millis(200);
@@ -505,7 +505,7 @@ fn check_config(call: &Call) -> Exit {
     for warning in configuration.misspelt.iter().chain(&configuration.warnings) {
         complain!("Warning: {warning}");
     }
-    if let Err(error) = crate::first_boot::check_directory(&configuration) {
+    if let Err(error) = crate::boot::first_boot::check_directory(&configuration) {
         complain!("Warning: a first boot would stop: {error}");
     }
     let files: Vec<String> = configuration.files.iter().map(|file| file.display().to_string()).collect();

@@ -13,7 +13,7 @@ use super::target::{Failure, NodeReply};
 use super::{Call, usage};
 use crate::config::environment::{self, Environment};
 use crate::config::plugins::{PluginSource, PluginStatus, erlang_only_note};
-use crate::exit::Exit;
+use crate::process::exit::Exit;
 
 /// A failure has been reported already.
 type CliResult<T = ()> = Result<T, Exit>;

@@ -10,8 +10,8 @@ use warren_management::{Code, Error};
 use super::format::{self, Formatter};
 use super::target::NodeReply;
 use super::{Call, usage};
-use crate::exit::Exit;
-use crate::output::print;
+use crate::process::exit::Exit;
+use crate::process::output::print;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// It is well below the time for which a decommissioned node lingers.

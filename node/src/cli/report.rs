@@ -6,8 +6,8 @@ use warren_management::wire::Row;
 use super::commands::{self, Kind};
 use super::format::{self, Formatter};
 use super::{Call, Tool, document};
-use crate::exit::Exit;
-use crate::output::print;
+use crate::process::exit::Exit;
+use crate::process::output::print;
 
 /// Documents that come first.
 const DOCUMENTS: &[&str] = &["status", "cluster_status", "environment", "memory_breakdown"];

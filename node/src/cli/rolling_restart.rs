@@ -14,7 +14,7 @@ use warren_management::{Code, Error, Result};
 use super::Call;
 use super::target::{Failure, NodeReply};
 use crate::admin::rolling_restart::{Member, PLAN, Plan, STEP, Stage};
-use crate::exit::Exit;
+use crate::process::exit::Exit;
 
 /// Pause between two steps. Each surveys the cluster.
 const POLL: Duration = Duration::from_millis(300);

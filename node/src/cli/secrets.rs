@@ -5,7 +5,7 @@ use warren_config::secrets::{Scheme, Term};
 
 use super::commands::Secret;
 use super::{Call, format};
-use crate::exit::Exit;
+use crate::process::exit::Exit;
 
 /// The prefix of an encrypted value in a configuration file.
 const PREFIX: &str = "encrypted:";

@@ -3,7 +3,7 @@
 use super::arguments::takes_value;
 use super::commands::{self, Command, Kind};
 use super::{Tool, meanings};
-use crate::exit::Exit;
+use crate::process::exit::Exit;
 
 /// What every usage line has.
 const GLOBAL_OPTIONS: &str = "Global options:

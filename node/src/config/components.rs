@@ -17,8 +17,8 @@ use warren_proto::amqp091::{FieldTable, FieldValue, Tuning};
 use super::Configuration;
 use super::settings::{Mechanism, Seed, Settings};
 use crate::admin::state::address;
-use crate::listeners::any_address;
-use crate::memory;
+use crate::process::memory;
+use crate::server::listeners::any_address;
 
 /// The broker's settings. `node_dir` is this node's subdirectory of the data directory, and `secret` the cluster's.
 pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str) -> NodeConfig {
@@ -32,7 +32,7 @@ pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str)
         data: node_dir.to_path_buf(),
         queues_data,
         streams_data: settings.streams_dir(node, node_dir),
-        admin_socket: Some(crate::admin_socket::find(node_dir)),
+        admin_socket: Some(crate::data_dir::admin_socket::find(node_dir)),
         peer_listen: SocketAddr::new(settings.peer.ip.unwrap_or_else(any_address), settings.peer.port),
         peer_address: address(node.host(), settings.peer.port),
         secret: Bytes::copy_from_slice(secret.as_bytes()),

@@ -8,7 +8,7 @@ use super::env_file::EnvFile;
 use super::environment::Environment;
 use super::plugins::PluginSource;
 use super::{Files, Origin, erlang, files, node_name, syntax, value};
-use crate::log_rotation;
+use crate::logging::rotation;
 
 const PASSPHRASE: &str = "p";
 
@@ -35,7 +35,7 @@ pub fn config_file(path: &Path) {
         };
         let _ = (value::bytes(&text), value::limit(&text), value::number(&text, 1.0), value::listener(&text));
         let _ = (value::milliseconds_or_infinity(&text), value::duration(&text, std::time::Duration::from_secs(1)));
-        let _ = log_rotation::Schedule::parse(&text);
+        let _ = rotation::Schedule::parse(&text);
         if let Ok(name) = node_name::NodeName::parse(&text, "host") {
             assert!(name.as_str().ends_with(name.host()));
         }

@@ -382,7 +382,7 @@ pub struct Audit {
     /// Its name in the log's directory; `None`: `<node>.audit.jsonl`.
     pub file_name: Option<String>,
     /// When it is rotated.
-    pub rotation: crate::log_rotation::Rotation,
+    pub rotation: crate::logging::rotation::Rotation,
 }
 
 /// Logging.
@@ -405,7 +405,7 @@ pub struct Log {
     /// The log file's name in that directory; `None`: `<node>.log`.
     pub file_name: Option<String>,
     /// When the log file is rotated.
-    pub rotation: crate::log_rotation::Rotation,
+    pub rotation: crate::logging::rotation::Rotation,
     /// Levels of single categories (`connection`, `queue`, ...), which override the outputs' levels.
     pub categories: Vec<(String, LogLevel)>,
 }

@@ -12,7 +12,7 @@ use crate::config::keys::{Key, key, set};
 use crate::config::section::Section;
 use crate::config::settings::{self, AMQP_PORT, Settings as NodeSettings};
 use crate::config::value;
-use crate::listeners::Service;
+use crate::server::listeners::Service;
 
 /// Room in a frame for the performative beside the largest message, in bytes.
 const FRAME_OVERHEAD: u32 = 4096;

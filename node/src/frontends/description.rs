@@ -17,7 +17,7 @@ use crate::config::protective::ProtectiveKey;
 use crate::config::section::Section;
 use crate::config::settings::Settings;
 use crate::config::value::Listen;
-use crate::listeners::Service;
+use crate::server::listeners::Service;
 
 /// Turns a frontend's draft into its settings. The lists take problems and warnings, in this order.
 type Finish = fn(&mut Drafts, &mut Settings, &mut Vec<Problem>, &mut Vec<Problem>);

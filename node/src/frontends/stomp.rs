@@ -19,7 +19,7 @@ use crate::config::section::Section;
 use crate::config::settings::Settings as NodeSettings;
 use crate::config::value::{self, ValueError};
 use crate::config::{Problem, tls};
-use crate::listeners::Service;
+use crate::server::listeners::Service;
 
 const PLUGIN: &str = "rabbitmq_stomp";
 const WEB_PLUGIN: &str = Plugin::WebStomp.name();

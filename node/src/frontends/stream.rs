@@ -17,7 +17,7 @@ use crate::config::listener_list::ListenerList;
 use crate::config::section::Section;
 use crate::config::settings::{self, Settings as NodeSettings};
 use crate::config::value::{self, Listen};
-use crate::listeners::Service;
+use crate::server::listeners::Service;
 
 const PLUGIN: &str = Plugin::Stream.name();
 const PORT: u16 = 5552;

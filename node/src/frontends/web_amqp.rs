@@ -16,7 +16,7 @@ use crate::config::section::Section;
 use crate::config::settings::Settings as NodeSettings;
 use crate::config::value::ValueError;
 use crate::config::{Problem, tls};
-use crate::listeners::Service;
+use crate::server::listeners::Service;
 
 pub type Draft = WebDraft;
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::exit::Exit;
+use crate::process::exit::Exit;
 pub use directory::Directory;
 use layout::Layout;
 use node::Node;

@@ -97,7 +97,7 @@ impl Node {
     /// Why it is not ready. An open port would not tell: a node binds all its ports first, and exits if one is taken.
     async fn obstacle(&self) -> Option<String> {
         let request = Request { node: format!("{}@localhost", self.layout.name), ..Request::default() };
-        let socket = CallTarget::Unix(crate::admin_socket::find(&self.node_dir));
+        let socket = CallTarget::Unix(crate::data_dir::admin_socket::find(&self.node_dir));
         let method = format!("{AREA}check_running");
         let payload = serde_json::to_vec(&request).unwrap_or_default();
         let reply = match client_call(socket, &[], None, &method, payload, QUERY_TIMEOUT).await {

@@ -27,7 +27,7 @@ pub struct Supervisor {
 impl Supervisor {
     pub fn new(directory: Directory) -> Result<Self, Error> {
         let control = Control::open(&directory)?;
-        Ok(Supervisor { program: crate::app::INSTALLED.clone(), directory, control, nodes: Vec::new() })
+        Ok(Supervisor { program: crate::server::app::INSTALLED.clone(), directory, control, nodes: Vec::new() })
     }
 
     /// Runs until a node fails its first start, or no node is left.

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::LogFile;
 use super::spool::Spool;
-use crate::output::escape_controls;
+use crate::process::output::escape_controls;
 
 /// Only the spool's thread touches the file, also to reopen it.
 pub struct AuditFile {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-use crate::log_rotation::Rotation;
+use crate::logging::rotation::Rotation;
 
 /// The log file, which can be opened again after it was moved away.
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Level};
 
 use crate::config::log_style::{LevelWidth, LogStyle, Piece, TimeFormat};
-use crate::output::escape_controls;
+use crate::process::output::escape_controls;
 
 /// One event of the log. None of its forms has a line end.
 pub struct Line<'s> {

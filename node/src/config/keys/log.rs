@@ -6,7 +6,7 @@ use warren_management::history;
 use super::{Draft, Key, key, set};
 use crate::config::settings::{LogFormat, LogLevel, LogOutput};
 use crate::config::value::{self, ValueError};
-use crate::log_rotation::Schedule;
+use crate::logging::rotation::Schedule;
 
 pub(super) const KEYS: &[Key] = &[
     key("log.console", "true", "logs to standard output")

@@ -11,7 +11,7 @@ use warren_net::{ConnectionLimit, ListenerOptions, TlsAcceptor, reserved_descrip
 use crate::admin::state::NodeState;
 use crate::config::settings::Settings;
 use crate::config::value::Listen;
-use crate::listeners::{ClientListeners, Service};
+use crate::server::listeners::{ClientListeners, Service};
 
 /// Adds the listeners of the API and the web UI. `routes` makes the routes of other crates.
 pub fn add_listeners(

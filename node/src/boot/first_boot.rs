@@ -59,7 +59,8 @@ pub fn report_other_names(Configuration { data_dir, node, settings, .. }: &Confi
     }
 
     // Nodes that run, or that are listed as peers, share the directory on purpose.
-    let is_stopped = |dir: &Path| dir.join("node.json").is_file() && connect(&crate::admin_socket::find(dir)).is_err();
+    let is_stopped =
+        |dir: &Path| dir.join("node.json").is_file() && connect(&crate::data_dir::admin_socket::find(dir)).is_err();
     let entries = data_dir.read_dir().into_iter().flatten().flatten().take(MAX_ENTRIES);
     let others: Vec<String> = entries
         .filter(|entry| is_stopped(&entry.path()))

@@ -1,7 +1,7 @@
 //! What counts as memory in use.
 
-use crate::allocator;
 use crate::config::settings::MemoryStrategy;
+use crate::process::allocator;
 
 /// The process's resident memory in bytes; `None` where the system does not say.
 pub fn resident() -> Option<u64> {

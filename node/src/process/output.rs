@@ -49,10 +49,10 @@ pub fn is_joined() -> bool {
 
 /// `println!` that does not mind if nobody reads.
 macro_rules! say {
-    ($($text:tt)*) => { $crate::output::line(format_args!($($text)*)) };
+    ($($text:tt)*) => { $crate::process::output::line(format_args!($($text)*)) };
 }
 
 /// `eprintln!` that does not mind if nobody reads.
 macro_rules! complain {
-    ($($text:tt)*) => { $crate::output::error_line(format_args!($($text)*)) };
+    ($($text:tt)*) => { $crate::process::output::error_line(format_args!($($text)*)) };
 }

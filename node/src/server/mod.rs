@@ -1,5 +1,13 @@
 //! `warren server`: the boot order, and the orderly stop.
 
+pub mod app;
+pub mod check;
+pub mod detach;
+mod http;
+mod leaving;
+pub mod listeners;
+mod notify;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,22 +30,19 @@ use warren_management::{App, Listening, Process, Transition};
 use warren_proto::ids::NodeId;
 use warren_raft::transport::{Introduction, Suspicion, Transport, TransportConfig};
 
+use self::listeners::ClientListeners;
 use crate::admin::Admin;
 use crate::admin::state::NodeState;
-use crate::app;
-use crate::boot_definitions::Definitions;
-use crate::boot_error::BootError;
+use crate::boot::definitions::Definitions;
+use crate::boot::error::BootError;
+use crate::boot::first_boot;
+use crate::boot::peer_lookup;
 use crate::config::components::{amqp091_settings, node_config, peer};
 use crate::config::environment::{self, Environment};
 use crate::config::{self, Configuration, Overrides};
 use crate::data_dir::{self, DataDir};
-use crate::detach;
-use crate::exit::Exit;
-use crate::first_boot;
-use crate::listeners::ClientListeners;
 use crate::logging::{self, LogFile};
-use crate::notify;
-use crate::peer_lookup;
+use crate::process::exit::Exit;
 
 /// Runs a node in the foreground.
 #[derive(Args, Clone, Debug)]
@@ -142,7 +147,7 @@ pub fn run(options: Options) -> Exit {
     };
 
     if options.check {
-        return crate::server_check::run(&configuration);
+        return check::run(&configuration);
     }
     if options.detached || options.background {
         detach::log_to_file(&mut configuration.settings.log);
@@ -364,7 +369,7 @@ impl Server {
             transition = state.requested() => return Ok(transition),
         };
         let history = Recorder::start(&broker, settings.log.history_size, logging::audit_sink());
-        crate::offline_operations::record(&broker.config().data, &broker);
+        crate::boot::offline_operations::record(&broker.config().data, &broker);
         state.set_broker(Arc::clone(&broker));
         logging::start_exchange(&settings.log, &broker).await;
         if let Some(registration) = &registration {
@@ -463,15 +468,15 @@ impl Server {
     ) -> Result<Transition, BootError> {
         let settings = &self.configuration.settings;
         if state.identity.cluster.is_none() {
-            crate::bitnami::provision(&self.configuration, broker).await.map_err(BootError::Provision)?;
+            crate::boot::bitnami::provision(&self.configuration, broker).await.map_err(BootError::Provision)?;
         }
-        crate::bitnami::report_stray_user(&self.configuration, broker);
+        crate::boot::bitnami::report_stray_user(&self.configuration, broker);
         first_boot::complete(&self.configuration).map_err(BootError::Initialized)?;
         let shovels = warren_shovel::Service::start(broker, settings.shovel.clone());
         let standby = warren_standby::Service::start(broker, Arc::new(warren_standby::HttpDialer));
         let amqp091 = amqp091_settings(settings, broker);
         let mut listeners = ClientListeners::new(settings, &amqp091, broker);
-        crate::http::add_listeners(&mut listeners, state, broker, &Vec::new);
+        http::add_listeners(&mut listeners, state, broker, &Vec::new);
         let listeners = state.open_clients(listeners)?;
 
         notify::tell("READY=1\nSTATUS=running");
@@ -538,7 +543,7 @@ impl Server {
         notify::tell("READY=1\nSTATUS=its app is stopped");
         tracing::info!(node = %self.configuration.node, "app stopped, serving admin commands only");
 
-        let mut voting = Box::pin(crate::leaving::vote_when_asked(state, config, &transport));
+        let mut voting = Box::pin(leaving::vote_when_asked(state, config, &transport));
         let transition = loop {
             tokio::select! {
                 transition = &mut voting => break transition,

@@ -1,5 +1,7 @@
 //! The data directory: `<data_dir>/<node name>/` for each node, its lock and pid file, and the cluster's secret.
 
+pub mod admin_socket;
+
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
@@ -26,7 +28,7 @@ pub fn has_node(dir: &Path) -> bool {
 
 /// A node's admin socket.
 pub fn admin_socket(data_dir: &Path, node: &NodeName) -> PathBuf {
-    crate::admin_socket::find(&node_dir(data_dir, node))
+    admin_socket::find(&node_dir(data_dir, node))
 }
 
 /// Connects to a Unix socket, however long its path is.
@@ -125,7 +127,7 @@ impl DataDir {
 
     /// Decides where the admin socket will be.
     pub fn place_admin_socket(&self) -> Result<(), DataDirError> {
-        crate::admin_socket::place(&self.node).map_err(at(&self.node))
+        admin_socket::place(&self.node).map_err(at(&self.node))
     }
 
     /// Removes the pid file; the lock goes with the process.

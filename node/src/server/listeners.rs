@@ -232,7 +232,7 @@ pub fn check(settings: &Settings) -> Result<(), ListenError> {
     let enabled =
         frontends::listeners().filter(|kind| kind.plugin.is_none_or(|plugin| settings.plugins.contains(plugin)));
     let mut all: Vec<Listen> = enabled.flat_map(|kind| (kind.addresses)(settings)).collect();
-    all.extend(crate::http::required_addresses(settings));
+    all.extend(crate::server::http::required_addresses(settings));
     all.push(Listen::Tcp { ip: settings.peer.ip, port: settings.peer.port });
 
     let mut claimed: Vec<(Option<IpAddr>, u16)> = Vec::new();

@@ -12,11 +12,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use warren_broker::secret_rotation::Fingerprints;
 
-use crate::boot_definitions::Definitions;
-use crate::boot_error::BootError;
+use crate::boot::definitions::Definitions;
+use crate::boot::error::BootError;
 use crate::config::Configuration;
-use crate::exit::Exit;
-use crate::{app, data_dir, listeners, logging, server};
+use crate::process::exit::Exit;
+use crate::server::{self, app, listeners};
+use crate::{data_dir, logging};
 
 /// How long the installed binary may take. Large definitions need seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);

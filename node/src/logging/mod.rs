@@ -4,6 +4,7 @@ mod audit;
 mod file;
 mod line;
 mod output;
+pub mod rotation;
 mod spool;
 mod syslog;
 

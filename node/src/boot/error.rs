@@ -9,11 +9,11 @@ use warren_broker::membership::identity_file::IdentityError;
 use warren_broker::start::StartError;
 use warren_raft::log_store::StoreError;
 
-use crate::boot_definitions::ReadError;
+use crate::boot::definitions::ReadError;
+use crate::boot::first_boot::FirstBootError;
 use crate::data_dir::DataDirError;
-use crate::exit::Exit;
-use crate::first_boot::FirstBootError;
-use crate::listeners::ListenError;
+use crate::process::exit::Exit;
+use crate::server::listeners::ListenError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
@@ -32,7 +32,7 @@ pub enum BootError {
     #[error("failed to import definitions: {0}")]
     UnreadableDefinitions(#[from] ReadError),
     #[error("peer discovery failed: {0}")]
-    Discovery(crate::peer_lookup::LookupError),
+    Discovery(crate::boot::peer_lookup::LookupError),
     #[error("cluster_formation: {0}")]
     RegistrySettings(warren_discovery::RegistryError),
     #[error(transparent)]
