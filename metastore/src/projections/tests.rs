@@ -423,6 +423,9 @@ fn a_long_key_against_many_hashes_takes_no_exponential_time() {
     trie.for_each_match(key.as_bytes(), &mut |_| found += 1);
     assert_eq!(found, 0);
     assert_eq!(hash_words(pattern.as_bytes()), 21);
+
+    trie.for_each_match(format!("{key}.b").as_bytes(), &mut |_| found += 1);
+    assert_eq!(found, 1, "the last node is visited once, although the key matches in many ways");
 }
 
 #[test]

@@ -4,9 +4,9 @@
 //! word, `#` for any number. The trie is copied on write, so each version shares all unchanged branches with the
 //! previous one.
 
-#![allow(clippy::disallowed_types, reason = "the set of visited nodes is never iterated")]
+#![allow(clippy::disallowed_types, reason = "the map of visited nodes is never iterated")]
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use super::Map;
 use super::destinations::{Destination, Destinations};
 
-/// `#` words that a new binding key may have; more are refused with 406.
+/// `#` words that a new binding key may have by default; more are refused with 406.
 pub const MAX_HASH_WORDS: usize = 2;
 
 /// Children by word that are kept in a plain array.
@@ -217,18 +217,17 @@ impl Topic {
     }
 
     /// Calls `found` for the destinations of every matching key; several keys may lead to one destination.
+    ///
+    /// A node of the trie is visited at most once for each position in `key`, however many `#` lead to the node.
     pub(super) fn for_each_match<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a Destination)) {
         let words = words(key);
         // Nodes to visit, each with the words already used and the `#` edges on the way to it.
         let mut open: SmallVec<[(&Node, usize, usize); 32]> = SmallVec::new();
-        // Remember each visited pair of a node and a word count. After two `#` edges, the same pair can be reached in
-        // many ways.
-        let mut seen: HashSet<(*const Node, usize), foldhash::fast::RandomState> = HashSet::default();
+        // A `#` behind another `#` is reached at many positions. Each arrival queues all later positions too, so the
+        // lowest position so far tells which ones are queued already.
+        let mut lowest_queued: HashMap<*const Node, usize, foldhash::fast::RandomState> = HashMap::default();
         open.push((&self.root, 0, 0));
         while let Some((node, used, hashes)) = open.pop() {
-            if hashes >= 2 && !seen.insert((node, used)) {
-                continue;
-            }
             let word = words.get(used);
             if word.is_none() {
                 node.here.for_each(found);
@@ -237,7 +236,13 @@ impl Topic {
             if let Some(hash) = &edges.hash {
                 // At the end of a binding key `#` takes whatever is left.
                 let first = if hash.has_children() { used } else { words.len() };
-                open.extend((first..=words.len()).map(|used| (&**hash, used, hashes + 1)));
+                let mut end = words.len() + 1;
+                if hashes > 0 {
+                    let lowest = lowest_queued.entry(Arc::as_ptr(hash)).or_insert(end);
+                    end = *lowest;
+                    *lowest = end.min(first);
+                }
+                open.extend((first..end).map(|used| (&**hash, used, hashes + 1)));
             }
             if let Some(word) = word {
                 open.extend(edges.literal.get(word).map(|child| (&**child, used + 1, hashes)));
