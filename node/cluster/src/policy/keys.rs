@@ -181,7 +181,9 @@ pub fn problems(kind: Kind, definition: &Value) -> Vec<String> {
         }
     }
     if !unknown.is_empty() {
-        problems.push(format!("{} are not recognised policy settings", pairs(&unknown)));
+        let hints = unknown.keys().filter_map(|name| similar_key(kind, name));
+        let hints: String = hints.map(|key| format!(" (did you mean '{key}'?)")).collect();
+        problems.push(format!("{} are not recognised policy settings{hints}", pairs(&unknown)));
     }
 
     problems.extend(crossed(definition));
@@ -193,6 +195,19 @@ pub fn problems(kind: Kind, definition: &Value) -> Vec<String> {
         problems.push("only one of federation-upstream, -set and -pattern may be specified".to_owned());
     }
     problems
+}
+
+/// The key that `name` probably misspells. The name of a queue argument, with its `x-`, counts as a misspelling.
+fn similar_key(kind: Kind, name: &str) -> Option<&'static str> {
+    const MAX_EDITS: usize = 2;
+
+    let name = name.to_ascii_lowercase().replace('_', "-");
+    let name = name.strip_prefix("x-").unwrap_or(&name);
+    let allowed = KEYS.iter().filter(|key| kind == Kind::Policy || key.operator.is_some());
+    // Comparing lengths first bounds the work for a very long name.
+    let candidates = allowed.filter(|key| key.name.len().abs_diff(name.len()) <= MAX_EDITS);
+    let (edits, key) = candidates.map(|key| (strsim::osa_distance(name, key.name), key.name)).min()?;
+    (edits <= MAX_EDITS).then_some(key)
 }
 
 /// Checks the constraint between the two bounds of a delayed retry.
@@ -307,6 +322,15 @@ mod tests {
         assert_eq!(told(json!([1, "a"])), "definition must be a dictionary: [1,<<\"a\">>]");
         assert!(told(json!({"delayed-retry-min": 10, "delayed-retry-max": 5})).contains("delayed-retry-max (5)"));
         assert_eq!(told(json!({"delayed-retry-min": 5, "delayed-retry-max": 5})), "");
+    }
+
+    #[test]
+    fn a_misspelt_key_gets_a_suggestion_that_the_policy_may_use() {
+        for name in ["max-lenght", "x-max-length", "MAX_LENGTH"] {
+            let told = problems(Kind::Policy, &json!({name: 1})).concat();
+            assert!(told.ends_with("policy settings (did you mean 'max-length'?)"), "{told}");
+        }
+        assert_eq!(similar_key(Kind::Operator, "dead-leter-exchange"), None);
     }
 
     #[test]
