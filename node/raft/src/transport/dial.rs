@@ -196,6 +196,11 @@ pub(super) async fn over<F: Future<Output = Result<TcpStream, DialError>>>(
         }
     }
 
+    if let Ok(Err(DialError::AuthenticationFailed(reason))) = &mut handshake
+        && let Some(hint) = secrets.iter().find_map(|own| secret::stray_character(own))
+    {
+        *reason = format!("{reason}; {hint}");
+    }
     if let (Ok(Err(DialError::Incompatible(reason))), Some(introduction)) = (&handshake, &me.introduction) {
         introduction.refused(reason);
     }

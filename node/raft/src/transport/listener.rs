@@ -217,7 +217,9 @@ impl PeerService {
         let mut accepted = self.inner.secrets.accepted().into_iter();
         let Some(shared) = accepted.find(|own| secret::verify(own, Side::Dialer, &hello, &nonce, proof)) else {
             if self.inner.may_log_refusal() {
-                warn!(peer = %hello.name, remote = %connection.remote(), "authentication failed: wrong cluster secret");
+                let remote = connection.remote();
+                let hint = secret::stray_character(&self.inner.secrets.current);
+                warn!(peer = %hello.name, %remote, hint, "authentication failed: wrong cluster secret");
             }
             return Err(Status::unauthenticated("wrong cluster secret"));
         };

@@ -36,6 +36,17 @@ impl Secrets {
     }
 }
 
+/// A hint for the log if `secret` has an invisible character that an editor or `echo` probably added.
+pub(crate) fn stray_character(secret: &[u8]) -> Option<&'static str> {
+    if secret.starts_with("\u{feff}".as_bytes()) {
+        Some("the local secret starts with a byte order mark")
+    } else if matches!(secret.last(), Some(b'\n' | b'\r')) {
+        Some("the local secret ends in a newline")
+    } else {
+        None
+    }
+}
+
 impl super::Transport {
     /// Offers the current secret before the previous one from now on. Both stay accepted.
     pub fn prefer_current_secret(&self) {
@@ -127,5 +138,12 @@ mod tests {
         let other = Nonce { nonce: Bytes::from_static(&[3; 32]), ..reply };
         assert!(!verify(b"secret", Side::Dialer, &hello, &other, &proof));
         assert!(!verify(b"secret", Side::Dialer, &hello, &other, b""));
+    }
+
+    #[test]
+    fn a_newline_or_byte_order_mark_in_the_secret_is_named() {
+        assert!(stray_character(b"secret\n").unwrap().contains("newline"));
+        assert!(stray_character(b"\xef\xbb\xbfsecret").unwrap().contains("byte order mark"));
+        assert_eq!(stray_character(b"secret"), None);
     }
 }
