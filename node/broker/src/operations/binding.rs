@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use warren_cluster::events::{Attributed, Importance};
 use warren_cluster::metadata::{Metadata, WriteError};
-use warren_metastore::machine::Write;
 use warren_metastore::projections::{MAX_HASH_WORDS, MAX_WEIGHT, binding_selector, binding_weight, hash_words};
 use warren_metastore::records::{Balancing, Binding, DestinationKind, Exchange, ExchangeKind};
 use warren_metastore::tree::{AbortCode, MetaError};
@@ -52,7 +51,7 @@ impl Topology {
         let binding = binding(&cx.vhost, &spec);
         self.check_room_for(&binding)?;
 
-        match self.metadata.write(self.put_binding(&binding)).by(&cx.user.name).await {
+        match self.metadata.write(self.rules().put_binding(&binding)).by(&cx.user.name).await {
             Ok(reply) if Binding::is_new(&reply) && source.kind.is_recent_history() => {
                 // Boxed, since the future holds a whole session and would enlarge that of every bind.
                 Box::pin(self.replay_history(&source, &binding)).await;
@@ -64,16 +63,6 @@ impl Topology {
                 _ => no_exchange(&cx.vhost, &spec.source),
             }),
             Err(error) => Err(write_failed(error, "binding", &spec.destination)),
-        }
-    }
-
-    /// The write that adds a binding, in the newest format that every node reads.
-    pub(crate) fn put_binding(&self, binding: &Binding) -> Write {
-        // An existing binding keeps its storage format: moving it to a leaf would copy the set that holds it.
-        if self.flags.has_warren_0_3() && binding.exists(&self.metadata.tree()) == Ok(false) {
-            binding.put_in_leaf()
-        } else {
-            binding.put()
         }
     }
 

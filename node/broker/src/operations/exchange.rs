@@ -46,17 +46,6 @@ impl Topology {
         Some(limit.saturating_sub(others.map(|other| other.exchange_count()).sum()))
     }
 
-    /// Fails while the cluster may have a node that does not know the type, and so would drop its messages.
-    pub(crate) fn check_all_nodes_route(&self, kind: &ExchangeKind) -> Result<(), BrokerError> {
-        let feature = || format!("exchange type '{}'", kind.name());
-        if kind.balancing().is_some() || kind.is_federation_upstream() {
-            self.flags.require_warren_0_2(&feature())?;
-        } else if kind.is_jms_topic() || Hold::of_type(kind.name()).is_some() || kind.is_recent_history() {
-            self.flags.require_warren_0_3(&feature())?;
-        }
-        Ok(())
-    }
-
     /// Declares an exchange, or checks that it exists.
     #[warren_env::boxed]
     pub async fn exchange_declare(&self, cx: &Context, spec: ExchangeSpec) -> Result<(), BrokerError> {
@@ -85,7 +74,7 @@ impl Topology {
 
         let kind = ExchangeKind::from_name(&spec.kind);
         check_type(&kind, &spec.arguments)?;
-        self.check_all_nodes_route(&kind)?;
+        self.rules().check_all_nodes_route(&kind)?;
         self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
         let alternate = alternate_of(cx, &name, &spec.arguments)?;
         if self.metadata.exchange(&cx.vhost, &name).is_none() {

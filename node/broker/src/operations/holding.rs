@@ -7,6 +7,7 @@ use warren_queue_host::error::{BrokerError, Precondition, Refusal};
 use warren_queues::quorum::{MV4, MV6};
 
 use super::exchange::check_routing_type;
+use super::topology_rules::TopologyRules;
 use super::{QueueSpec, Topology, write_failed};
 use crate::access::{Permission, Principal, Resource, check_topics};
 use crate::node::QUEUE_TIMEOUT;
@@ -71,9 +72,14 @@ fn queue_arguments(exchange: &Exchange, hold: Hold) -> FieldTable {
     arguments
 }
 
-impl Topology {
-    /// Places a holding queue and returns its record, for [`Queue::create_for_exchange`].
-    pub(crate) fn plan_holding_queue(&self, exchange: &Exchange, hold: Hold) -> Result<Queue, BrokerError> {
+impl TopologyRules<'_> {
+    /// Checks that `exchange` may have its holding queue, and returns the record that `place` makes for that queue.
+    pub(crate) fn holding_queue(
+        &self,
+        exchange: &Exchange,
+        hold: Hold,
+        place: impl FnOnce(&QueueSpec) -> Queue,
+    ) -> Result<Queue, BrokerError> {
         let name = hold.queue_name(&exchange.name);
         let arguments = queue_arguments(exchange, hold);
         self.flags.require_warren_0_3(&format!("queue '{name}'"))?;
@@ -94,12 +100,21 @@ impl Topology {
             nowait: true,
             arguments,
         };
-        let queue = self.new_queue(&exchange.vhost, &exchange.user, QueueKind::Quorum, &spec, None);
+        let queue = place(&spec);
         let needed = if exchange.has_schedule_ids() { MV6.0 } else { MV4.0 };
         if queue.machine_version < needed {
             return Err(Precondition::MachineVersion { queue: spec.name, needed }.into());
         }
         Ok(queue)
+    }
+}
+
+impl Topology {
+    /// Places a holding queue and returns its record, for [`Queue::create_for_exchange`].
+    pub(crate) fn plan_holding_queue(&self, exchange: &Exchange, hold: Hold) -> Result<Queue, BrokerError> {
+        self.sessions.budget().check_room("a queue")?;
+        let place = |spec: &QueueSpec| self.new_queue(&exchange.vhost, &exchange.user, QueueKind::Quorum, spec, None);
+        self.rules().holding_queue(exchange, hold, place)
     }
 
     /// Gives an exchange its holding queue, unless it has it. The caller checks permissions.

@@ -26,6 +26,7 @@ mod seal;
 mod standby;
 pub mod stream;
 mod stream_history;
+pub(crate) mod topology_rules;
 pub(crate) mod uri_encryption;
 pub mod vhost;
 

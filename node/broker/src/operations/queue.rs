@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use serde_json::json;
 use warren_cluster::events::{Attributed, Importance};
-use warren_cluster::feature_flags::Feature;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::metadata::batch::{FEW, Item, write_all};
 use warren_cluster::policy;
@@ -126,7 +125,7 @@ impl Topology {
 
         arguments::drop_undefined_type(&mut spec.arguments);
         let asked = arguments::queue_kind(&spec.arguments, Named { vhost: &cx.vhost, name: &spec.name })?;
-        let kind = asked.unwrap_or_else(|| self.default_kind(&cx.vhost, &spec));
+        let kind = asked.unwrap_or_else(|| self.rules().default_kind(&cx.vhost, &spec));
         if asked.is_none() && arguments::needs_type_argument(kind) {
             spec.arguments.set("x-queue-type", FieldValue::text(kind.name()));
         }
@@ -182,8 +181,8 @@ impl Topology {
         if !Capabilities::of(kind).temporary {
             check_quorum_flags(spec, named)?;
         }
-        self.check_deprecated(spec)?;
-        self.check_type_enabled(kind)?;
+        self.rules().check_deprecated(spec)?;
+        self.rules().check_type_enabled(kind)?;
         self.check_queue_limit(&cx.vhost, &spec.name)?;
         self.check_dead_letter(cx, spec)?;
 
@@ -235,71 +234,16 @@ impl Topology {
         Ok(Some(declared))
     }
 
-    /// Refuses what uses a deprecated feature that is denied.
-    pub(crate) fn check_deprecated(&self, spec: &QueueSpec) -> Result<(), BrokerError> {
-        if !spec.durable && !spec.exclusive {
-            self.flags.permits(Feature::TransientNonexclQueues)?;
-        }
-        if spec.arguments.get("x-queue-master-locator").is_some() {
-            self.flags.permits(Feature::QueueMasterLocator)?;
-        }
-        Ok(())
-    }
-
-    /// The type of a queue that is declared without one.
-    pub(crate) fn default_kind(&self, vhost: &str, spec: &QueueSpec) -> QueueKind {
-        let of_vhost = self.metadata.vhost(vhost).and_then(|v| {
-            v.default_queue_type.as_deref().and_then(|name| match name {
-                "classic" => Some(QueueKind::Classic),
-                "quorum" => Some(QueueKind::Quorum),
-                "stream" => Some(QueueKind::Stream),
-                _ => None,
-            })
-        });
-        let kind = of_vhost.unwrap_or(self.config.queues.default_type);
-
-        // Only a classic queue can be temporary or server-named.
-        let fits = spec.durable && !spec.exclusive && !spec.auto_delete && !spec.name.is_empty();
-        if fits { kind } else { QueueKind::Classic }
-    }
-
-    /// Fails if `queue_types.TYPE.enabled` is false.
-    pub(crate) fn check_type_enabled(&self, kind: QueueKind) -> Result<(), BrokerError> {
-        match self.config.disabled_queue_types.iter().find(|name| *name == kind.name()) {
-            Some(name) => Err(Precondition::QueueTypeDisabled { kind: name.to_string() }.into()),
-            None => Ok(()),
-        }
-    }
-
     /// Fails if the virtual host or the cluster may have no further queue, or the node has no memory for one.
     pub fn check_queue_limit(&self, vhost: &str, name: &str) -> Result<(), BrokerError> {
         self.sessions.budget().check_room("a queue")?;
-        let queues = self.metadata.projections().peek().vhost(vhost).map_or(0, |vhost| vhost.queue_count());
-        match self.queue_limit(vhost, name) {
-            Some((limit, error)) if queues >= limit => Err(error),
-            _ => Ok(()),
-        }
-    }
-
-    /// The most queues that the virtual host may have, and the error for exceeding that. It is the lower of the virtual
-    /// host's own limit and the part of the cluster's limit that other virtual hosts have not used.
-    fn queue_limit(&self, vhost: &str, name: &str) -> Option<(usize, BrokerError)> {
-        let view = self.metadata.projections().peek();
-        let own = view.vhost(vhost)?;
-        let of_vhost = own.record()?.max_queues.and_then(|limit| usize::try_from(limit).ok()).map(|limit| {
-            (limit, Precondition::VhostQueueLimit { queue: name.to_owned(), vhost: vhost.to_owned(), limit }.into())
-        });
-        let of_cluster = self.config.limits.queues.map(|limit| {
-            let left = limit.saturating_sub(view.queue_count() - own.queue_count());
-            (left, Precondition::ClusterQueueLimit { queue: name.to_owned(), limit }.into())
-        });
-        of_vhost.into_iter().chain(of_cluster).min_by_key(|(limit, _)| *limit)
+        self.rules().check_queue_limit(vhost, name)
     }
 
     /// Makes the `write` that creates a queue abort with `LIMIT_REACHED` if concurrent declares have reached a limit
     /// first.
     pub fn within_queue_limit(&self, queue: &Queue, write: Write) -> Write {
-        match self.queue_limit(&queue.vhost, &queue.name) {
+        match self.rules().queue_limit(&queue.vhost, &queue.name) {
             Some((limit, _)) => queue.require_room(limit).and(write),
             None => write,
         }

@@ -35,7 +35,8 @@ impl Run<'_> {
         for of in exchanges {
             let vhost = vhost_of(&of.vhost);
             let kind = ExchangeKind::from_name(&of.kind);
-            let available = !is_foreign_exchange(&kind) && self.broker.topology.check_all_nodes_route(&kind).is_ok();
+            let available =
+                !is_foreign_exchange(&kind) && self.broker.topology.rules().check_all_nodes_route(&kind).is_ok();
             if available && !is_built_in(of) && metadata.exchange(vhost, &of.name).is_none() {
                 new.insert((vhost, &of.name));
             }
@@ -73,7 +74,7 @@ impl Run<'_> {
             ));
             return Ok(None);
         }
-        if let Err(error) = self.broker.topology.check_all_nodes_route(&kind) {
+        if let Err(error) = self.broker.topology.rules().check_all_nodes_route(&kind) {
             self.notice(format!("exchange '{}' in virtual host '{vhost}' is left out: {error}", of.name));
             return Ok(None);
         }
@@ -141,7 +142,7 @@ impl Run<'_> {
         let kind = match arguments::queue_kind(&spec.arguments, named)? {
             Some(kind) => kind,
             None if asked.is_some() => QueueKind::Classic,
-            None => self.broker.topology.default_kind(vhost, &spec),
+            None => self.broker.topology.rules().default_kind(vhost, &spec),
         };
         if arguments::needs_type_argument(kind) && spec.arguments.get("x-queue-type").is_none() {
             spec.arguments.set("x-queue-type", FieldValue::text(kind.name()));
@@ -157,8 +158,8 @@ impl Run<'_> {
         if !Capabilities::of(kind).temporary {
             check_quorum_flags(&spec, named)?;
         }
-        self.broker.topology.check_deprecated(&spec)?;
-        self.broker.topology.check_type_enabled(kind)?;
+        self.broker.topology.rules().check_deprecated(&spec)?;
+        self.broker.topology.rules().check_type_enabled(kind)?;
         self.broker.sessions.budget().check_room("a queue")?;
 
         let queue = self.broker.topology.new_queue(&vhost.into(), &self.user, kind, &spec, None);
@@ -221,7 +222,7 @@ impl Run<'_> {
         self.broker.sessions.budget().check_room("a binding")?;
         let names = vhost.len() + of.source.len() + of.destination.len();
         let bytes = 8 * names + 3 * of.routing_key.len() + 2 * binding.arguments.len() + 300;
-        Ok(Some((self.broker.topology.put_binding(&binding), bytes)))
+        Ok(Some((self.broker.topology.rules().put_binding(&binding), bytes)))
     }
 
     /// A binding's key and arguments, in their [exact](exact_binding) forms if the document has them. If those
