@@ -33,6 +33,8 @@ pub struct QueueSettings {
     pub default_priority_mode: PriorityMode,
     /// Whether quorum queues without a delivery limit requeue to the back, as those of RabbitMQ 4.2 do.
     pub requeues_to_back: bool,
+    /// Whether the key of a topic binding may have more than two `#`, as in RabbitMQ 4.2.
+    pub unlimited_wildcards: bool,
     /// Whether classic queues sync a persistent message before they confirm it.
     pub classic_fsync: bool,
     /// How long a consumer may hold a message.
@@ -67,6 +69,7 @@ impl Default for QueueSettings {
             relaxed_redeclaration: false,
             default_priority_mode: PriorityMode::Strict,
             requeues_to_back: false,
+            unlimited_wildcards: false,
             classic_fsync: false,
             consumer_timeout: Duration::from_secs(30 * 60),
             consumer_disconnected_timeout: None,

@@ -13,6 +13,7 @@ use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange, 
 
 use super::arguments::show;
 use super::exchange::bare;
+use super::topology_rules::TopologyRules;
 use super::{Context, clean_name, write_failed};
 use crate::access::{Permission, Resource, check_topics};
 use crate::operations::Topology;
@@ -47,7 +48,7 @@ impl Topology {
         self.check_binding(cx, &spec)?;
         let source = source.ok_or_else(|| no_exchange(&cx.vhost, &spec.source))?;
         self.check_arguments(&spec.arguments)?;
-        fits(&self.metadata, &source, &spec)?;
+        fits(self.rules(), &source, &spec)?;
         let binding = binding(&cx.vhost, &spec);
         self.check_room_for(&binding)?;
 
@@ -149,16 +150,17 @@ fn missing_destination(cx: &Context, spec: &BindingSpec) -> BrokerError {
 }
 
 /// Checks a binding's key and arguments against the type of its exchange.
-pub(crate) fn fits(metadata: &Metadata, source: &Exchange, spec: &BindingSpec) -> Result<(), BrokerError> {
+pub(crate) fn fits(rules: TopologyRules<'_>, source: &Exchange, spec: &BindingSpec) -> Result<(), BrokerError> {
     let kind = source.routing_kind();
     match *kind {
+        ExchangeKind::Topic if rules.config.queues.unlimited_wildcards => Ok(()),
         ExchangeKind::Topic => check_topic_key(spec),
         ExchangeKind::Headers => check_x_match(spec),
         ExchangeKind::Direct | ExchangeKind::Fanout => Ok(()),
         ExchangeKind::Other(_) if kind.is_jms_topic() => check_selector(spec),
         ExchangeKind::Other(_) => match kind.balancing() {
             Some(Balancing::ConsistentHash) => check_weight(spec),
-            Some(Balancing::LocalRandom) => check_local_random(metadata, &source.vhost, spec),
+            Some(Balancing::LocalRandom) => check_local_random(rules.metadata, &source.vhost, spec),
             Some(Balancing::Random | Balancing::ModulusHash) | None => Ok(()),
         },
     }

@@ -54,7 +54,9 @@ pub(super) const KEYS: &[Key] = &[
     .parsed(|d, _, v| {
         let choices = [("none", Compatibility::None), ("4.2", Compatibility::RabbitMq42)];
         let compatibility = value::word(v, &choices);
-        d.settings.queues.requeues_to_back = matches!(compatibility, Ok(Compatibility::RabbitMq42));
+        let is_4_2 = matches!(compatibility, Ok(Compatibility::RabbitMq42));
+        d.settings.queues.requeues_to_back = is_4_2;
+        d.settings.queues.unlimited_wildcards = is_4_2;
         set(&mut d.settings.handshake.compatibility, compatibility)
     }),
     key("server_properties.*", "", "adds or overrides a property sent to clients")

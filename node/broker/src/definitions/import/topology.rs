@@ -208,7 +208,7 @@ impl Run<'_> {
             return Err(Rejection::RoutingKey);
         }
         let spec = BindingSpec { source: of.source.clone(), kind, destination: of.destination.clone(), key, arguments };
-        match fits(metadata, &source, &spec) {
+        match fits(self.broker.topology.rules(), &source, &spec) {
             // RabbitMQ stores a binding before it reads the selector, so it exports invalid ones too.
             Err(error) if source.kind.is_jms_topic() => return left_out(&error.to_string()),
             checked => checked?,
