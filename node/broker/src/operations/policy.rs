@@ -24,6 +24,8 @@ use crate::extension::Extension;
 use crate::uri_cipher::UriCipher;
 
 pub(crate) use self::limits::limits;
+pub use self::limits::validate_user_limits;
+pub use self::parameters::validate_parameter;
 pub use self::policies::PolicySpec;
 pub(crate) use self::policies::{checked_except, operator_policy};
 

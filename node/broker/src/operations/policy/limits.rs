@@ -137,6 +137,11 @@ pub(crate) fn limits<'v>(
     if faults.is_empty() { Ok(limits) } else { Err(SetError::Invalid(faults)) }
 }
 
+/// Runs the checks of [`Parameters::set_user_limits`] that need no cluster.
+pub fn validate_user_limits(name: &str, value: &Value) -> Result<(), SetError> {
+    limits(name, value, &[MAX_CONNECTIONS, MAX_CHANNELS]).map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -122,3 +122,15 @@ impl Parameters {
         }
     }
 }
+
+/// Runs the checks of [`Parameters::set_parameter`] that need neither a cluster nor the shovel service.
+pub fn validate_parameter(vhost: &str, component: &str, name: &str, value: &Value) -> Result<(), SetError> {
+    match component {
+        SHOVEL | UPSTREAM | UPSTREAM_SET => Ok(()),
+        POLICY => Err(SetError::OtherWay("policies may not be set using this method")),
+        OPERATOR_POLICY => operator_policy(vhost, name, value)?.validate(Kind::Operator),
+        VHOST_LIMITS if value.as_array().is_some_and(Vec::is_empty) => Ok(()),
+        VHOST_LIMITS => vhost_limits(name, value).map(drop),
+        other => Err(SetError::Invalid(vec![format!("component {other} not found")])),
+    }
+}

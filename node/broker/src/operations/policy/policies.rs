@@ -29,6 +29,13 @@ pub struct PolicySpec {
     pub definition: Value,
 }
 
+impl PolicySpec {
+    /// Runs the checks of [`Parameters::set_policy`] that need no cluster.
+    pub fn validate(self, kind: Kind) -> Result<(), SetError> {
+        checked(kind, self).map(drop)
+    }
+}
+
 impl Parameters {
     /// Creates or replaces a policy or an operator policy.
     #[warren_env::boxed]
