@@ -14,4 +14,4 @@ mod unsupported;
 use crate::definitions_document as document;
 
 pub use document::{Document, Fault};
-pub use import::{Count, ImportError, ImportFailure, Imported};
+pub use import::{Count, ImportError, ImportFailure, Imported, Rehearsal, RehearsalError};

@@ -273,6 +273,12 @@ impl FeatureFlags {
         known.filter(|flag| !flag.is_deprecated() && self.supports(&flag.name)).map(|flag| flag.name.clone()).collect()
     }
 
+    /// Enables all supported flags in memory, without their callbacks. This is for checks that run outside a node.
+    pub fn assume_all_enabled(&self) {
+        let all = self.could_begin_with().into_iter().map(|name| Enabled { name, provided_by: String::new() });
+        self.member.load(all.collect(), false);
+    }
+
     /// Enables the initial flags of a new cluster, as far as all `others` support them.
     pub fn found(&self, forced: &Forced, others: &[BTreeSet<String>]) -> Result<(), FlagsError> {
         let everywhere = |name: &str| self.supports(name) && others.iter().all(|other| other.contains(name));

@@ -1,6 +1,7 @@
 //! This node's access to the metadata tree: reads from the local tree and its projections, writes through the leader.
 
 pub mod batch;
+mod detached;
 mod follow;
 pub(crate) mod gate;
 mod lag;
@@ -22,7 +23,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use warren_metastore::machine::{MAX_COMMAND, Reply, Request, RequestId, Write, encode_dedup_ack};
+use warren_metastore::machine::{MAX_COMMAND, Machine, Reply, Request, RequestId, Write, encode_dedup_ack};
 use warren_metastore::projections::Projections;
 use warren_metastore::records::{Delta, Queue, Record, Standby};
 use warren_metastore::subscription::{Compacted, Event};
@@ -116,6 +117,8 @@ struct Shared {
     events: Arc<crate::events::Events>,
     gate: gate::Gate,
     window: window::Window,
+    /// Applies the writes of [detached](Metadata::detached) metadata. Unset on a node.
+    detached: OnceLock<Mutex<Machine>>,
 }
 
 /// A handle to the replicated metadata. Cheap to clone.
@@ -209,6 +212,7 @@ impl Metadata {
                 followed: Followed::default(),
                 gate: gate::Gate::default(),
                 window: window::Window::default(),
+                detached: OnceLock::new(),
             }),
             next_seq: Arc::new(AtomicU64::new(1)),
             host: Arc::default(),
@@ -339,6 +343,9 @@ impl Metadata {
     /// [`write`](Self::write) with a time limit of its own.
     #[warren_env::boxed]
     pub async fn write_within(&self, write: Write, timeout: Duration) -> Result<Reply, WriteError> {
+        if let Some(result) = self.try_detached(&write) {
+            return result;
+        }
         let deadline = Instant::now() + timeout;
         if let Some(result) = self.try_legacy(Some(&write), deadline).await {
             return result;

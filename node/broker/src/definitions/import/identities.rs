@@ -33,14 +33,14 @@ impl Run<'_> {
                 user.hashing_algorithm = algorithm;
             }
             (None, Some(password)) if !password.is_empty() => {
-                self.broker.config.passwords.set(&mut user, password)?;
+                self.target.config.passwords.set(&mut user, password)?;
             }
             (None, _) => {}
         }
 
         // Accept a protected user if the document leaves it unchanged, so that the cluster's own export can be
         // imported.
-        if let Some(known) = self.broker.metadata.user(&of.name)
+        if let Some(known) = self.target.metadata.user(&of.name)
             && self.actor.is_barred_from(&known)
             && !restates(of, &user, &known)
         {
@@ -52,7 +52,7 @@ impl Run<'_> {
 
         if of.limits.is_null() {
             // A document without limits keeps the user's current ones.
-            if let Some(known) = self.broker.metadata.user(&of.name) {
+            if let Some(known) = self.target.metadata.user(&of.name) {
                 user.max_connections = known.max_connections;
                 user.max_channels = known.max_channels;
             }

@@ -4,8 +4,10 @@
 //! deleted. So an import that stopped halfway can simply be repeated.
 
 mod identities;
+mod rehearsal;
 mod rejection;
 mod settings;
+mod target;
 mod topology;
 
 use std::collections::HashMap;
@@ -25,7 +27,9 @@ use crate::access::{Account, Revoked};
 use crate::node::Broker;
 use crate::operations::policy::{SetError, VHOST_LIMITS};
 use crate::operations::{Actor, rules};
+pub use rehearsal::{Rehearsal, RehearsalError};
 use rejection::Rejection;
+use target::Target;
 
 /// The user that imported objects name as their creator.
 const USER: &str = "definitions";
@@ -91,7 +95,7 @@ pub enum ImportFailure {
 
 /// A document that is being imported.
 struct Run<'a> {
-    broker: &'a Broker,
+    target: Target<'a>,
     actor: &'a Actor,
     /// The account from which the actor's rights come, as it was when the import began.
     account: Mutex<Option<Account>>,
@@ -145,7 +149,7 @@ impl Broker {
     }
 
     async fn import_now(&self, actor: &Actor, document: &Document, count: &Count) -> Result<Imported, ImportError> {
-        let run = Run::new(self, actor, count);
+        let run = Run::new(Target::of(self), actor, count);
         run.all(document).await?;
         let mut notices = run.notices.into_inner();
         match run.more_notices.into_inner() {
@@ -195,11 +199,11 @@ async fn import_later(broker: Weak<Broker>, target: usize) {
 }
 
 impl<'a> Run<'a> {
-    fn new(broker: &'a Broker, actor: &'a Actor, count: &'a Count) -> Self {
+    fn new(target: Target<'a>, actor: &'a Actor, count: &'a Count) -> Self {
         Run {
-            broker,
+            target,
             actor,
-            account: Mutex::new(actor.account(&broker.metadata)),
+            account: Mutex::new(actor.account(target.metadata)),
             count,
             notices: Mutex::default(),
             more_notices: AtomicUsize::new(0),
@@ -259,7 +263,7 @@ impl<'a> Run<'a> {
             document.parameters.iter().partition(|parameter| parameter.component == VHOST_LIMITS);
         let names: Vec<_> =
             others.iter().map(|of| (of.vhost.as_str(), of.component.as_str(), of.name.as_str())).collect();
-        self.broker.parameters.check_parameter_limits(&names).map_err(|error| ImportError {
+        self.target.parameters.check_parameter_limits(&names).map_err(|error| ImportError {
             what: "parameters".to_owned(),
             why: lines(&error),
             kind: ImportFailure::Rejected,
@@ -269,7 +273,7 @@ impl<'a> Run<'a> {
         // Limits also change the virtual host's own record, so they are set one at a time.
         for parameter in vhost_limits {
             self.check_actor().map_err(|why| why.of(what(parameter)))?;
-            let set = self.broker.parameters.set_parameter(
+            let set = self.target.parameters.set_parameter(
                 &Actor::Operator,
                 &parameter.vhost,
                 VHOST_LIMITS,
@@ -295,7 +299,7 @@ impl<'a> Run<'a> {
         }
         self.each(users, |of| format!("user '{}'", of.name), |user| self.user(user)).await?;
         if redefines_actor {
-            *self.account.lock() = self.actor.account(&self.broker.metadata);
+            *self.account.lock() = self.actor.account(self.target.metadata);
         }
         Ok(())
     }
@@ -307,7 +311,7 @@ impl<'a> Run<'a> {
         if user.time_left() == Some(Duration::ZERO) {
             return Err(revoked(Revoked::Expired.to_string()));
         }
-        let checked = self.account.lock().iter().try_for_each(|account| account.check(&self.broker.metadata));
+        let checked = self.account.lock().iter().try_for_each(|account| account.check(self.target.metadata));
         checked.map_err(|error| revoked(error.to_string()))
     }
 
@@ -334,7 +338,7 @@ impl<'a> Run<'a> {
         });
 
         let items = Box::new(items.flatten());
-        let written = write_all(&self.broker.metadata, items, MANY, |done| self.count.add(done)).await;
+        let written = write_all(self.target.metadata, items, MANY, |done| self.count.add(done)).await;
         if let Err(Refused { index, error }) = written {
             let what = objects.get(index).map(&what).unwrap_or_default();
             return Err(Failure::from(error).of(what));
@@ -357,7 +361,7 @@ impl<'a> Run<'a> {
 
     /// Refuses a document with more new queues than there may be, before the first one is declared.
     fn check_queue_limits(&self, document: &Document) -> Result<(), ImportError> {
-        let view = self.broker.metadata.projections().load();
+        let view = self.target.metadata.projections().load();
         let mut new: HashMap<&str, usize> = HashMap::new();
         for queue in &document.queues {
             let vhost = vhost_of(&queue.vhost);
@@ -380,7 +384,7 @@ impl<'a> Run<'a> {
             }
         }
 
-        match self.broker.config.limits.queues {
+        match self.target.config.limits.queues {
             Some(limit) if !new.is_empty() && view.queue_count() + new.values().sum::<usize>() > limit => {
                 refused("the cluster".to_owned(), limit)
             }

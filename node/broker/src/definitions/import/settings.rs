@@ -23,7 +23,7 @@ const CLUSTER_ID: &str = "internal_cluster_id";
 impl Run<'_> {
     pub(super) async fn vhost(&self, of: &document::Vhost) -> Result<(), Failure> {
         name(&of.name)?;
-        let metadata = &self.broker.metadata;
+        let metadata = self.target.metadata;
         let text = |key: &str| of.metadata.get(key).and_then(Value::as_str).map(str::to_owned);
         let flag = |key: &str| of.metadata.get(key).and_then(Value::as_bool);
 
@@ -62,8 +62,8 @@ impl Run<'_> {
                 Some(stored) if stored.record == vhost => break,
                 Some(stored) => vhost.update(stored.mod_revision),
                 None => {
-                    self.broker.accounts.check_vhost_limit(&of.name).map_err(Rejection::from)?;
-                    let create = self.broker.accounts.new_vhost(vhost);
+                    self.target.accounts.check_vhost_limit(&of.name).map_err(Rejection::from)?;
+                    let create = self.target.accounts.new_vhost(vhost);
                     match self.actor {
                         // As in RabbitMQ, give the creator full permissions on the new virtual host. Permissions in the
                         // document are imported later and override these.
@@ -82,7 +82,7 @@ impl Run<'_> {
         }
 
         if !is_nothing(&of.limits) {
-            self.broker
+            self.target
                 .parameters
                 .set_parameter(&Actor::Operator, &of.name, VHOST_LIMITS, LIMITS, of.limits.clone())
                 .await?;
@@ -92,7 +92,7 @@ impl Run<'_> {
 
     /// Global parameters have no events, so the history is told here of those that the import has changed.
     pub(super) async fn global_parameters(&self, all: &[document::GlobalParameter]) -> Result<(), ImportError> {
-        let metadata = &self.broker.metadata;
+        let metadata = self.target.metadata;
         let before = metadata.tree();
         let what = |of: &document::GlobalParameter| format!("global parameter '{}'", of.name);
         let outcome = self.each(all, what, |parameter| self.global_parameter(parameter)).await;
@@ -118,8 +118,8 @@ impl Run<'_> {
             return Err(Rejection::ValueNotText);
         }
 
-        self.broker.parameters.check_global_parameter_size(&of.value)?;
-        let value = self.broker.parameters.value_to_store(of.value.clone())?;
+        self.target.parameters.check_global_parameter_size(&of.value)?;
+        let value = self.target.parameters.value_to_store(of.value.clone())?;
         let bytes = of.name.len() + value.to_string().len();
         Ok(Some((GlobalParameter::set(&of.name, value), bytes)))
     }
@@ -149,16 +149,16 @@ impl Run<'_> {
             definition: Value::Object(definition),
         };
         let policy = checked_except(Kind::Policy, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
-        self.broker.parameters.check_deprecated_keys(&policy)?;
+        self.target.parameters.check_deprecated_keys(&policy)?;
         self.note_flagged_keys(&what, &policy);
 
         let bytes = policy.pattern.len() + Value::Object(policy.definition.clone()).to_string().len() + 100;
-        Ok(Some((self.broker.parameters.with_current_overflow(policy).set(), bytes)))
+        Ok(Some((self.target.parameters.with_current_overflow(policy).set(), bytes)))
     }
 
     /// Older nodes store such keys too, so the policy is kept whole.
     fn note_flagged_keys(&self, what: &str, policy: &records::Policy) {
-        if let Err(why) = self.broker.parameters.check_flagged_keys(policy) {
+        if let Err(why) = self.target.parameters.check_flagged_keys(policy) {
             self.notice(format!("{what} is imported, but not every node may act on it: {why}"));
         }
     }
@@ -166,7 +166,7 @@ impl Run<'_> {
     /// Takes what concerns mirrored queues out of a policy's definition, unless it is honoured. False if nothing is
     /// left.
     fn adapt_mirroring(&self, what: &str, definition: &mut Map<String, Value>) -> bool {
-        let why = match self.broker.parameters.check_mirroring(definition) {
+        let why = match self.target.parameters.check_mirroring(definition) {
             Ok(notes) => {
                 notes.into_iter().for_each(|note| self.notice(format!("{what} is imported, but {note}")));
                 return true;
@@ -199,17 +199,17 @@ impl Run<'_> {
 
                 let spec = operator_policy(&of.vhost, &of.name, &value).map_err(Rejection::Setting)?;
                 let policy = checked_except(Kind::Operator, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
-                self.broker.parameters.check_deprecated_keys(&policy)?;
+                self.target.parameters.check_deprecated_keys(&policy)?;
                 self.note_flagged_keys(&what, &policy);
-                let policy = self.broker.parameters.with_current_overflow(policy);
+                let policy = self.target.parameters.with_current_overflow(policy);
                 Ok(Some((OperatorPolicy(policy).set(), bytes(&of.value))))
             }
             POLICY => Err(Rejection::PolicyAsParameter),
             component => {
-                let value = self.broker.parameters.uri_cipher.decrypt(of.value.clone());
+                let value = self.target.parameters.uri_cipher.decrypt(of.value.clone());
                 let problems = match component {
                     SHOVEL | UPSTREAM | UPSTREAM_SET => self
-                        .broker
+                        .target
                         .parameters
                         .parameter_problems(&Actor::Operator, &of.vhost, component, &value)
                         .unwrap_or_default(),
@@ -224,7 +224,7 @@ impl Run<'_> {
                     vhost: of.vhost.as_str().into(),
                     component: component.into(),
                     name: of.name.as_str().into(),
-                    value: self.broker.parameters.value_to_store(value)?,
+                    value: self.target.parameters.value_to_store(value)?,
                     unknown: Unknown::default(),
                 };
                 Ok(Some((parameter.set(), bytes(&parameter.value))))

@@ -27,16 +27,15 @@ fn is_built_in(exchange: &document::Exchange) -> bool {
 impl Run<'_> {
     /// Refuses a document with more new exchanges than the cluster has room for, before the first one is declared.
     pub(super) fn check_exchange_limit(&self, exchanges: &[document::Exchange]) -> Result<(), ImportError> {
-        let Some(limit) = self.broker.config.limits.exchanges else { return Ok(()) };
-        let metadata = &self.broker.metadata;
+        let Some(limit) = self.target.config.limits.exchanges else { return Ok(()) };
+        let metadata = self.target.metadata;
 
         // Exchanges that exist or will be left out need no room.
         let mut new = BTreeSet::new();
         for of in exchanges {
             let vhost = vhost_of(&of.vhost);
             let kind = ExchangeKind::from_name(&of.kind);
-            let available =
-                !is_foreign_exchange(&kind) && self.broker.topology.rules().check_all_nodes_route(&kind).is_ok();
+            let available = !is_foreign_exchange(&kind) && self.target.rules().check_all_nodes_route(&kind).is_ok();
             if available && !is_built_in(of) && metadata.exchange(vhost, &of.name).is_none() {
                 new.insert((vhost, &of.name));
             }
@@ -62,7 +61,7 @@ impl Run<'_> {
             return Ok(None);
         }
         name(&of.name)?;
-        if self.broker.metadata.exchange(vhost, &of.name).is_some() {
+        if self.target.metadata.exchange(vhost, &of.name).is_some() {
             return Ok(None);
         }
 
@@ -74,7 +73,7 @@ impl Run<'_> {
             ));
             return Ok(None);
         }
-        if let Err(error) = self.broker.topology.rules().check_all_nodes_route(&kind) {
+        if let Err(error) = self.target.rules().check_all_nodes_route(&kind) {
             self.notice(format!("exchange '{}' in virtual host '{vhost}' is left out: {error}", of.name));
             return Ok(None);
         }
@@ -84,7 +83,7 @@ impl Run<'_> {
         if arguments.get("alternate-exchange").is_some_and(|value| value.as_str().is_none()) {
             return Err(Rejection::AlternateExchange);
         }
-        self.broker.sessions.budget().check_room("an exchange")?;
+        self.target.check_room("an exchange")?;
 
         let exchange = records::Exchange {
             durable: of.durable.unwrap_or(true),
@@ -96,7 +95,8 @@ impl Run<'_> {
         };
         let bytes = 2 * (vhost.len() + of.name.len()) + exchange.arguments.len() + 50;
         let Some(hold) = exchange.hold() else { return Ok(Some((exchange.create_if_absent(), bytes))) };
-        let queue = self.broker.topology.plan_holding_queue(&exchange, hold)?;
+        let place = |spec: &QueueSpec| self.target.new_queue(vhost, &self.user, QueueKind::Quorum, spec);
+        let queue = self.target.rules().holding_queue(&exchange, hold, place)?;
         let write = exchange.create_if_absent().and(queue.create_for_exchange(&of.name));
         Ok(Some((write, 3 * bytes + queue.arguments.len() + 50 * queue.members.len())))
     }
@@ -108,7 +108,7 @@ impl Run<'_> {
             return Ok(None);
         }
         name(&of.name)?;
-        let metadata = &self.broker.metadata;
+        let metadata = self.target.metadata;
         if metadata.queue_target(vhost, &of.name).is_some() {
             return Ok(None);
         }
@@ -142,13 +142,13 @@ impl Run<'_> {
         let kind = match arguments::queue_kind(&spec.arguments, named)? {
             Some(kind) => kind,
             None if asked.is_some() => QueueKind::Classic,
-            None => self.broker.topology.rules().default_kind(vhost, &spec),
+            None => self.target.rules().default_kind(vhost, &spec),
         };
         if arguments::needs_type_argument(kind) && spec.arguments.get("x-queue-type").is_none() {
             spec.arguments.set("x-queue-type", FieldValue::text(kind.name()));
         }
 
-        if let Err(error) = arguments::check_flags(kind, &spec.arguments, &self.broker.flags) {
+        if let Err(error) = arguments::check_flags(kind, &spec.arguments, self.target.flags) {
             return left_out(error.to_string());
         }
         arguments::check(kind, &spec.arguments, named)?;
@@ -158,11 +158,11 @@ impl Run<'_> {
         if !Capabilities::of(kind).temporary {
             check_quorum_flags(&spec, named)?;
         }
-        self.broker.topology.rules().check_deprecated(&spec)?;
-        self.broker.topology.rules().check_type_enabled(kind)?;
-        self.broker.sessions.budget().check_room("a queue")?;
+        self.target.rules().check_deprecated(&spec)?;
+        self.target.rules().check_type_enabled(kind)?;
+        self.target.check_room("a queue")?;
 
-        let queue = self.broker.topology.new_queue(&vhost.into(), &self.user, kind, &spec, None);
+        let queue = self.target.new_queue(vhost, &self.user, kind, &spec);
         arguments::check_version(&spec.arguments, queue.machine_version, named)?;
         let bytes = 2 * (vhost.len() + of.name.len()) + queue.arguments.len() + 50 * queue.members.len() + 80;
         Ok(Some((queue.create_if_absent(), bytes)))
@@ -183,7 +183,7 @@ impl Run<'_> {
             return left_out("the default exchange is bound to every queue as it is");
         }
 
-        let metadata = &self.broker.metadata;
+        let metadata = self.target.metadata;
         // Leave out a binding whose source or destination is missing. RabbitMQ exports the bindings of exclusive queues
         // and internal exchanges, but not those objects.
         let Some(source) = metadata.exchange(vhost, &of.source) else {
@@ -208,7 +208,7 @@ impl Run<'_> {
             return Err(Rejection::RoutingKey);
         }
         let spec = BindingSpec { source: of.source.clone(), kind, destination: of.destination.clone(), key, arguments };
-        match fits(self.broker.topology.rules(), &source, &spec) {
+        match fits(self.target.rules(), &source, &spec) {
             // RabbitMQ stores a binding before it reads the selector, so it exports invalid ones too.
             Err(error) if source.kind.is_jms_topic() => return left_out(&error.to_string()),
             checked => checked?,
@@ -219,10 +219,10 @@ impl Run<'_> {
             return Ok(None);
         }
 
-        self.broker.sessions.budget().check_room("a binding")?;
+        self.target.check_room("a binding")?;
         let names = vhost.len() + of.source.len() + of.destination.len();
         let bytes = 8 * names + 3 * of.routing_key.len() + 2 * binding.arguments.len() + 300;
-        Ok(Some((self.broker.topology.rules().put_binding(&binding), bytes)))
+        Ok(Some((self.target.rules().put_binding(&binding), bytes)))
     }
 
     /// A binding's key and arguments, in their [exact](exact_binding) forms if the document has them. If those
