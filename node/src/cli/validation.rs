@@ -1,0 +1,182 @@
+//! Checks a parsed command line against its command's row, and makes a [`Call`] of it.
+
+use std::io::{BufRead, IsTerminal, Write};
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+use warren_arguments::{self as arguments, Arguments};
+
+use super::commands::{Command, Kind};
+use super::error::{InputError, UsageError};
+use super::format::Formatter;
+use super::target::Target;
+use super::{Call, FOREVER, alarms, document};
+use crate::config::environment::{self, Environment};
+use crate::process::exit::Exit;
+
+/// Longest password read from standard input.
+const MAX_PASSWORD: u64 = 64 * 1024;
+
+/// Options that a command which has them cannot do without.
+pub const REQUIRED: &[&str] = &["stream", "reference"];
+
+/// Arguments that were not accepted.
+pub enum Refused {
+    Usage(UsageError),
+    Data(InputError),
+}
+
+impl From<UsageError> for Refused {
+    fn from(error: UsageError) -> Self {
+        Refused::Usage(error)
+    }
+}
+
+impl Call {
+    pub(super) fn new(command: &'static Command, arguments: Arguments) -> Result<Self, Refused> {
+        let Arguments { mut globals, words, options, .. } = arguments;
+        let mut args = Map::new();
+        // This command's option of that name is older: the address that clients have for the node.
+        if command.name == "check_port_connectivity"
+            && let Some(address) = globals.address.take()
+        {
+            args.insert("address".to_owned(), Value::from(address));
+        }
+        for (name, value) in options {
+            if !command.options.contains(&name) {
+                return Err(UsageError::UnknownOptions { options: vec![format!("--{name}")] }.into());
+            }
+            let value = if value == "true" { Value::Bool(true) } else { Value::String(value) };
+            args.insert(name.to_owned(), value);
+        }
+        if command.name == "forget_cluster_node" && args.remove("offline").is_some_and(|offline| offline != "false") {
+            return Err(UsageError::OfflineRemoval.into());
+        }
+        if globals.formatter == Some(Formatter::Erlang) && command.name != "cluster_status" {
+            return Err(UsageError::UnsupportedFormatter { name: "erlang".to_owned() }.into());
+        }
+        if command.name == "change_cluster_node_type"
+            && words.first().is_some_and(|kind| kind != "disc" && kind != "disk")
+        {
+            return Err(UsageError::NodeType.into());
+        }
+        if command.name == "join_cluster" && args.remove("ram").is_some_and(|ram| ram != "false") {
+            return Err(UsageError::RamNode.into());
+        }
+        if let Some(missing) = REQUIRED.iter().find(|name| command.options.contains(name) && !args.contains_key(**name))
+        {
+            return Err(UsageError::MissingOption { option: missing }.into());
+        }
+        if command.remote_name().starts_with("standby_") {
+            args.insert("vhosts".to_owned(), json!(globals.vhosts));
+        }
+        let rest = bind(command, &words, &mut args)?;
+        alarms::limit(command.name, &mut args)?;
+        if command.name == "add_signing_key" {
+            let key = signing_key(&mut args).map_err(Refused::Data)?;
+            args.insert("key".to_owned(), key);
+        }
+        let columns = match command.kind {
+            Kind::Listing { columns, default } => {
+                let all = default.is_empty() || args.get("by-source") == Some(&Value::Bool(true));
+                arguments::columns(rest, columns, if all { columns } else { default })?
+            }
+            _ if !rest.is_empty() => return Err(UsageError::TooManyArguments.into()),
+            _ => Vec::new(),
+        };
+        for (name, value) in command.defaults {
+            args.entry(*name).or_insert_with(|| Value::from(*value));
+        }
+        if let Some(Value::String(priority)) = args.get("priority")
+            && priority.parse::<i64>().is_err()
+        {
+            return Err(UsageError::InvalidNumber { option: "priority", text: priority.clone() }.into());
+        }
+        for name in ["limit", "per-connection-delay", "iterations", "number", "duration"]
+            .into_iter()
+            .filter(|name| command.options.contains(name))
+        {
+            if let Some(Value::String(text)) = args.get(name)
+                && text.parse::<u32>().is_err()
+            {
+                return Err(UsageError::InvalidNumber { option: name, text: text.clone() }.into());
+            }
+        }
+        if let Some(Value::String(format)) = args.get("format")
+            && command.name != "cipher_suites"
+            && !format.eq_ignore_ascii_case("json")
+        {
+            return Err(UsageError::UnsupportedFormat { name: format.clone() }.into());
+        }
+        if let Some(Value::String(unit)) = args.get("unit")
+            && !args.contains_key("within")
+            && document::unit(unit).is_none()
+        {
+            return Err(UsageError::UnsupportedUnit { name: unit.clone() }.into());
+        }
+        let target = Target::new(&globals, &Environment::new(&environment::process)).map_err(Refused::Data)?;
+        let timeout = globals.timeout.or(command.timeout.map(Duration::from_secs)).unwrap_or(FOREVER);
+        Ok(Call { command, globals, args, columns, timeout, target })
+    }
+
+    /// A password that was not given is a line of standard input.
+    pub(super) fn read_password(&mut self) -> Result<(), Exit> {
+        let missing = self.command.parameters.iter().filter_map(|name| name.strip_suffix('<'));
+        let missing: Vec<&str> = missing.filter(|name| !self.args.contains_key(*name)).collect();
+        for name in missing {
+            let label = if name == "url" { "URL" } else { "Password" };
+            let stdin = std::io::stdin();
+            if stdin.is_terminal() {
+                let mut prompt = std::io::stderr();
+                let _ = write!(prompt, "{label}: ").and_then(|()| prompt.flush());
+            }
+            let mut line = String::new();
+            let read = std::io::Read::take(stdin.lock(), MAX_PASSWORD).read_line(&mut line);
+            let password = line.trim_end_matches(['\r', '\n']);
+            if !matches!(read, Ok(1..)) || password.is_empty() {
+                complain!("Error:\n{label} is not provided via argument or stdin");
+                return Err(Exit::Data);
+            }
+            self.args.insert(name.to_owned(), Value::from(password));
+        }
+        Ok(())
+    }
+}
+
+/// Takes the key of `add_signing_key` from the option that has it. A file is read on this machine.
+fn signing_key(args: &mut Map<String, Value>) -> Result<Value, InputError> {
+    match ["json", "pem", "pem-file"].map(|name| args.remove(name)) {
+        [Some(key), None, None] | [None, Some(key), None] => Ok(key),
+        [None, None, Some(Value::String(file))] => std::fs::read_to_string(&file)
+            .map(Value::from)
+            .map_err(|error| InputError::UnreadableFile { path: file.into(), error }),
+        _ => Err(InputError::NoSingleSigningKey),
+    }
+}
+
+/// Names the words by the command's parameters; returns what is left, which may be columns.
+fn bind<'w>(command: &Command, words: &'w [String], args: &mut Map<String, Value>) -> Result<&'w [String], Refused> {
+    let mut rest = words;
+    for parameter in command.parameters {
+        let name = parameter.trim_end_matches(['?', '*', '<']);
+        if parameter.ends_with('*') {
+            args.insert(name.to_owned(), rest.iter().map(String::as_str).collect());
+            rest = &[];
+            continue;
+        }
+        match rest.split_first() {
+            Some((word, after)) => {
+                args.insert(name.to_owned(), Value::from(word.as_str()));
+                rest = after;
+            }
+            None if parameter.ends_with(['?', '<']) => {}
+            None => return Err(UsageError::NotEnoughArguments.into()),
+        }
+    }
+    for name in ["user", "name", "queue"] {
+        if args.get(name).is_some_and(|value| value.as_str() == Some("")) {
+            return Err(Refused::Data(InputError::EmptyArgument { name }));
+        }
+    }
+    Ok(rest)
+}
