@@ -53,7 +53,7 @@ pub fn record(state: &NodeState, row: &Command, request: &Request, outcome: &Com
 
 /// Keeps only the arguments that the row names, since a caller may send anything.
 fn operation(row: &Command, request: &Request) -> Option<Operation> {
-    let mut operation = Operation::new(row.remote_name(), OPERATOR.name());
+    let mut operation = Operation::new(row.remote_name, OPERATOR.name());
     match row.audit {
         Audit::ReadOnly | Audit::OwnEntries => return None,
         Audit::InVhost if !request.flag("global") => operation = operation.with("vhost", &*request.vhost),

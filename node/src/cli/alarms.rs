@@ -1,8 +1,7 @@
-//! Alarms in the words of rabbitmq-diagnostics, and the limits that they go by.
+//! Alarms in the words of rabbitmq-diagnostics.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::error::UsageError;
 use super::{Call, format};
 use crate::process::exit::Exit;
 
@@ -114,24 +113,6 @@ impl Found<'_> {
     }
 }
 
-/// Checks the words of a command that sets a limit, and adds how they are said to people: `threshold`.
-pub fn limit(command: &str, args: &mut Map<String, Value>) -> Result<(), UsageError> {
-    let (keyword, plain, with_keyword) = match command {
-        "set_vm_memory_high_watermark" => ("absolute", "", " bytes"),
-        "set_disk_free_limit" => ("mem_relative", " bytes", " times the total RAM"),
-        _ => return Ok(()),
-    };
-    let word = |name: &str| args.get(name).and_then(Value::as_str);
-    let threshold = match (word("limit"), word("value")) {
-        (Some(first), None) if first == keyword => return Err(UsageError::NotEnoughArguments),
-        (Some(first), Some(value)) if first == keyword => format!("{value}{with_keyword}"),
-        (Some(limit), None) => format!("{limit}{plain}"),
-        _ => return Err(UsageError::TooManyArguments),
-    };
-    args.insert("threshold".to_owned(), Value::from(threshold));
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -166,20 +147,5 @@ mod tests {
         assert_eq!(one.document(Question::List)["result"], "ok");
         let own = json!({"result": "error", "local": local, "message": "Node a@h reported local alarms"});
         assert_eq!(one.document(Question::CheckLocal), own);
-    }
-
-    #[test]
-    fn limits_have_one_word_or_a_keyword_and_another() {
-        let said = |command: &str, words: &[&str]| {
-            let names = ["limit", "value"].into_iter().map(str::to_owned);
-            let mut args: Map<String, Value> = names.zip(words.iter().map(|word| Value::from(*word))).collect();
-            limit(command, &mut args).map(|()| args["threshold"].as_str().unwrap().to_owned())
-        };
-        assert_eq!(said("set_vm_memory_high_watermark", &["0.4"]).unwrap(), "0.4");
-        assert_eq!(said("set_vm_memory_high_watermark", &["absolute", "1MB"]).unwrap(), "1MB bytes");
-        assert_eq!(said("set_disk_free_limit", &["1GB"]).unwrap(), "1GB bytes");
-        assert_eq!(said("set_disk_free_limit", &["mem_relative", "1.5"]).unwrap(), "1.5 times the total RAM");
-        assert!(said("set_vm_memory_high_watermark", &["absolute"]).is_err());
-        assert!(said("set_disk_free_limit", &["1GB", "2GB"]).is_err());
     }
 }

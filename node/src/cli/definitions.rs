@@ -38,7 +38,7 @@ pub async fn export(call: &Call) -> Exit {
         complain!("Error:\ncannot write `{file}`: {error}");
         return Exit::Data;
     }
-    done(call, json!({}))
+    if call.formatter().is_json() { done(call, json!({})) } else { Exit::Ok }
 }
 
 /// Through a file beside it: an export that breaks off leaves no half of one.
@@ -108,7 +108,7 @@ fn done(call: &Call, told: Value) -> Exit {
             }
             print(&format!("{text}\n"));
         }
-        _ if call.globals.quiet || call.globals.silent || call.command.name == "export_definitions" => {}
+        _ if call.globals.quiet || call.globals.silent => {}
         formatter if told["unchanged"] == true => {
             print(&super::format::text(formatter, "The definitions are unchanged: nothing was imported"));
         }

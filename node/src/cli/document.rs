@@ -24,17 +24,8 @@ pub fn unit(name: &str) -> Option<Unit> {
     UNITS.into_iter().find(|(known, _)| *known == name || name.is_empty())
 }
 
-/// The document of a command. Values that are not known here follow in a section of their own, so nothing is hidden.
-pub fn sections(command: &str, value: &Value, unit: &Unit) -> String {
-    match command {
-        "status" => status(value, unit),
-        "cluster_status" => cluster_status(value),
-        "memory_breakdown" => memory_breakdown(value, unit),
-        _ => plain(value),
-    }
-}
-
-fn plain(value: &Value) -> String {
+/// One `key = value` line for each member.
+pub fn plain(value: &Value, _: &Unit) -> String {
     let mut out = String::new();
     if let Value::Object(map) = value {
         for (key, value) in map {
@@ -85,7 +76,8 @@ fn listener(value: &Value) -> String {
     )
 }
 
-fn status(value: &Value, (unit, size): &Unit) -> String {
+/// The sections of `status`.
+pub fn status(value: &Value, (unit, size): &Unit) -> String {
     let mut out = String::new();
     heading(&mut out, "Runtime");
     for (label, key) in [
@@ -148,7 +140,7 @@ fn status(value: &Value, (unit, size): &Unit) -> String {
 }
 
 /// The largest first, with their shares.
-fn memory_breakdown(value: &Value, (unit, size): &Unit) -> String {
+pub fn memory_breakdown(value: &Value, (unit, size): &Unit) -> String {
     let total = value["total"]["rss"].as_f64().unwrap_or_default().max(1.0);
     let parts = value.as_object().into_iter().flatten();
     let mut parts: Vec<(&String, f64)> = parts.filter_map(|(name, bytes)| Some((name, bytes.as_f64()?))).collect();
@@ -168,7 +160,8 @@ fn memory_breakdown(value: &Value, (unit, size): &Unit) -> String {
     out
 }
 
-fn cluster_status(value: &Value) -> String {
+/// The sections of `cluster_status`.
+pub fn cluster_status(value: &Value, _: &Unit) -> String {
     let mut out = String::new();
     heading(&mut out, "Basics");
     line(&mut out, "Cluster name", &value["cluster_name"]);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 use warren_management::wire::{DOCUMENT, PLAN_CONVERSION, PLAN_FEATURE_FLAG, PLAN_FORGET};
 
+use super::commands::DryRun;
 use super::format::{self, Formatter};
 use super::target::NodeReply;
 use super::{Call, block_on};
@@ -15,13 +16,13 @@ use crate::process::output::print;
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Call {
-    /// Does nothing, and that successfully, since the arguments are right. A command that has a plan prints it.
+    /// Does what the command's row says for `--dry-run`. A plan that the node refuses is printed, and is no failure.
     pub(super) fn rehearse(&self) -> Exit {
-        let plan = match self.command.name {
-            "enable_feature_flag" => PLAN_FEATURE_FLAG,
-            "convert" => PLAN_CONVERSION,
-            "forget_cluster_node" => PLAN_FORGET,
-            _ => return Exit::Ok,
+        let plan = match self.command.dry_run {
+            DryRun::FlagPlan => PLAN_FEATURE_FLAG,
+            DryRun::ConversionPlan => PLAN_CONVERSION,
+            DryRun::RemovalPlan => PLAN_FORGET,
+            DryRun::Arguments | DryRun::Own => return Exit::Ok,
         };
         block_on(async {
             match self.call(plan, self.timeout.min(DRY_RUN_TIMEOUT)).await {

@@ -1,7 +1,7 @@
 //! Reports a node's refusal or a missing reply, and chooses the exit status.
 
 use serde_json::{Value, json};
-use warren_management::{Code, Error};
+use warren_management::Error;
 
 use super::Call;
 use super::format::Formatter;
@@ -21,7 +21,7 @@ impl Call {
                 told[key] = value.clone();
             }
             say!("{told}");
-            if self.is_check() {
+            if self.command.is_check {
                 self.repeat_failure(&told);
                 return self.exit_of(refusal);
             }
@@ -32,13 +32,9 @@ impl Call {
     /// Repeats the JSON of a failed check on standard error, where scripts that were written for RabbitMQ parse it. A
     /// reader of both outputs together must get only one document.
     pub(super) fn repeat_failure(&self, document: &Value) {
-        if self.is_check() && self.formatter().is_json() && !crate::process::output::is_joined() {
+        if self.command.is_check && self.formatter().is_json() && !crate::process::output::is_joined() {
             complain!("{document}");
         }
-    }
-
-    fn is_check(&self) -> bool {
-        self.command.name.starts_with("check_")
     }
 
     pub(super) fn complain_of(&self, refusal: &Error) -> Exit {
@@ -46,44 +42,9 @@ impl Call {
         self.exit_of(refusal)
     }
 
-    /// The same refusal means different things to different commands.
     fn exit_of(&self, refusal: &Error) -> Exit {
-        match (refusal.code, self.command.name) {
-            (
-                Code::NoSuchVhost,
-                "set_permissions"
-                | "clear_permissions"
-                | "list_permissions"
-                | "set_topic_permissions"
-                | "clear_topic_permissions"
-                | "list_topic_permissions",
-            ) => Exit::Unavailable,
-            (
-                Code::Invalid,
-                "set_permissions"
-                | "set_permissions_globally"
-                | "set_topic_permissions"
-                | "set_vhost_limits"
-                | "set_user_limits"
-                | "quorum_status"
-                | "delete_queue"
-                | "set_policy"
-                | "set_operator_policy"
-                | "set_parameter"
-                | "clear_parameter"
-                | "set_global_parameter",
-            ) => Exit::Unavailable,
-            (
-                Code::Invalid,
-                "add_vhost" | "update_vhost_metadata" | "set_log_level" | "enable_feature_flag" | "peek",
-            ) => Exit::Usage,
-            (Code::NotFound, "enable_feature_flag") => Exit::Usage,
-            (Code::NotFound, "peek" | "list_stream_group_consumers" | "activate_stream_consumer" | "reset_offset") => {
-                Exit::Unavailable
-            }
-            (Code::NoSuchVhost, "restart_vhost") => Exit::Software,
-            (code, _) => code.into(),
-        }
+        let special = self.command.exits.iter().find(|(code, _)| *code == refusal.code);
+        special.map_or_else(|| refusal.code.into(), |(_, exit)| *exit)
     }
 
     pub(super) fn failed(&self, failure: &Failure) -> Exit {

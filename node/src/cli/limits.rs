@@ -10,9 +10,16 @@ use crate::process::output::print;
 /// Whose limits a user's are, where none is named: the user that every cluster begins with.
 const DEFAULT_USER: &str = "guest";
 
+/// Whose limits a command lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    User,
+    Vhost,
+}
+
 /// Asks and prints.
-pub async fn list(call: &Call) -> Exit {
-    let of_users = call.command.name == "list_user_limits";
+pub async fn list(call: &Call, owner: Owner) -> Exit {
+    let of_users = owner == Owner::User;
     let global = call.flag("global");
     let one = match (of_users, call.text("user")) {
         (false, _) => call.globals.vhost.as_str(),

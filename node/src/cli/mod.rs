@@ -17,6 +17,7 @@ mod eval;
 pub mod examples;
 mod failures;
 mod format;
+mod input;
 mod jobs;
 mod limits;
 mod meanings;
@@ -44,7 +45,7 @@ use warren_arguments::{self as arguments, Globals};
 
 use crate::process::exit::Exit;
 use crate::process::output::print;
-use commands::{Command, Kind};
+use commands::{Command, DryRun, Flow, Kind};
 use target::Target;
 use validation::{REQUIRED, Refused};
 
@@ -84,12 +85,7 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
     }
     match Call::new(command, arguments) {
         Ok(call) if relocation::handles(&call) => block_on(relocation::run(&call)),
-        Ok(call)
-            if call.globals.dry_run
-                && !matches!(command.kind, Kind::Own(commands::Own::Job(_) | commands::Own::RollingRestart)) =>
-        {
-            call.rehearse()
-        }
+        Ok(call) if call.globals.dry_run && !matches!(command.dry_run, DryRun::Own) => call.rehearse(),
         Ok(call) => call.run(tool),
         Err(Refused::Usage(error)) => usage::wrong(Some(command), &error.to_string()),
         Err(Refused::Data(why)) => {
@@ -126,11 +122,11 @@ impl Call {
         }
         self.banner();
         block_on(async {
-            match self.command.kind {
-                Kind::Own(own) => own::run(&self, own).await,
-                _ if self.command.name == "metadata" && self.text("action") == "watch" => own::watch(&self).await,
-                _ if self.command.name == "convert" => self.convert().await,
-                _ if self.command.remote_name() == "standby_promote" => self.promote().await,
+            match (self.command.kind, self.command.flow) {
+                (Kind::Own(own), _) => own::run(&self, own).await,
+                (_, Flow::Watchable) if self.text("action") == "watch" => own::watch(&self).await,
+                (_, Flow::Convert) => self.convert().await,
+                (_, Flow::Promote) => self.promote().await,
                 _ => self.ask().await,
             }
         })

@@ -18,35 +18,46 @@ use crate::process::exit::Exit;
 /// A failure has been reported already.
 type CliResult<T = ()> = Result<T, Exit>;
 
-/// Runs any of the commands.
-pub async fn run(call: &Call) -> Exit {
-    dispatch(call).await.err().unwrap_or(Exit::Ok)
+/// The commands of the tool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    List,
+    Enable,
+    Disable,
+    Set,
+    IsEnabled,
+    Directories,
 }
 
-async fn dispatch(call: &Call) -> CliResult {
+/// Runs any of the commands.
+pub async fn run(call: &Call, action: Action) -> Exit {
+    dispatch(call, action).await.err().unwrap_or(Exit::Ok)
+}
+
+async fn dispatch(call: &Call, action: Action) -> CliResult {
     if call.flag("online") && call.flag("offline") {
         return Err(usage::wrong(Some(call.command), "Cannot set both online and offline"));
     }
-    let status = status(call).await?;
-    match call.command.name {
-        "list" => list(call, &status),
-        "is_enabled" => is_enabled(call, &status),
-        "directories" => {
+    let status = status(call, action).await?;
+    match action {
+        Action::List => list(call, &status),
+        Action::IsEnabled => is_enabled(call, &status),
+        Action::Directories => {
             let file = status.file.display().to_string();
             show(call, json!({"enabled_plugins_file": file}), &format!("Enabled plugins file: {file}\n"));
             Ok(())
         }
-        _ => change(call, &status).await,
+        Action::Enable | Action::Disable | Action::Set => change(call, action, &status).await,
     }
 }
 
 /// Asks the node. If it is down, reads the files that it would read.
-async fn status(call: &Call) -> CliResult<PluginStatus> {
+async fn status(call: &Call, action: Action) -> CliResult<PluginStatus> {
     let offline = || PluginSource::offline(&Environment::new(&environment::process)).status(None);
     if call.flag("offline") {
         return Ok(offline());
     }
-    let needs_node = call.flag("online") || call.command.name == "is_enabled" || !is_local(call);
+    let needs_node = call.flag("online") || action == Action::IsEnabled || !is_local(call);
     let reply = match call.call("plugin_status", call.timeout).await {
         Err(Failure::Unreachable(_)) if !needs_node => return Ok(offline()),
         reply => accepted(call, reply)?,
@@ -121,7 +132,7 @@ fn list_header(call: &Call, status: &PluginStatus, pattern: &str) -> String {
 
 fn is_enabled(call: &Call, status: &PluginStatus) -> CliResult {
     let enabled = Plugins::resolve(status.running.clone().map_or_else(|| explicit(call, status), Ok)?);
-    let names = arguments(call)?;
+    let names = arguments(call, Action::IsEnabled)?;
     let node = &call.target.node;
     if let Some(name) = names.iter().find(|name| !enabled.contains(name)) {
         return Err(fail(call, Code::Unavailable, format!("Plugin {name} is not enabled on node {node}")));
@@ -132,8 +143,8 @@ fn is_enabled(call: &Call, status: &PluginStatus) -> CliResult {
 }
 
 /// `enable`, `disable` and `set`. The file is restored if the node refuses the change.
-async fn change(call: &Call, status: &PluginStatus) -> CliResult {
-    let names = new_list(call, status)?;
+async fn change(call: &Call, action: Action, status: &PluginStatus) -> CliResult {
+    let names = new_list(call, action, status)?;
     if let Some(variable) = &status.overridden_by {
         return Err(fail(call, Code::Unavailable, format!("the plugins are set by {variable}: change or unset it")));
     }
@@ -157,10 +168,10 @@ async fn change(call: &Call, status: &PluginStatus) -> CliResult {
     Ok(())
 }
 
-fn new_list(call: &Call, status: &PluginStatus) -> CliResult<BTreeSet<String>> {
-    let named = arguments(call)?;
-    let disables = call.command.name == "disable";
-    let mut list = if call.command.name == "set" { BTreeSet::new() } else { explicit(call, status)? };
+fn new_list(call: &Call, action: Action, status: &PluginStatus) -> CliResult<BTreeSet<String>> {
+    let named = arguments(call, action)?;
+    let disables = action == Action::Disable;
+    let mut list = if action == Action::Set { BTreeSet::new() } else { explicit(call, status)? };
     let is_known =
         |name: &str| Plugins::ALL.contains(name) || erlang_only_note(name).is_some() || disables && list.contains(name);
     if let Some(name) = named.iter().find(|name| !is_known(name)) {
@@ -208,12 +219,12 @@ fn without(plugins: Plugins, excluded: impl Fn(&str) -> bool) -> Vec<&'static st
     plugins.names().into_iter().filter(|name| !excluded(name)).collect()
 }
 
-fn arguments(call: &Call) -> CliResult<Vec<&str>> {
+fn arguments(call: &Call, action: Action) -> CliResult<Vec<&str>> {
     let names: Vec<&str> = call.args["plugin"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     match (call.flag("all"), names.is_empty()) {
         (true, true) => Ok(Plugins::ALL.names()),
         (true, false) => Err(usage::wrong(Some(call.command), "Cannot set both --all and a list of plugins")),
-        (false, true) if call.command.name != "set" => Err(usage::wrong(Some(call.command), "not enough arguments")),
+        (false, true) if action != Action::Set => Err(usage::wrong(Some(call.command), "not enough arguments")),
         (false, _) => Ok(names),
     }
 }

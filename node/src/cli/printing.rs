@@ -5,27 +5,13 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use warren_management::wire::{DOCUMENT, LINE};
 
-use super::commands::Kind;
+use super::commands::{BannerStyle, Kind};
 use super::format::{self, Formatter};
 use super::target::NodeReply;
 use super::{Call, document};
 use crate::admin::ZONE_COLUMN;
 use crate::process::exit::Exit;
 use crate::process::output::print;
-
-/// Listings for which rabbitmqctl prints an empty line when they have no rows. Scripts index into that line.
-const EMPTY_LINE: &[&str] = &[
-    "list_global_parameters",
-    "list_operator_policies",
-    "list_parameters",
-    "list_permissions",
-    "list_policies",
-    "list_topic_permissions",
-    "list_user_permissions",
-    "list_user_topic_permissions",
-    "list_users",
-    "list_vhosts",
-];
 
 impl Call {
     /// Prints a reply.
@@ -38,9 +24,7 @@ impl Call {
         let formatter = self.formatter();
         let text = match self.command.kind {
             Kind::Listing { .. }
-                if reply.rows.is_empty()
-                    && formatter == Formatter::Table
-                    && EMPTY_LINE.contains(&self.command.name) =>
+                if reply.rows.is_empty() && formatter == Formatter::Table && self.command.blank_if_empty =>
             {
                 "\n".to_owned()
             }
@@ -65,11 +49,13 @@ impl Call {
                 let lines = reply.rows.iter().filter_map(|row| row.get(LINE).and_then(Value::as_str));
                 lines.flat_map(|line| [line, "\n"]).collect()
             }
-            Kind::Document if formatter == Formatter::Erlang => format::erlang::cluster_status(&reply.value),
+            Kind::Document if formatter == Formatter::Erlang => {
+                self.command.erlang.map(|write| write(&reply.value)).unwrap_or_default()
+            }
             Kind::Document if formatter.is_for_programs() => format::document(formatter, &reply.value),
             Kind::Document => {
                 let unit = document::unit(self.text("unit")).unwrap_or(("bytes", 1.0));
-                document::sections(self.command.name, &reply.value, &unit)
+                (self.command.sections)(&reply.value, &unit)
             }
             Kind::Result(text) => format::text(formatter, &self.fill(text, &reply.value)),
             Kind::Done(_) if formatter.is_json() => {
@@ -112,22 +98,21 @@ impl Call {
         self.globals.headers && !self.globals.silent
     }
 
-    /// The lines before the result.
+    /// Prints the line that announces the command.
     pub(super) fn banner(&self) {
-        let hidden = self.globals.quiet
+        if self.globals.quiet
             || self.globals.silent
             || self.formatter().is_for_programs()
-            // Standard output is the document.
-            || (self.command.name == "export_definitions" && self.text("file") == "-");
-        if !hidden && self.command.name == "import_definitions" && matches!(self.text("file"), "" | "-") {
-            say!("Importing definitions in JSON from standard input ...");
-        } else if !hidden && !self.command.banner.is_empty() {
-            let redact = if self.command.name == "set_parameter" {
-                warren_client::redact_unchecked
-            } else {
-                warren_client::redact
-            };
-            say!("{}", redact(&self.fill(self.command.banner, &Value::Null)));
+            || self.command.banner.is_empty()
+        {
+            return;
+        }
+        let text = self.fill(self.command.banner, &Value::Null);
+        match (self.command.banner_style, self.text("file")) {
+            (BannerStyle::WritesFile, "-") => {}
+            (BannerStyle::ReadsFile(from_stdin), "" | "-") => say!("{from_stdin}"),
+            (BannerStyle::UncheckedUris, _) => say!("{}", warren_client::redact_unchecked(&text)),
+            _ => say!("{}", warren_client::redact(&text)),
         }
     }
 

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use warren_management::relocation::{PLAN, REBALANCE, STATUS, State, Status};
 use warren_management::{Code, Error};
 
+use super::commands::Flow;
 use super::format::{self, Formatter};
 use super::target::NodeReply;
 use super::{Call, usage};
@@ -21,12 +22,12 @@ const ABSENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Whether [`run`] has to take the call.
 pub fn handles(call: &Call) -> bool {
-    call.command.name == "decommission"
-        || (call.command.name == "rebalance" && (call.flag("replicas") || call.flag("no-wait")))
+    call.command.flow == Flow::Decommission
+        || (call.command.flow == Flow::Rebalance && (call.flag("replicas") || call.flag("no-wait")))
 }
 
 pub async fn run(call: &Call) -> Exit {
-    if call.command.name == "rebalance" && !call.flag("replicas") {
+    if call.command.flow == Flow::Rebalance && !call.flag("replicas") {
         return usage::wrong(Some(call.command), "--no-wait needs --replicas");
     }
     let outcome = if call.globals.dry_run { rehearse(call).await } else { relocate(call).await };

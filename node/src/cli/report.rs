@@ -28,19 +28,17 @@ const OF_VHOST: &[&str] = &[
 
 /// Asks for everything and prints it as it comes. What cannot be had is said in its place.
 pub async fn report(call: &Call) -> Exit {
-    for name in DOCUMENTS {
+    for command in DOCUMENTS.iter().filter_map(|name| commands::find(Tool::Ctl, name)) {
+        let name = command.name;
         match call.call(name, call.timeout).await {
             // A node that does not serve fails `status`, but still sends it.
             Ok(reply) => match reply.refusal.filter(|_| reply.value.is_null()) {
                 None => {
                     let unit = document::unit("").unwrap_or(("bytes", 1.0));
-                    section(
-                        &format!("{name} of node {}", call.target.node),
-                        &document::sections(name, &reply.value, &unit),
-                    );
+                    section(&format!("{name} of node {}", call.target.node), &(command.sections)(&reply.value, &unit));
                 }
                 // Every node has a status, so it is another one that replies.
-                Some(refusal) if *name == DOCUMENTS[0] => return call.refused(&refusal),
+                Some(refusal) if name == DOCUMENTS[0] => return call.refused(&refusal),
                 Some(refusal) => section(name, &format!("Error: {}\n", refusal.message)),
             },
             // Nobody is there: there is nothing to report.

@@ -14,7 +14,7 @@ const LONG: Duration = Duration::from_secs(600);
 
 impl Call {
     pub(super) async fn ask(&self) -> Exit {
-        match self.call(self.command.remote_name(), self.timeout).await {
+        match self.call(self.command.remote_name, self.timeout).await {
             Ok(reply) => self.show(reply),
             Err(failure) => self.failed(&failure),
         }

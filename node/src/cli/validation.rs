@@ -3,14 +3,15 @@
 use std::io::{BufRead, IsTerminal, Write};
 use std::time::Duration;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use warren_arguments::{self as arguments, Arguments};
 
 use super::commands::{Command, Kind};
 use super::error::{InputError, UsageError};
 use super::format::Formatter;
+use super::input::Input;
 use super::target::Target;
-use super::{Call, FOREVER, alarms, document};
+use super::{Call, FOREVER, document};
 use crate::config::environment::{self, Environment};
 use crate::process::exit::Exit;
 
@@ -36,12 +37,6 @@ impl Call {
     pub(super) fn new(command: &'static Command, arguments: Arguments) -> Result<Self, Refused> {
         let Arguments { mut globals, words, options, .. } = arguments;
         let mut args = Map::new();
-        // This command's option of that name is older: the address that clients have for the node.
-        if command.name == "check_port_connectivity"
-            && let Some(address) = globals.address.take()
-        {
-            args.insert("address".to_owned(), Value::from(address));
-        }
         for (name, value) in options {
             if !command.options.contains(&name) {
                 return Err(UsageError::UnknownOptions { options: vec![format!("--{name}")] }.into());
@@ -49,32 +44,17 @@ impl Call {
             let value = if value == "true" { Value::Bool(true) } else { Value::String(value) };
             args.insert(name.to_owned(), value);
         }
-        if command.name == "forget_cluster_node" && args.remove("offline").is_some_and(|offline| offline != "false") {
-            return Err(UsageError::OfflineRemoval.into());
-        }
-        if globals.formatter == Some(Formatter::Erlang) && command.name != "cluster_status" {
+        if globals.formatter == Some(Formatter::Erlang) && command.erlang.is_none() {
             return Err(UsageError::UnsupportedFormatter { name: "erlang".to_owned() }.into());
-        }
-        if command.name == "change_cluster_node_type"
-            && words.first().is_some_and(|kind| kind != "disc" && kind != "disk")
-        {
-            return Err(UsageError::NodeType.into());
-        }
-        if command.name == "join_cluster" && args.remove("ram").is_some_and(|ram| ram != "false") {
-            return Err(UsageError::RamNode.into());
         }
         if let Some(missing) = REQUIRED.iter().find(|name| command.options.contains(name) && !args.contains_key(**name))
         {
             return Err(UsageError::MissingOption { option: missing }.into());
         }
-        if command.remote_name().starts_with("standby_") {
-            args.insert("vhosts".to_owned(), json!(globals.vhosts));
-        }
+
         let rest = bind(command, &words, &mut args)?;
-        alarms::limit(command.name, &mut args)?;
-        if command.name == "add_signing_key" {
-            let key = signing_key(&mut args).map_err(Refused::Data)?;
-            args.insert("key".to_owned(), key);
+        if let Some(prepare) = command.prepare {
+            prepare(&mut Input { globals: &mut globals, words: &words, args: &mut args })?;
         }
         let columns = match command.kind {
             Kind::Listing { columns, default } => {
@@ -87,33 +67,8 @@ impl Call {
         for (name, value) in command.defaults {
             args.entry(*name).or_insert_with(|| Value::from(*value));
         }
-        if let Some(Value::String(priority)) = args.get("priority")
-            && priority.parse::<i64>().is_err()
-        {
-            return Err(UsageError::InvalidNumber { option: "priority", text: priority.clone() }.into());
-        }
-        for name in ["limit", "per-connection-delay", "iterations", "number", "duration"]
-            .into_iter()
-            .filter(|name| command.options.contains(name))
-        {
-            if let Some(Value::String(text)) = args.get(name)
-                && text.parse::<u32>().is_err()
-            {
-                return Err(UsageError::InvalidNumber { option: name, text: text.clone() }.into());
-            }
-        }
-        if let Some(Value::String(format)) = args.get("format")
-            && command.name != "cipher_suites"
-            && !format.eq_ignore_ascii_case("json")
-        {
-            return Err(UsageError::UnsupportedFormat { name: format.clone() }.into());
-        }
-        if let Some(Value::String(unit)) = args.get("unit")
-            && !args.contains_key("within")
-            && document::unit(unit).is_none()
-        {
-            return Err(UsageError::UnsupportedUnit { name: unit.clone() }.into());
-        }
+        check_values(command, &args)?;
+
         let target = Target::new(&globals, &Environment::new(&environment::process)).map_err(Refused::Data)?;
         let timeout = globals.timeout.or(command.timeout.map(Duration::from_secs)).unwrap_or(FOREVER);
         Ok(Call { command, globals, args, columns, timeout, target })
@@ -143,15 +98,30 @@ impl Call {
     }
 }
 
-/// Takes the key of `add_signing_key` from the option that has it. A file is read on this machine.
-fn signing_key(args: &mut Map<String, Value>) -> Result<Value, InputError> {
-    match ["json", "pem", "pem-file"].map(|name| args.remove(name)) {
-        [Some(key), None, None] | [None, Some(key), None] => Ok(key),
-        [None, None, Some(Value::String(file))] => std::fs::read_to_string(&file)
-            .map(Value::from)
-            .map_err(|error| InputError::UnreadableFile { path: file.into(), error }),
-        _ => Err(InputError::NoSingleSigningKey),
+/// Checks the values of options that several commands share.
+fn check_values(command: &Command, args: &Map<String, Value>) -> Result<(), UsageError> {
+    if let Some(Value::String(priority)) = args.get("priority")
+        && priority.parse::<i64>().is_err()
+    {
+        return Err(UsageError::InvalidNumber { option: "priority", text: priority.clone() });
     }
+    for name in ["limit", "per-connection-delay", "iterations", "number", "duration"]
+        .into_iter()
+        .filter(|name| command.options.contains(name))
+    {
+        if let Some(Value::String(text)) = args.get(name)
+            && text.parse::<u32>().is_err()
+        {
+            return Err(UsageError::InvalidNumber { option: name, text: text.clone() });
+        }
+    }
+    if let Some(Value::String(unit)) = args.get("unit")
+        && !args.contains_key("within")
+        && document::unit(unit).is_none()
+    {
+        return Err(UsageError::UnsupportedUnit { name: unit.clone() });
+    }
+    Ok(())
 }
 
 /// Names the words by the command's parameters; returns what is left, which may be columns.

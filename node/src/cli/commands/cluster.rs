@@ -2,12 +2,15 @@
 
 use warren_management::{self as management, groups};
 
-use super::{Command, DIAGNOSTICS, Kind, MEMBERS, Own, Tool, command, query};
+use super::{BannerStyle, Command, DIAGNOSTICS, DryRun, Flow, Kind, MEMBERS, Own, Tool, command, query};
 use crate::admin::response::{Response, reply, rows};
 use crate::admin::{OPERATOR, checks, cluster, metadata, relocation};
+use crate::cli::{document, format, input};
 
 pub const COMMANDS: &[Command] = &[
     query("cluster_status", &[], "Cluster status of node {node} ...", Kind::Document)
+        .sections(document::cluster_status)
+        .erlang(format::erlang::cluster_status)
         .within(60)
         .of(DIAGNOSTICS)
         .about("Shows the nodes, their listeners, alarms and feature flags")
@@ -41,6 +44,7 @@ pub const COMMANDS: &[Command] = &[
     .about("Compares the number of nodes with the configured hint")
     .runs(&async |c| checks::has_reached_target_cluster_size(c.broker()?)),
     command("join_cluster", &["member"], "Clustering node {node} with {member}", Kind::Own(Own::Restart))
+        .prepare(input::refuse_ram)
         .options(&["disc", "ram"])
         .about("Deletes the node's data and joins another node's cluster; `--ram` is refused")
         .example("w1@host1")
@@ -49,6 +53,8 @@ pub const COMMANDS: &[Command] = &[
         .about("Leaves the cluster and deletes the node's data; needs stop_app first")
         .runs_anytime(&async |c| cluster::reset(c.state, c.request).await),
     command("decommission", &["member"], "Decommissioning node {member} ...", Kind::Done(""))
+        .flow(Flow::Decommission)
+        .dry_run(DryRun::Own)
         .options(&["allow-fewer-replicas", "i-accept-data-loss", "no-wait"])
         .about("Moves a node's queues and replicas to the others, and removes it from the cluster")
         .example("w5@host5")
@@ -59,6 +65,8 @@ pub const COMMANDS: &[Command] = &[
         ])
         .runs(&async |c| relocation::start(c).await),
     command("forget_cluster_node", &["member"], "Removing node {member} from the cluster", Kind::Done(""))
+        .dry_run(DryRun::RemovalPlan)
+        .prepare(input::refuse_offline)
         .options(&["offline"])
         .within(3600)
         .about("Removes a stopped node from the cluster; `--offline` is refused")
@@ -97,6 +105,7 @@ pub const COMMANDS: &[Command] = &[
         .about("Shows the Raft state of each member of the metadata store")
         .runs(&async |c| rows(groups::metadata_status(c.broker()?).await)),
     query("metadata", &["action", "path?"], "", Kind::Lines)
+        .flow(Flow::Watchable)
         .of(DIAGNOSTICS)
         .within(60)
         .about("Inspects the metadata tree; the action is get, list, tree, export or watch")
@@ -108,6 +117,8 @@ pub const COMMANDS: &[Command] = &[
         "Exporting definitions in JSON to a file at \"{file}\" ...",
         Kind::Own(Own::ExportDefinitions),
     )
+    .banner_style(BannerStyle::WritesFile)
+    .prepare(input::json_format)
     .within(300)
     .options(&["format"])
     .about("Writes the definitions as JSON; `-` is standard output")
@@ -119,6 +130,8 @@ pub const COMMANDS: &[Command] = &[
         "Importing definitions in JSON from a file at \"{file}\" ...",
         Kind::Own(Own::ImportDefinitions),
     )
+    .banner_style(BannerStyle::ReadsFile("Importing definitions in JSON from standard input ..."))
+    .prepare(input::json_format)
     .within(3600)
     .options(&["format", "skip-if-unchanged"])
     .about("Imports definitions from a file or standard input")

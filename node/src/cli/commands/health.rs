@@ -3,6 +3,7 @@
 use super::{Command, DIAGNOSTICS, Kind, Own, Question, Tool, command, query};
 use crate::admin::response::done;
 use crate::admin::{checks, connections, node, tls};
+use crate::cli::input;
 
 pub const COMMANDS: &[Command] = &[
     query(
@@ -21,6 +22,7 @@ pub const COMMANDS: &[Command] = &[
         "Checking if Warren is running on node {node} ...",
         Kind::Result("Warren on node {node} is fully booted and running"),
     )
+    .check()
     .within(60)
     .of(DIAGNOSTICS)
     .about("Checks that the node has booted")
@@ -31,6 +33,7 @@ pub const COMMANDS: &[Command] = &[
         "Checking the health of the cluster of node {node} ...",
         Kind::Result("Health check passed"),
     )
+    .check()
     .options(&["local", "critical"])
     .within(60)
     .of(DIAGNOSTICS)
@@ -70,6 +73,7 @@ pub const COMMANDS: &[Command] = &[
         "Asking node {node} to report any local or cluster-wide resource alarms ...",
         Kind::Own(Own::Alarms(Question::Check)),
     )
+    .check()
     .within(60)
     .of(DIAGNOSTICS)
     .about("Fails if any node has an alarm")
@@ -80,6 +84,7 @@ pub const COMMANDS: &[Command] = &[
         "Asking node {node} to report any local resource alarms ...",
         Kind::Own(Own::Alarms(Question::CheckLocal)),
     )
+    .check()
     .within(60)
     .of(DIAGNOSTICS)
     .about("Fails if this node has an alarm")
@@ -139,6 +144,7 @@ pub const COMMANDS: &[Command] = &[
         "Checking certificate expiration on node {node} ...",
         Kind::Result("No certificates are expiring within {within} {unit}."),
     )
+    .check()
     .options(&["within", "unit"])
     .defaults(&[("within", "4"), ("unit", "weeks")])
     .within(60)
@@ -153,6 +159,7 @@ pub const COMMANDS: &[Command] = &[
         "Asking node {node} if there's an active listener on port {port} ...",
         Kind::Result("A listener for port {port} is running on node {node}."),
     )
+    .check()
     .within(60)
     .of(DIAGNOSTICS)
     .about("Checks that the node listens on a port")
@@ -164,6 +171,7 @@ pub const COMMANDS: &[Command] = &[
         "Asking node {node} if there's an active listener for protocol {protocol} ...",
         Kind::Result("A listener for protocol {protocol} is running on node {node}."),
     )
+    .check()
     .within(60)
     .of(DIAGNOSTICS)
     .about("Checks that the node has a listener for a protocol")
@@ -175,10 +183,13 @@ pub const COMMANDS: &[Command] = &[
         "Testing TCP connections to all active listeners on node {node} ...",
         Kind::Own(Own::CheckPortConnectivity),
     )
+    .check()
+    .prepare(input::client_address)
     .within(30)
     .of(DIAGNOSTICS)
     .about("Connects to each of the node's listeners"),
     query("check_virtual_hosts", &[], "Checking if all vhosts are running on node {node} ...", Kind::Result("{text}"))
+        .check()
         .within(60)
         .of(DIAGNOSTICS)
         .about("Checks that the node serves all virtual hosts")
@@ -189,6 +200,7 @@ pub const COMMANDS: &[Command] = &[
         "Checking if node {node} is critical for quorum of any quorum queues or streams ...",
         Kind::Result("{text}"),
     )
+    .check()
     .of(&[Tool::Queues, Tool::Diagnostics, Tool::Upgrade])
     .within(60)
     .about("Fails if stopping the node would cost a queue or the metadata store its quorum")
@@ -199,6 +211,7 @@ pub const COMMANDS: &[Command] = &[
         "Checking leader health of quorum queues matching '{pattern}' in {vhost_scope} ...",
         Kind::Result("{text}"),
     )
+    .check()
     .of(DIAGNOSTICS)
     .options(&["across-all-vhosts"])
     .within(60)
@@ -211,6 +224,7 @@ pub const COMMANDS: &[Command] = &[
         "Checking if all quorum queue members on node {node} have caught up ...",
         Kind::Result("{text}"),
     )
+    .check()
     .of(&[Tool::Queues, Tool::Diagnostics])
     .within(60)
     .about("Fails while a new replica on the node is catching up")
@@ -221,6 +235,7 @@ pub const COMMANDS: &[Command] = &[
         "Checking if metadata store on node {node} has completed its initialisation ...",
         Kind::Result("{text}"),
     )
+    .check()
     .of(DIAGNOSTICS)
     .within(60)
     .about("Checks that the metadata store has started")
@@ -231,6 +246,7 @@ pub const COMMANDS: &[Command] = &[
         "Checking if metadata store on node {node} is initialised and has data ...",
         Kind::Result("{text}"),
     )
+    .check()
     .of(DIAGNOSTICS)
     .within(60)
     .about("Checks that the metadata store holds a virtual host")
@@ -241,6 +257,7 @@ pub const COMMANDS: &[Command] = &[
         "Checking if a metadata leader reaches node {node} ...",
         Kind::Result("{text}"),
     )
+    .check()
     .of(DIAGNOSTICS)
     .within(60)
     .about("Fails if no metadata leader reaches the node")
@@ -251,6 +268,7 @@ pub const COMMANDS: &[Command] = &[
         "Checking if any deprecated features are used on node {node} ...",
         Kind::Own(Own::CheckDeprecated),
     )
+    .check()
     .of(DIAGNOSTICS)
     .within(60)
     .about("Fails if a deprecated feature is in use")

@@ -23,7 +23,7 @@ mod vhosts;
 
 use super::Tool;
 use super::alarms::Question;
-pub use row::{Audit, Command, Kind, Own, Secret};
+pub use row::{Audit, BannerStyle, Command, DryRun, Flow, Kind, Own, Secret};
 use row::{command, query};
 
 const DIAGNOSTICS: &[Tool] = &[Tool::Diagnostics];
@@ -79,7 +79,7 @@ pub fn find(tool: Tool, name: &str) -> Option<&'static Command> {
 
 /// The command that a node serves under a name.
 pub fn served_as(name: &str) -> Option<&'static Command> {
-    all().chain(internal::COMMANDS).find(|command| command.handler.is_some() && command.remote_name() == name)
+    all().chain(internal::COMMANDS).find(|command| command.handler.is_some() && command.remote_name == name)
 }
 
 /// The command whose name is nearest to a mistyped one.
@@ -134,8 +134,15 @@ mod tests {
     fn a_node_serves_every_command_that_only_asks_it() {
         for command in all() {
             if !matches!(command.kind, Kind::Own(_) | Kind::Deprecated(_) | Kind::Refused(_) | Kind::NotOffered) {
-                assert!(served_as(command.remote_name()).is_some(), "{} has no handler", command.name);
+                assert!(served_as(command.remote_name).is_some(), "{} has no handler", command.name);
             }
+        }
+    }
+
+    #[test]
+    fn the_commands_named_check_fail_as_checks() {
+        for command in all() {
+            assert_eq!(command.is_check, command.name.starts_with("check_"), "{}", command.name);
         }
     }
 

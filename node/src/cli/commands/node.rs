@@ -1,14 +1,17 @@
 //! Node.
 
 use warren_broker::identity;
-use warren_management::{self as management, App, lifecycle, maintenance};
+use warren_management::{self as management, App, Code, lifecycle, maintenance};
 
 use super::{Command, DIAGNOSTICS, Kind, Own, command, query};
 use crate::admin::response::{listing, reply, text};
 use crate::admin::{OPERATOR, environment, history, host, log, node, tls};
+use crate::cli::{document, input};
+use crate::process::exit::Exit;
 
 pub const COMMANDS: &[Command] = &[
     query("status", &[], "Status of node {node} ...", Kind::Document)
+        .sections(document::status)
         .within(60)
         .of(DIAGNOSTICS)
         .options(&["unit"])
@@ -30,6 +33,7 @@ pub const COMMANDS: &[Command] = &[
         .about("Prints the node's metrics in Prometheus' text format")
         .runs(&async |c| text(management::metrics::render(c.state).await?.trim_end())),
     query("memory_breakdown", &[], "Reporting memory breakdown on node {node}...", Kind::Document)
+        .sections(document::memory_breakdown)
         .within(60)
         .of(DIAGNOSTICS)
         .options(&["unit"])
@@ -91,6 +95,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting memory threshold on {node} to {threshold} ...",
         Kind::Done(""),
     )
+    .prepare(input::memory_limit)
     .within(60)
     .about("Sets the memory limit until the next restart: a fraction, or `absolute` and a size")
     .example("absolute 4GiB")
@@ -101,11 +106,13 @@ pub const COMMANDS: &[Command] = &[
         "Setting disk free limit on {node} to {threshold} ...",
         Kind::Done(""),
     )
+    .prepare(input::disk_limit)
     .within(60)
     .about("Sets the free disk space limit until the next restart: a size, or `mem_relative` and a factor")
     .example("2GB")
     .runs(&async |c| node::set_disk_limit(c.broker()?, c.request).await),
     command("set_log_level", &["level"], "Setting log level to \"{level}\" on node {node} ...", Kind::Done(""))
+        .exits(&[(Code::Invalid, Exit::Usage)])
         .within(60)
         .of(DIAGNOSTICS)
         .about("Sets the log level until the next restart")

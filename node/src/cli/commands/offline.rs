@@ -15,6 +15,7 @@ pub const COMMANDS: &[Command] = &[
     command("version", &[], "", Kind::Own(Own::Version))
         .about("Prints the RabbitMQ version that Warren reports to clients"),
     command("check_config", &["file?"], "", Kind::Own(Own::CheckConfig))
+        .check()
         .about("Validates a configuration file")
         .example("rabbitmq.conf"),
     command("hash_password", &["password<"], "Will hash password ****", Kind::Own(Own::HashPassword))

@@ -1,11 +1,12 @@
 //! Policies and parameters.
 
 use warren_broker::policy;
-use warren_management as management;
+use warren_management::{self as management, Code};
 
-use super::{Command, DIAGNOSTICS, Kind, command, query};
+use super::{BannerStyle, Command, DIAGNOSTICS, Kind, command, query};
 use crate::admin::response::{reply, rows_with_json_text};
 use crate::admin::{OPERATOR, policies};
+use crate::process::exit::Exit;
 
 /// What a policy is where its command does not say.
 const POLICY_DEFAULTS: &[(&str, &str)] = &[("priority", "0"), ("apply-to", "all")];
@@ -21,6 +22,7 @@ pub const COMMANDS: &[Command] = &[
          for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::Invalid, Exit::Unavailable)])
     .options(&["priority", "apply-to"])
     .defaults(POLICY_DEFAULTS)
     .own_entries()
@@ -42,6 +44,7 @@ pub const COMMANDS: &[Command] = &[
         "Listing policies for vhost \"{vhost}\" ...",
         Kind::Listing { columns: POLICIES, default: &[] },
     )
+    .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists policies")
     .runs(&async |c| {
@@ -66,6 +69,7 @@ pub const COMMANDS: &[Command] = &[
          \"{priority}\" for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::Invalid, Exit::Unavailable)])
     .options(&["priority", "apply-to"])
     .defaults(POLICY_DEFAULTS)
     .own_entries()
@@ -90,6 +94,7 @@ pub const COMMANDS: &[Command] = &[
         "Listing operator policy overrides for vhost \"{vhost}\" ...",
         Kind::Listing { columns: POLICIES, default: &[] },
     )
+    .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists operator policies")
     .runs(&async |c| {
@@ -101,6 +106,8 @@ pub const COMMANDS: &[Command] = &[
         "Setting runtime parameter \"{name}\" for component \"{component}\" to \"{value}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::Invalid, Exit::Unavailable)])
+    .banner_style(BannerStyle::UncheckedUris)
     .own_entries()
     .about("Sets a runtime parameter of the virtual host")
     .example(r#"federation-upstream east '{"uri": "amqp://east.example.com"}'"#)
@@ -118,6 +125,7 @@ pub const COMMANDS: &[Command] = &[
         "Clearing runtime parameter \"{name}\" for component \"{component}\" on vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Removes a runtime parameter")
     .example("federation-upstream east")
@@ -130,6 +138,7 @@ pub const COMMANDS: &[Command] = &[
         "Listing runtime parameters for vhost \"{vhost}\" ...",
         Kind::Listing { columns: &["component", "name", "value"], default: &[] },
     )
+    .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists runtime parameters")
     .runs(&async |c| rows_with_json_text(management::policies::parameters(c.broker()?, c.vhost())?, "value")),
@@ -139,6 +148,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting global runtime parameter \"{name}\" to \"{value}\" ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets a parameter of the cluster")
     .example(r#"owner '{"team": "payments"}'"#)
@@ -158,6 +168,7 @@ pub const COMMANDS: &[Command] = &[
         "Listing global runtime parameters ...",
         Kind::Listing { columns: &["name", "value"], default: &[] },
     )
+    .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists the parameters of the cluster")
     .runs(&async |c| rows_with_json_text(management::policies::global_parameters(c.broker()?)?, "value")),

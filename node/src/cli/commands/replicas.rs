@@ -1,16 +1,18 @@
 //! Quorum queue replicas.
 
-use warren_management::{self as management, members};
+use warren_management::{self as management, Code, members};
 
-use super::{Command, Kind, MEMBERS, QUEUES, Tool, command, query};
+use super::{Command, DryRun, Flow, Kind, MEMBERS, QUEUES, Tool, command, query};
 use crate::admin::response::{reply, rows};
 use crate::admin::{OPERATOR, checks, queues, relocation};
+use crate::process::exit::Exit;
 
 /// The columns of what changes the members of many queues.
 const CHANGED: &[&str] = &["vhost", "name", "size", "result"];
 
 pub const COMMANDS: &[Command] = &[
     query("quorum_status", &["queue"], "Status of quorum queue {queue} on node {node} ...", Kind::Grid(MEMBERS))
+        .exits(&[(Code::Invalid, Exit::Unavailable)])
         .of(&[Tool::Queues, Tool::Diagnostics])
         .within(60)
         .about("Shows the Raft state of each replica")
@@ -91,6 +93,7 @@ pub const COMMANDS: &[Command] = &[
         "Rebalancing {type} queues...",
         Kind::Grid(&["Node name", "Number of quorum queue leaders"]),
     )
+    .flow(Flow::Rebalance)
     .of(QUEUES)
     .options(&["vhost-pattern", "queue-pattern", "replicas", "no-wait"])
     .meanings(&[
@@ -129,6 +132,8 @@ pub const COMMANDS: &[Command] = &[
     .example("orders w2@host2")
     .runs(&async |c| reply(members::transfer_leadership(c.broker()?, OPERATOR, &*c.queue()?, c.arg("member")?).await)),
     command("convert", &["queue"], "Converting queue {queue} ...", Kind::Done(""))
+        .flow(Flow::Convert)
+        .dry_run(DryRun::ConversionPlan)
         .of(QUEUES)
         .options(&["to"])
         .within(3600)
@@ -143,6 +148,7 @@ pub const COMMANDS: &[Command] = &[
         "Checking if node {node} is critical for any mirrored queue ...",
         Kind::Result("{text}"),
     )
+    .check()
     .of(&[Tool::Queues, Tool::Diagnostics])
     .within(60)
     .about("Fails if stopping the node would cost a mirrored queue its quorum")

@@ -1,9 +1,16 @@
 //! The row that describes a command, and the builder that the tables of commands use.
 
+use serde_json::Value;
+use warren_management::Code;
+
 use crate::admin::dispatch::{Call, Handler, Serve};
 use crate::admin::response::CommandResult;
-use crate::cli::Tool;
 use crate::cli::alarms::Question;
+use crate::cli::document::{self, Unit};
+use crate::cli::input::Input;
+use crate::cli::validation::Refused;
+use crate::cli::{Tool, limits, plugins};
+use crate::process::exit::Exit;
 
 /// What a command does with the node's reply, or instead of asking.
 #[derive(Clone, Copy, Debug)]
@@ -83,7 +90,7 @@ pub enum Own {
     /// Reads definitions from a file or from standard input.
     ImportDefinitions,
     /// Limits: those of one, or with `--global` of all.
-    ListLimits,
+    ListLimits(limits::Owner),
     /// Everything that can be asked, for a report.
     Report,
     /// Whether the node's ports can be reached from here.
@@ -93,7 +100,7 @@ pub enum Own {
     /// Values of configuration files, encrypted and decrypted.
     Secret(Secret),
     /// Reads or changes the enabled plugins.
-    Plugins,
+    Plugins(plugins::Action),
     /// Answers the Erlang expressions of common probes.
     Eval,
     /// Starts a job on a queue, and follows it.
@@ -128,11 +135,61 @@ pub enum Audit {
     ReadOnly,
 }
 
+/// The requests that the command line sends for a command whose [`Kind`] only says how to print.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flow {
+    /// Sends one request.
+    Single,
+    /// Prints the warnings of the conversion's plan first.
+    Convert,
+    /// Names the links that the promotion would start first.
+    Promote,
+    /// Polls for changes if the action is `watch`, and sends one request otherwise.
+    Watchable,
+    /// Starts and watches a relocation with `--replicas`, and sends one request otherwise.
+    Rebalance,
+    /// Starts and watches a relocation.
+    Decommission,
+}
+
+/// What a command does with `--dry-run`, once its arguments have passed validation.
+#[derive(Clone, Copy)]
+pub enum DryRun {
+    /// Does nothing more.
+    Arguments,
+    /// Prints the feature flags that would be enabled, with their callbacks.
+    FlagPlan,
+    /// Prints what a queue's conversion would change.
+    ConversionPlan,
+    /// Prints what the removal of a node would delete.
+    RemovalPlan,
+    /// Runs the command's own code, which reads the option.
+    Own,
+}
+
+/// How the text of a command's banner is adapted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BannerStyle {
+    /// Passwords in URIs are hidden.
+    Plain,
+    /// An argument may have malformed URIs, whose passwords are hidden too.
+    UncheckedUris,
+    /// There is no banner if the argument `file` selects standard output, which must have only the document.
+    WritesFile,
+    /// This text is the banner if the argument `file` selects standard input.
+    ReadsFile(&'static str),
+}
+
+/// Checks or rewrites arguments in a way that is particular to one command.
+pub type Prepare = fn(&mut Input<'_>) -> Result<(), Refused>;
+
 /// A command.
 #[derive(Clone, Copy)]
 pub struct Command {
     /// Its name.
     pub name: &'static str,
+    /// The name under which a node serves the command.
+    pub remote_name: &'static str,
     /// What it does, in one line.
     pub about: &'static str,
     /// Tools that have it, beside `ctl`, which has all.
@@ -154,6 +211,24 @@ pub struct Command {
     pub banner: &'static str,
     /// What it gives.
     pub kind: Kind,
+    /// How the banner is adapted to the arguments.
+    pub banner_style: BannerStyle,
+    /// Runs once the arguments have their names.
+    pub prepare: Option<Prepare>,
+    /// The requests that the command line sends.
+    pub flow: Flow,
+    /// What `--dry-run` does.
+    pub dry_run: DryRun,
+    /// Writes a [`Kind::Document`] for people.
+    pub sections: fn(&Value, &Unit) -> String,
+    /// Writes the reply as an Erlang term. `None` if the command refuses `--formatter erlang`.
+    pub erlang: Option<fn(&Value) -> String>,
+    /// Whether a table without rows is one empty line, as in rabbitmqctl. Scripts index into that line.
+    pub blank_if_empty: bool,
+    /// Whether the command is a check, which repeats the JSON of a failure on standard error.
+    pub is_check: bool,
+    /// The refusals for which rabbitmqctl's command has another exit status than the usual one.
+    pub exits: &'static [(Code, Exit)],
     /// How it is recorded.
     pub audit: Audit,
     /// What a node does for it. `None` if the command line needs no node, or asks for other commands.
@@ -169,6 +244,7 @@ pub(super) const fn command(
 ) -> Command {
     Command {
         name,
+        remote_name: name,
         about: "",
         tools: &[],
         parameters,
@@ -179,6 +255,19 @@ pub(super) const fn command(
         timeout: None,
         banner,
         kind,
+        banner_style: BannerStyle::Plain,
+        prepare: None,
+        flow: Flow::Single,
+        dry_run: if matches!(kind, Kind::Own(Own::Job(_) | Own::RollingRestart)) {
+            DryRun::Own
+        } else {
+            DryRun::Arguments
+        },
+        sections: document::plain,
+        erlang: None,
+        blank_if_empty: false,
+        is_check: false,
+        exits: &[],
         audit: Audit::Operation,
         handler: None,
     }
@@ -221,6 +310,46 @@ impl Command {
 
     pub(super) const fn example(self, example: &'static str) -> Command {
         Command { example, ..self }
+    }
+
+    pub(super) const fn served_as(self, remote_name: &'static str) -> Command {
+        Command { remote_name, ..self }
+    }
+
+    pub(super) const fn banner_style(self, banner_style: BannerStyle) -> Command {
+        Command { banner_style, ..self }
+    }
+
+    pub(super) const fn prepare(self, prepare: Prepare) -> Command {
+        Command { prepare: Some(prepare), ..self }
+    }
+
+    pub(super) const fn flow(self, flow: Flow) -> Command {
+        Command { flow, ..self }
+    }
+
+    pub(super) const fn dry_run(self, dry_run: DryRun) -> Command {
+        Command { dry_run, ..self }
+    }
+
+    pub(super) const fn sections(self, sections: fn(&Value, &Unit) -> String) -> Command {
+        Command { sections, ..self }
+    }
+
+    pub(super) const fn erlang(self, write: fn(&Value) -> String) -> Command {
+        Command { erlang: Some(write), ..self }
+    }
+
+    pub(super) const fn blank_if_empty(self) -> Command {
+        Command { blank_if_empty: true, ..self }
+    }
+
+    pub(super) const fn check(self) -> Command {
+        Command { is_check: true, ..self }
+    }
+
+    pub(super) const fn exits(self, exits: &'static [(Code, Exit)]) -> Command {
+        Command { exits, ..self }
     }
 
     pub(super) const fn in_vhost(self) -> Command {
@@ -266,16 +395,6 @@ impl Command {
     /// Whether the help and shell completion of a tool list it.
     pub fn is_listed(&self, tool: Tool) -> bool {
         self.belongs_to(tool) && !matches!(self.kind, Kind::NotOffered | Kind::Deprecated(_))
-    }
-
-    /// The name under which a node serves it.
-    pub fn remote_name(&self) -> &'static str {
-        match (self.tools, self.name) {
-            ([Tool::Standby], "follow") => "standby_follow",
-            ([Tool::Standby], "status") | (_, "standby_replication_status") => "standby_status",
-            ([Tool::Standby], "promote") | (_, "promote_warm_standby") => "standby_promote",
-            (_, name) => name,
-        }
     }
 
     /// Whether a tool has it.

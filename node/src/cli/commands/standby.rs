@@ -1,12 +1,15 @@
 //! A warm standby. The last two commands are Tanzu RabbitMQ's names.
 
-use super::{Command, DIAGNOSTICS, Kind, Tool, command, query};
+use super::{Command, DIAGNOSTICS, Flow, Kind, Tool, command, query};
 use crate::admin::standby;
+use crate::cli::input;
 
 const STANDBY: &[Tool] = &[Tool::Standby];
 
 const fn status(name: &'static str) -> Command {
     query(name, &[], "Standby status of the cluster of node {node} ...", Kind::Result("{text}"))
+        .served_as("standby_status")
+        .prepare(input::several_vhosts)
         .within(60)
         .runs(&async |c| standby::status(c.broker()?))
 }
@@ -21,6 +24,9 @@ const fn promote(name: &'static str) -> Command {
             ("force", "Promotes without a complete copy, or resumes a primary whose planned promotion is stuck"),
             ("drill", "Rehearses a failover: static shovels and links to other brokers stay off"),
         ])
+        .served_as("standby_promote")
+        .prepare(input::several_vhosts)
+        .flow(Flow::Promote)
         .within(180)
         .runs(&async |c| standby::promote(c.state, c.request).await)
 }
@@ -32,6 +38,8 @@ pub const COMMANDS: &[Command] = &[
         "Making the cluster of node {node} a warm standby ...",
         Kind::Done("Following. `warren standby status` shows the progress."),
     )
+    .served_as("standby_follow")
+    .prepare(input::several_vhosts)
     .of(STANDBY)
     .options(&["discard"])
     .meanings(&[("discard", "Gives up what this cluster has in the followed virtual hosts")])

@@ -1,11 +1,12 @@
 //! Streams.
 
 use warren_management::streams::Side;
-use warren_management::{consumer_groups, members};
+use warren_management::{Code, consumer_groups, members};
 
 use super::{Command, Kind, Tool, command, query};
 use crate::admin::response::{self, reply};
 use crate::admin::{OPERATOR, queues, streams};
+use crate::process::exit::Exit;
 
 const STREAMS: &[Tool] = &[Tool::Streams];
 const CHANGED: Kind = listing(&["vhost", "name", "size", "result"]);
@@ -201,6 +202,7 @@ pub const COMMANDS: &[Command] = &[
         "Listing group consumers ...",
         listing(&["subscription_id", "connection_name", "state"]),
     )
+    .exits(&[(Code::NotFound, Exit::Unavailable)])
     .of(&[Tool::Streams, Tool::Diagnostics])
     .options(CONSUMER)
     .within(60)
@@ -213,6 +215,7 @@ pub const COMMANDS: &[Command] = &[
         )
     }),
     command("activate_stream_consumer", &[], "Activating a consumer in the group ...", Kind::Result("OK"))
+        .exits(&[(Code::NotFound, Exit::Unavailable)])
         .of(STREAMS)
         .options(CONSUMER)
         .within(60)
@@ -235,6 +238,7 @@ pub const COMMANDS: &[Command] = &[
             )
         }),
     command("reset_offset", &[], "Resetting stored offset ...", Kind::Done("Done"))
+        .exits(&[(Code::NotFound, Exit::Unavailable)])
         .of(STREAMS)
         .options(CONSUMER)
         .within(60)

@@ -1,10 +1,11 @@
 //! Queues, exchanges and bindings.
 
-use warren_management::{self as management, topology};
+use warren_management::{self as management, Code, topology};
 
 use super::{Command, DIAGNOSTICS, Kind, QUEUES, command, query};
 use crate::admin::response::rows;
 use crate::admin::{diagnosis, queues};
+use crate::process::exit::Exit;
 
 pub const COMMANDS: &[Command] = &[
     query(
@@ -205,6 +206,7 @@ pub const COMMANDS: &[Command] = &[
         "Deleting queue '{queue}' on vhost '{vhost}' ...",
         Kind::Result("Queue was successfully deleted with {messages} ready messages"),
     )
+    .exits(&[(Code::Invalid, Exit::Unavailable)])
     .options(&["if-empty", "if-unused", "force"])
     .of(QUEUES)
     .own_entries()
@@ -218,6 +220,7 @@ pub const COMMANDS: &[Command] = &[
         "Peeking at queue {queue} at position {position} on node {node} ...",
         Kind::Grid(&["keys", "values"]),
     )
+    .exits(&[(Code::Invalid, Exit::Usage), (Code::NotFound, Exit::Unavailable)])
     .of(super::QUEUES)
     .within(60)
     .about("Shows a ready message without taking it; the first has position 1")

@@ -1,6 +1,7 @@
 //! RabbitMQ commands that do nothing or are refused.
 
 use super::{Command, Kind, command};
+use crate::cli::input;
 
 pub const COMMANDS: &[Command] = &[
     command(
@@ -16,7 +17,8 @@ pub const COMMANDS: &[Command] = &[
         &["type"],
         "",
         Kind::Deprecated("Every node is a disc node. This command does nothing."),
-    ),
+    )
+    .prepare(input::disk_node_type),
     command("update_cluster_nodes", &["words*"], "", Kind::Deprecated("DEPRECATED: this command does nothing.")),
     command(
         "force_gc",

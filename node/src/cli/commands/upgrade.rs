@@ -1,10 +1,11 @@
 //! Upgrades and feature flags.
 
-use warren_management::{feature_flags, maintenance, migration};
+use warren_management::{Code, feature_flags, maintenance, migration};
 
-use super::{Command, DIAGNOSTICS, Kind, Own, UPGRADE, command, query};
+use super::{Command, DIAGNOSTICS, DryRun, Kind, Own, UPGRADE, command, query};
 use crate::admin::response::{listing, reply, rows, value};
 use crate::admin::{OPERATOR, checks, cluster, queues};
+use crate::process::exit::Exit;
 
 pub const COMMANDS: &[Command] = &[
     query(
@@ -86,6 +87,8 @@ pub const COMMANDS: &[Command] = &[
     .about("Lists feature flags")
     .runs(&async |c| rows(feature_flags::list(c.broker()?).await)),
     command("enable_feature_flag", &["name"], "Enabling feature flag \"{name}\" ...", Kind::Done(""))
+        .dry_run(DryRun::FlagPlan)
+        .exits(&[(Code::Invalid, Exit::Usage), (Code::NotFound, Exit::Usage)])
         .options(&["opt-in", "experimental"])
         .about("Enables a flag, or `all` stable ones, on every node")
         .example("all")

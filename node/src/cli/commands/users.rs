@@ -1,15 +1,18 @@
 //! Users and permissions.
 
 use warren_broker::operations::admin::Password;
-use warren_management as management;
 use warren_management::access::Scope;
+use warren_management::{self as management, Code};
 
 use super::{Command, DIAGNOSTICS, Kind, Own, command, query};
 use crate::admin::response::{reply, rows};
 use crate::admin::{OPERATOR, access, policies};
+use crate::cli::{input, limits};
+use crate::process::exit::Exit;
 
 pub const COMMANDS: &[Command] = &[
     query("list_users", &[], "Listing users ...", Kind::Listing { columns: &["user", "tags"], default: &[] })
+        .blank_if_empty()
         .of(DIAGNOSTICS)
         .about("Lists users")
         .runs(&async |c| rows(management::access::users(c.broker()?)?)),
@@ -52,6 +55,7 @@ pub const COMMANDS: &[Command] = &[
         .about("Makes the node forget the answers that the `cache` backend holds")
         .runs(&async |c| access::clear_auth_cache(c.broker()?)),
     command("add_signing_key", &["name"], "Adding OAuth signing key \"{name}\" ...", Kind::Done(""))
+        .prepare(input::signing_key)
         .options(&["json", "pem", "pem-file"])
         .about("Makes the node trust a key for OAuth 2.0 tokens until it restarts")
         .example("key-2 --pem-file key.pem")
@@ -69,6 +73,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting permissions for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::NoSuchVhost, Exit::Unavailable), (Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets a user's permissions in the virtual host")
     .example("-p shop app '^orders' '.*' '.*'")
@@ -79,6 +84,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting permissions for user \"{user}\" in all virtual hosts ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets a user's permissions in every virtual host that exists")
     .example("app '^orders' '.*' '.*'")
@@ -91,6 +97,7 @@ pub const COMMANDS: &[Command] = &[
         "Clearing permissions for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::NoSuchVhost, Exit::Unavailable)])
     .own_entries()
     .about("Revokes a user's permissions in the virtual host")
     .example("-p shop app")
@@ -101,6 +108,8 @@ pub const COMMANDS: &[Command] = &[
         "Listing permissions for vhost \"{vhost}\" ...",
         Kind::Listing { columns: &["user", "configure", "write", "read"], default: &[] },
     )
+    .exits(&[(Code::NoSuchVhost, Exit::Unavailable)])
+    .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists the permissions in the virtual host")
     .runs(&async |c| rows(management::access::permissions(c.broker()?, Scope::Vhost(c.vhost()))?)),
@@ -110,6 +119,7 @@ pub const COMMANDS: &[Command] = &[
         "Listing permissions for user \"{user}\" ...",
         Kind::Listing { columns: &["vhost", "configure", "write", "read"], default: &[] },
     )
+    .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists a user's permissions")
     .example("app")
@@ -120,6 +130,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting topic permissions on \"{exchange}\" for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::NoSuchVhost, Exit::Unavailable), (Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Restricts a user's routing keys on a topic exchange")
     .example("-p shop app amq.topic '^orders' '.*'")
@@ -132,6 +143,7 @@ pub const COMMANDS: &[Command] = &[
         "Clearing topic permissions for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::NoSuchVhost, Exit::Unavailable)])
     .own_entries()
     .about("Removes a user's topic permissions on one exchange or all")
     .example("-p shop app amq.topic")
@@ -149,6 +161,8 @@ pub const COMMANDS: &[Command] = &[
         "Listing topic permissions for vhost \"{vhost}\" ...",
         Kind::Listing { columns: &["user", "exchange", "write", "read"], default: &[] },
     )
+    .exits(&[(Code::NoSuchVhost, Exit::Unavailable)])
+    .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists the topic permissions in the virtual host")
     .runs(&async |c| rows(management::access::topic_permissions(c.broker()?, Scope::Vhost(c.vhost()))?)),
@@ -158,6 +172,7 @@ pub const COMMANDS: &[Command] = &[
         "Listing topic permissions for user \"{user}\" ...",
         Kind::Listing { columns: &["vhost", "exchange", "write", "read"], default: &[] },
     )
+    .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists a user's topic permissions")
     .example("app")
@@ -168,6 +183,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting user limits to \"{definition}\" for user \"{user}\" ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets `max-connections` and `max-channels` from a JSON object")
     .example(r#"app '{"max-connections": 50, "max-channels": 200}'"#)
@@ -191,7 +207,7 @@ pub const COMMANDS: &[Command] = &[
     .runs(&async |c| {
         reply(c.broker()?.parameters().clear_user_limits(OPERATOR, c.arg("user")?, c.arg("limit")?).await)
     }),
-    query("list_user_limits", &[], "", Kind::Own(Own::ListLimits))
+    query("list_user_limits", &[], "", Kind::Own(Own::ListLimits(limits::Owner::User)))
         .options(&["user", "global"])
         .of(DIAGNOSTICS)
         .about("Lists the limits of one user or all")

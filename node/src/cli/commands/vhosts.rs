@@ -1,10 +1,13 @@
 //! Virtual hosts.
 
+use warren_management::Code;
 use warren_management::vhosts;
 
 use super::{Command, DIAGNOSTICS, Kind, Own, command, query};
 use crate::admin::response::{reply, rows};
 use crate::admin::{OPERATOR, access, policies};
+use crate::cli::limits;
+use crate::process::exit::Exit;
 
 pub const COMMANDS: &[Command] = &[
     query(
@@ -27,10 +30,12 @@ pub const COMMANDS: &[Command] = &[
             default: &["name"],
         },
     )
+    .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists virtual hosts")
     .runs(&async |c| rows(vhosts::list(c.broker()?)?)),
     command("add_vhost", &["name"], "Adding vhost \"{name}\" ...", Kind::Done(""))
+        .exits(&[(Code::Invalid, Exit::Usage)])
         .options(&["description", "tags", "default-queue-type"])
         .own_entries()
         .about("Creates a virtual host unless it exists")
@@ -39,6 +44,7 @@ pub const COMMANDS: &[Command] = &[
             reply(c.broker()?.accounts().add_vhost(OPERATOR, c.arg("name")?, &access::vhost_settings(c.request)?).await)
         }),
     command("update_vhost_metadata", &["name"], "Updating metadata of vhost \"{name}\" ...", Kind::Done(""))
+        .exits(&[(Code::Invalid, Exit::Usage)])
         .options(&["description", "tags", "default-queue-type"])
         .about("Changes the given settings of a virtual host")
         .example("shop --tags production,eu")
@@ -102,6 +108,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting vhost limits to \"{definition}\" for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets `max-connections`, `max-queues` and `max-bytes` from a JSON object")
     .example(r#"-p shop '{"max-connections": 500, "max-queues": 20000}'"#)
@@ -110,7 +117,7 @@ pub const COMMANDS: &[Command] = &[
         .own_entries()
         .about("Removes the virtual host's limits")
         .runs(&async |c| policies::clear_vhost_limits(c.broker()?, c.request).await),
-    query("list_vhost_limits", &[], "", Kind::Own(Own::ListLimits))
+    query("list_vhost_limits", &[], "", Kind::Own(Own::ListLimits(limits::Owner::Vhost)))
         .options(&["global"])
         .of(DIAGNOSTICS)
         .about("Lists the limits of one virtual host or all")
@@ -130,6 +137,7 @@ pub const COMMANDS: &[Command] = &[
         "Trying to restart vhost '{vhost}' on node '{node}' ...",
         Kind::Result("Vhost '{vhost}' is already running on node '{node}'"),
     )
+    .exits(&[(Code::NoSuchVhost, Exit::Software)])
     .within(60)
     .in_vhost()
     .about("Checks that the node has the virtual host; one cannot stop on its own")
