@@ -158,15 +158,6 @@ fn loaded_nodes_take_a_new_setting_binary_and_secret() {
     assert!(cluster.iter().all(|node| !node.log().contains("cannot be decrypted")));
     load.await_confirms(100);
     load.finish();
-
-    // The check does not look for other programs' ports.
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    add_line(&cluster[1], &format!("listeners.tcp.taken = {}", taken.local_addr().unwrap()));
-    let untouched = format!("as they were: {}, {}", cluster[2].name(), cluster[0].name());
-    assert_fails(&cluster[0], &["--timeout", "3"], 75, &untouched);
-    for index in [0, 2] {
-        assert_eq!(cluster[index].log().matches("entering maintenance mode").count(), 2);
-    }
 }
 
 #[test]
@@ -188,7 +179,13 @@ fn a_lone_node_restarts_with_consent_and_names_the_flags_to_enable() {
 
     let node = &cluster[0];
     let clash = format!("listeners.tcp.clash = {}", node.peer_address());
-    for (line, words) in [(clash.as_str(), "another listener"), ("log.file = /dev/null/log", "/dev/null/log")] {
+    let other_program = TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = format!("listeners.tcp.taken = {}", other_program.local_addr().unwrap());
+    for (line, words) in [
+        (clash.as_str(), "another listener"),
+        (taken.as_str(), "in use"),
+        ("log.file = /dev/null/log", "/dev/null/log"),
+    ] {
         add_line(node, line);
         assert_fails(node, &["--accept-pause"], 69, words);
         remove_line(node, line);
@@ -200,4 +197,87 @@ fn a_lone_node_restarts_with_consent_and_names_the_flags_to_enable() {
     command.kill().unwrap();
     command.wait().unwrap();
     wait_for("the restart", SOON, || (boots(&cluster) == [3]).then_some(()));
+}
+
+fn queue(vhost: &str, name: &str, arguments: Value) -> Value {
+    json!({"vhost": vhost, "name": name, "arguments": arguments})
+}
+
+fn grant(user: &str, vhost: &str, read: &str) -> Value {
+    json!({"user": user, "vhost": vhost, "configure": "", "write": "", "read": read})
+}
+
+/// Definitions that stop a boot: a line of the new configuration, the document, and words of the refusal. The cluster
+/// has the virtual host `full`, whose only permitted queue is `old`.
+fn bad_definitions() -> Vec<(&'static str, Value, &'static str)> {
+    let policy = json!({"vhost": "/", "name": "p", "pattern": "", "definition": {"max-lenght": 1}});
+    let exchange = |kind: &str| json!({"vhost": "/", "name": "x", "type": kind});
+    let mut binding =
+        json!({"vhost": "full", "source": "amq.topic", "destination": "old", "destination_type": "queue"});
+    binding["routing_key"] = "#.a.#.b.#".into();
+    let stream = queue("/", "q", json!({"x-queue-type": "stream"}));
+    let transient = json!({"vhost": "/", "name": "q", "durable": false});
+    vec![
+        // These are wrong in any cluster.
+        ("", json!({"policies": [policy]}), "did you mean 'max-length'"),
+        ("", json!({"users": [{"name": "u", "password_hash": "?"}]}), "base64"),
+        ("", json!({"vhosts": [{"name": "v", "limits": {"max-things": 1}}]}), "max-things"),
+        ("", json!({"permissions": [grant("guest", "/", "(")]}), "permissions of user 'guest'"),
+        ("", json!({"exchanges": [exchange("x-unknown")]}), "x-unknown"),
+        ("", json!({"queues": [queue("/", "q", json!({"x-message-ttl": "soon"}))]}), "x-message-ttl"),
+        ("", json!({"parameters": [{"vhost": "/", "component": "c", "name": "n"}]}), "component c"),
+        ("", json!({"global_parameters": [{"name": "cluster_name", "value": 1}]}), "not a text"),
+        // These depend on what the cluster holds.
+        ("", json!({"permissions": [grant("nobody", "/", "")]}), "the user does not exist"),
+        ("", json!({"queues": [queue("nowhere", "q", json!({}))]}), "the virtual host does not exist"),
+        ("", json!({"queues": [queue("full", "q", json!({}))]}), "limit of 1"),
+        ("", json!({"bindings": [binding]}), "#.a.#.b.#"),
+        // These depend on a setting that the running node does not have yet.
+        ("vhost_max = 2", json!({"vhosts": [{"name": "third"}]}), "virtual host 'third'"),
+        ("cluster_exchange_limit = 3", json!({"exchanges": [exchange("direct")]}), "limit of 3"),
+        ("queue_types.stream.enabled = false", json!({"queues": [stream]}), "queue 'q'"),
+        ("deprecated_features.permit.transient_nonexcl_queues = false", json!({"queues": [transient]}), "queue 'q'"),
+    ]
+}
+
+#[test]
+fn definitions_are_checked_against_the_cluster_and_the_new_configuration() {
+    let cluster = Setup::new().start(1);
+    let node = &cluster[0];
+    let directory = cluster.directory().join("definitions");
+    fs::create_dir(&directory).unwrap();
+    let write = |name: &str, document: Value| fs::write(directory.join(name), document.to_string()).unwrap();
+    let full = json!({"name": "full", "limits": {"max-queues": 1}});
+    write("1.json", json!({"vhosts": [full], "queues": [queue("full", "old", json!({}))]}));
+    node.ctl_ok(&["import_definitions", directory.join("1.json").to_str().unwrap()]);
+    add_line(node, &format!("load_definitions = {}", directory.display()));
+
+    for (line, document, words) in bad_definitions() {
+        write("1.json", document);
+        add_line(node, line);
+        assert_fails(node, &["--accept-pause"], 69, words);
+        remove_line(node, line);
+    }
+
+    // A boot ignores the arguments of an existing queue, and lets a file use the objects of the files before it.
+    let existing = queue("full", "old", json!({"x-message-ttl": "soon"}));
+    let replicated = queue("new", "q", json!({"x-queue-type": "quorum"}));
+    let delayed =
+        json!({"vhost": "new", "name": "x", "type": "x-delayed-message", "arguments": {"x-delayed-type": "topic"}});
+    write("1.json", json!({"vhosts": [{"name": "new"}], "queues": [existing]}));
+    write(
+        "2.json",
+        json!({"permissions": [grant("guest", "new", "")], "queues": [replicated], "exchanges": [delayed]}),
+    );
+    let vhosts = || node.ctl_rows(&["list_vhosts"]).unwrap().len();
+    node.ctl_ok(&["rolling_restart", "--accept-pause", "--dry-run"]);
+    assert_eq!((boots(&cluster), vhosts()), (vec![1], 2));
+    node.ctl_ok(&["rolling_restart", "--accept-pause"]);
+    assert_eq!((boots(&cluster), vhosts()), (vec![2], 3));
+
+    // Definitions that a boot would skip cannot stop it.
+    node.ctl_ok(&["delete_user", "guest"]);
+    assert_fails(node, &["--accept-pause"], 69, "the user does not exist");
+    add_line(node, "definitions.skip_if_unchanged = true");
+    node.ctl_ok(&["rolling_restart", "--accept-pause", "--dry-run"]);
 }

@@ -160,9 +160,9 @@ pub async fn check(state: &NodeState) -> Result<Member> {
         boot: *BOOT,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         binary,
+        warnings: [unreplicated(broker), next.warnings.clone()].concat(),
         next,
         secrets: broker.config().secret_fingerprints(),
-        warnings: unreplicated(broker),
     })
 }
 

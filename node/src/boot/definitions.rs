@@ -8,9 +8,10 @@ use std::time::Duration;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 use warren_broker::Broker;
 use warren_broker::definitions::export::IMPORTED_HASH;
-use warren_broker::definitions::{Count, Document, Fault, ImportError};
+use warren_broker::definitions::{Count, Document, Fault, ImportError, Rehearsal};
 use warren_management::policy_effect;
 use warren_metastore::records::{GlobalParameter, Standby};
+use warren_metastore::tree::Tree;
 
 use crate::config::settings::{self, DefinitionsHash};
 
@@ -58,19 +59,38 @@ impl Definitions {
         Ok(Some(Definitions { documents, hash: hasher.finish() }))
     }
 
-    /// Imports them, one document after the other.
-    pub async fn import(self, broker: &Arc<Broker>, skip_if_unchanged: bool) -> Result<(), ImportError> {
-        if Standby::active(&broker.metadata().tree()).is_some_and(|standby| standby.all_vhosts) {
+    /// Whether a boot leaves the definitions out, in a cluster with this metadata. Logs the reason.
+    fn is_skipped(&self, tree: &Tree, skip_if_unchanged: bool) -> bool {
+        if Standby::active(tree).is_some_and(|standby| standby.all_vhosts) {
             tracing::warn!("skipping import: a warm standby gets its definitions from the primary");
+            return true;
+        }
+
+        let last = GlobalParameter::get(tree, IMPORTED_HASH).ok().flatten();
+        if skip_if_unchanged && last.is_some_and(|last| last.value == self.hash.as_str()) {
+            tracing::info!("definitions unchanged, skipping import");
+            return true;
+        }
+        false
+    }
+
+    /// Fails where [`import`](Self::import) would, and changes only the rehearsal's copy of the metadata.
+    pub async fn rehearse(&self, rehearsal: &Rehearsal, skip_if_unchanged: bool) -> Result<(), ImportError> {
+        if self.is_skipped(&rehearsal.tree(), skip_if_unchanged) {
+            return Ok(());
+        }
+        for (path, document) in &self.documents {
+            rehearsal.import(document).await.map_err(|error| in_file(path, error))?;
+        }
+        Ok(())
+    }
+
+    /// Imports the documents, one after the other.
+    pub async fn import(self, broker: &Arc<Broker>, skip_if_unchanged: bool) -> Result<(), ImportError> {
+        if self.is_skipped(&broker.metadata().tree(), skip_if_unchanged) {
             return Ok(());
         }
 
-        let last = GlobalParameter::get(&broker.metadata().tree(), IMPORTED_HASH).ok().flatten();
-        let unchanged = last.is_some_and(|last| last.value == self.hash.as_str());
-        if skip_if_unchanged && unchanged {
-            tracing::info!("definitions unchanged, skipping import");
-            return Ok(());
-        }
         let mut is_partial = false;
         for (path, document) in self.documents {
             tracing::info!(file = %path.display(), "importing definitions");
@@ -88,8 +108,7 @@ impl Definitions {
                     }
                 }
             };
-            let imported = imported
-                .map_err(|error| ImportError { what: format!("{}: {}", path.display(), error.what), ..error })?;
+            let imported = imported.map_err(|error| in_file(&path, error))?;
             is_partial |= imported.is_partial;
             for notice in &imported.notices {
                 tracing::warn!(file = %path.display(), "{notice}");
@@ -107,6 +126,10 @@ impl Definitions {
         }
         Ok(())
     }
+}
+
+fn in_file(path: &Path, error: ImportError) -> ImportError {
+    ImportError { what: format!("{}: {}", path.display(), error.what), ..error }
 }
 
 /// A file itself, or the `.json` files of a directory in the order of their names.

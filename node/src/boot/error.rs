@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use warren_broker::definitions::{ImportError, ImportFailure};
+use warren_broker::definitions::{ImportError, ImportFailure, RehearsalError};
 use warren_broker::feature_flags::FlagsError;
 use warren_broker::membership::identity_file::IdentityError;
 use warren_broker::start::StartError;
@@ -39,6 +39,8 @@ pub enum BootError {
     Start(#[from] StartError),
     #[error("failed to import definitions: {0}")]
     Import(#[from] ImportError),
+    #[error(transparent)]
+    Rehearsal(#[from] RehearsalError),
     #[error("failed to create the user or the virtual hosts of Bitnami's variables: {0}")]
     Provision(warren_broker::operations::admin::AdminError),
     #[error("failed to mark the node as initialized: {0}")]
@@ -56,10 +58,10 @@ impl BootError {
             | LogFile(error)
             | Initialized(error) => exit_of(error),
             Import(error) if matches!(error.kind, ImportFailure::NoQuorum | ImportFailure::Timeout) => Exit::Timeout,
-            RegistrySettings(_) | Provision(_) => Exit::Config,
+            RegistrySettings(_) | Provision(_) | Rehearsal(RehearsalError::Flags(_)) => Exit::Config,
             Discovery(_) => Exit::Timeout,
             Listen(ListenError::Unusable(..)) => Exit::Unavailable,
-            Signals(_) => Exit::Software,
+            Signals(_) | Rehearsal(RehearsalError::Copy(_)) => Exit::Software,
             Start(error) => exit_of_start(error),
             DataDir(DataDirError::InUse { .. } | DataDirError::SecretExposed(_))
             | StreamsLeftBehind { .. }

@@ -33,7 +33,7 @@ mod report;
 mod requests;
 mod rolling_restart;
 mod secrets;
-mod target;
+pub mod target;
 mod usage;
 mod validation;
 
@@ -141,8 +141,8 @@ impl Call {
     }
 }
 
-/// Does what a command has to wait for.
-fn block_on(work: impl Future<Output = Exit>) -> Exit {
+/// Runs a command's asynchronous work on this thread.
+pub fn block_on(work: impl Future<Output = Exit>) -> Exit {
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(work),
         Err(error) => {

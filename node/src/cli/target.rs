@@ -104,6 +104,11 @@ impl Target {
         Ok(Target { node, data_dir, address, secret, tls: tls(environment)? })
     }
 
+    /// A node that has its admin socket in `data_dir`.
+    pub fn local(node: NodeName, data_dir: PathBuf) -> Self {
+        Target { node, data_dir, address: None, secret: None, tls: None }
+    }
+
     /// The socket or address to call. A socket is taken only from the node's own directory.
     fn way(&self) -> (CallTarget, String) {
         let secret = self.secret.clone().or_else(|| data_dir::find_secret(&self.data_dir)).unwrap_or_default();

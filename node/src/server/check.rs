@@ -10,11 +10,14 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
+use warren_broker::definitions::Rehearsal;
 use warren_broker::secret_rotation::Fingerprints;
 
+use super::running_node::RunningNode;
 use crate::boot::definitions::Definitions;
 use crate::boot::error::BootError;
 use crate::config::Configuration;
+use crate::config::components::node_config;
 use crate::process::exit::Exit;
 use crate::server::{self, app, listeners};
 use crate::{data_dir, logging};
@@ -35,6 +38,9 @@ pub struct NextBoot {
     pub uri_secrets: Option<Fingerprints>,
     /// As [`directories`] gives them.
     pub directories: Vec<String>,
+    /// What could not be checked. Release 0.6 does not have this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Why the installed binary would not boot.
@@ -53,8 +59,8 @@ pub enum CheckError {
 }
 
 /// Prints the [`NextBoot`], or what would stop it.
-pub fn run(configuration: &Configuration) -> Exit {
-    match next_boot(configuration) {
+pub async fn run(configuration: &Configuration) -> Exit {
+    match next_boot(configuration).await {
         Ok(next) => {
             say!("{}", serde_json::json!(next));
             Exit::Ok
@@ -66,10 +72,19 @@ pub fn run(configuration: &Configuration) -> Exit {
     }
 }
 
-fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError> {
+async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError> {
     let Configuration { data_dir: dir, node, settings, .. } = configuration;
-    Definitions::read(&settings.definitions)?;
+    let running = RunningNode::find(configuration);
+    let mut warnings = Vec::new();
+    check_definitions(configuration, running.as_ref(), &mut warnings).await?;
     listeners::check(settings)?;
+    // Without a running node, the ports may belong to a broker that this node is going to replace.
+    if let Some(running) = &running {
+        match running.addresses().await {
+            Ok(held) => listeners::check_free(settings, &held)?,
+            Err(error) => warnings.push(format!("the ports of {node} were not checked: {error}")),
+        }
+    }
     logging::check(&settings.log, &dir.join("log"), node.as_str()).map_err(BootError::LogFile)?;
     server::check_streams(configuration, &data_dir::node_dir(dir, node))?;
 
@@ -82,7 +97,37 @@ fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError> {
         secrets: secret.as_ref().map(|secret| Fingerprints::new(secret.as_bytes(), accepted)),
         uri_secrets: secret.map(|secret| Fingerprints::new(secret.as_bytes(), previous)),
         directories: directories(configuration),
+        warnings,
     })
+}
+
+/// Imports the definitions, under the new configuration, into a copy of the running node's metadata. Without that
+/// copy, a missing user or virtual host goes unnoticed, and existing objects do not count towards limits.
+async fn check_definitions(
+    configuration: &Configuration,
+    running: Option<&RunningNode>,
+    warnings: &mut Vec<String>,
+) -> Result<(), BootError> {
+    let Configuration { data_dir: dir, node, settings, .. } = configuration;
+    let Some(definitions) = Definitions::read(&settings.definitions)? else { return Ok(()) };
+
+    let mut contents = None;
+    if let Some(running) = running {
+        match running.metadata().await {
+            Ok(writes) => contents = Some(writes),
+            Err(error) => {
+                warnings.push(format!("the definitions of {node} were checked without the cluster's contents: {error}"))
+            }
+        }
+    }
+
+    // The secret would only encrypt URIs in the copy, which is thrown away.
+    let config = node_config(configuration, &data_dir::node_dir(dir, node), "");
+    let rehearsal = match contents {
+        Some(contents) => Rehearsal::of_member(config, contents).await?,
+        None => Rehearsal::of_unknown_cluster(config)?,
+    };
+    Ok(definitions.rehearse(&rehearsal, settings.definitions.skip_if_unchanged).await?)
 }
 
 /// The node's own directory and that of its queues, without links.

@@ -229,31 +229,48 @@ pub fn any_address() -> IpAddr {
 
 /// Finds addresses that the host lacks or that two listeners claim. It binds no configured port: the node may have it.
 pub fn check(settings: &Settings) -> Result<(), ListenError> {
-    let enabled =
-        frontends::listeners().filter(|kind| kind.plugin.is_none_or(|plugin| settings.plugins.contains(plugin)));
-    let mut all: Vec<Listen> = enabled.flat_map(|kind| (kind.addresses)(settings)).collect();
-    all.extend(crate::server::http::required_addresses(settings));
-    all.push(Listen::Tcp { ip: settings.peer.ip, port: settings.peer.port });
-
     let mut claimed: Vec<(Option<IpAddr>, u16)> = Vec::new();
-    for listen in all {
+    for listen in required_addresses(settings) {
         let Listen::Tcp { ip, port } = listen else { return Err(ListenError::Unsupported(listen.to_string())) };
         let unusable = |error| ListenError::Unusable(listen.to_string(), error);
         if let Some(ip) = ip {
             std::net::TcpListener::bind((ip, 0)).map_err(unusable)?;
         }
 
-        let overlaps = |other: Option<IpAddr>| {
-            ip.zip(other).is_none_or(|(a, b)| {
-                a == b || (a.is_ipv4() == b.is_ipv4() && (a.is_unspecified() || b.is_unspecified()))
-            })
-        };
-        if port != 0 && claimed.iter().any(|(other, taken)| *taken == port && overlaps(*other)) {
+        if port != 0 && claimed.iter().any(|(other, taken)| *taken == port && overlap(ip, *other)) {
             return Err(unusable(io::Error::other("another listener of this node has that port")));
         }
         claimed.push((ip, port));
     }
     Ok(())
+}
+
+/// Finds addresses that another program holds, by binding each for a moment. The node itself has those in `held`.
+pub fn check_free(settings: &Settings, held: &[SocketAddr]) -> Result<(), ListenError> {
+    for listen in required_addresses(settings) {
+        let Listen::Tcp { ip, port } = listen else { continue };
+        // A socket on `::` also covers all IPv4 addresses.
+        let specific = |ip: Option<IpAddr>| ip.filter(|ip| *ip != Ipv6Addr::UNSPECIFIED);
+        if !held.iter().any(|own| own.port() == port && overlap(specific(ip), specific(Some(own.ip())))) {
+            bind(&listen, &ListenerOptions::default())?;
+        }
+    }
+    Ok(())
+}
+
+/// The addresses without which the node does not start.
+fn required_addresses(settings: &Settings) -> Vec<Listen> {
+    let enabled =
+        frontends::listeners().filter(|kind| kind.plugin.is_none_or(|plugin| settings.plugins.contains(plugin)));
+    let mut all: Vec<Listen> = enabled.flat_map(|kind| (kind.addresses)(settings)).collect();
+    all.extend(crate::server::http::required_addresses(settings));
+    all.push(Listen::Tcp { ip: settings.peer.ip, port: settings.peer.port });
+    all
+}
+
+/// Whether two listeners on one port would collide. `None` stands for all addresses.
+fn overlap(a: Option<IpAddr>, b: Option<IpAddr>) -> bool {
+    a.zip(b).is_none_or(|(a, b)| a == b || (a.is_ipv4() == b.is_ipv4() && (a.is_unspecified() || b.is_unspecified())))
 }
 
 fn bind(listen: &Listen, options: &ListenerOptions) -> Result<Listener, ListenError> {

@@ -7,6 +7,7 @@ mod http;
 mod leaving;
 pub mod listeners;
 mod notify;
+mod running_node;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -147,7 +148,7 @@ pub fn run(options: Options) -> Exit {
     };
 
     if options.check {
-        return check::run(&configuration);
+        return crate::cli::block_on(check::run(&configuration));
     }
     if options.detached || options.background {
         detach::log_to_file(&mut configuration.settings.log);
