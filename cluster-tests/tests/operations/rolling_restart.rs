@@ -281,3 +281,17 @@ fn definitions_are_checked_against_the_cluster_and_the_new_configuration() {
     add_line(node, "definitions.skip_if_unchanged = true");
     node.ctl_ok(&["rolling_restart", "--accept-pause", "--dry-run"]);
 }
+
+#[test]
+fn a_new_alarm_stops_the_restart_and_an_old_one_does_not() {
+    let cluster = Setup::new().start(3);
+    let limit = "disk_free_limit.absolute = 900000GB";
+    cluster.iter().for_each(|node| add_line(node, limit));
+    assert_fails(&cluster[0], &[], 69, "is back with a new disk alarm");
+    assert_eq!(boots(&cluster), [1, 2, 1]);
+
+    remove_line(&cluster[0], limit);
+    remove_line(&cluster[2], limit);
+    cluster[0].ctl_ok(&["rolling_restart"]);
+    assert_eq!(boots(&cluster), [2, 3, 2]);
+}

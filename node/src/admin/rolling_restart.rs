@@ -31,6 +31,8 @@ pub const PLAN: &str = "plan_rolling_restart";
 pub const CHECK: &str = "local_restart_check";
 /// Advances the restart of the node `member` from the process `boot`, and replies with a [`Stage`].
 pub const STEP: &str = "restart_step";
+/// The argument of [`STEP`] that lists the resources for which the member had an alarm before its restart.
+pub const KNOWN_ALARMS: &str = "known-alarms";
 /// The option that accepts the pause of groups without a spare voter.
 pub const ACCEPT_PAUSE: &str = "accept-pause";
 
@@ -78,6 +80,8 @@ pub enum Stage {
     Refused(String),
     /// It drains, stops or boots.
     Restarting,
+    /// The node is back, with new alarms for these resources.
+    Alarmed(Vec<String>),
     /// It is back, and its replicas of these groups are behind.
     CatchingUp(Vec<String>),
     /// It is back, and up to date.
@@ -212,6 +216,10 @@ async fn advance(state: &NodeState, request: &Request) -> Result<Stage> {
         return Ok(Stage::Restarting);
     }
     if request.integer("boot")? != *BOOT {
+        let alarms = new_alarms(broker, request);
+        if !alarms.is_empty() {
+            return Ok(Stage::Alarmed(alarms));
+        }
         let behind = survey(state).await?.behind_on(broker.me());
         return Ok(if behind.is_empty() { Stage::Done } else { Stage::CatchingUp(names(&behind)) });
     }
@@ -236,6 +244,14 @@ async fn advance(state: &NodeState, request: &Request) -> Result<Stage> {
         state.request(Transition::Upgrade);
     }
     Ok(Stage::Restarting)
+}
+
+/// This node's alarms that are not among the request's [`KNOWN_ALARMS`].
+fn new_alarms(broker: &Broker, request: &Request) -> Vec<String> {
+    // The command line of release 0.6 sends no list, and could not decode `Stage::Alarmed`.
+    let Some(known) = request.args.get(KNOWN_ALARMS).and_then(Value::as_array) else { return Vec::new() };
+    let own = broker.alarms().own().iter().map(|resource| resource.name());
+    own.filter(|name| known.iter().all(|old| old != name)).map(str::to_owned).collect()
 }
 
 /// `None` if the node may stop. The announcement makes it take turns with stop hooks and other rolling restarts.

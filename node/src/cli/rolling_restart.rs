@@ -13,13 +13,15 @@ use warren_management::{Code, Error, Result};
 
 use super::Call;
 use super::target::{Failure, NodeReply};
-use crate::admin::rolling_restart::{Member, PLAN, Plan, STEP, Stage};
+use crate::admin::rolling_restart::{KNOWN_ALARMS, Member, PLAN, Plan, STEP, Stage};
 use crate::process::exit::Exit;
 
 /// Pause between two steps. Each surveys the cluster.
 const POLL: Duration = Duration::from_millis(300);
 /// The least time for the plan and for each step. A step that the caller gives up on could still restart its node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a restarted node may keep a new alarm. Recovery can raise a memory alarm for a moment.
+const ALARM_GRACE: Duration = Duration::from_secs(5);
 /// Interval between lines on a stage that lasts.
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -74,6 +76,12 @@ pub async fn run(call: &Call) -> Exit {
 /// Repeats the step until the node is back and up to date. Each stage has the command's timeout.
 async fn restart(call: &Call, member: &Member, label: &str) -> Result<()> {
     report(call, &format!("{label}: waiting until it is safe to stop"));
+    let before = cluster_status(call)
+        .await
+        .map_err(|error| Error::new(error.code, format!("was not restarted: {}", error.message)))?;
+    let own_alarms = before["alarms"].as_array().into_iter().flatten().filter(|alarm| alarm["node"] == member.name);
+    let known_alarms: Value = own_alarms.map(|alarm| alarm["resource"].clone()).collect();
+
     let mut stage = Stage::Waiting(Vec::new());
     let mut seen = vec![discriminant(&stage)];
     let mut began = Instant::now();
@@ -81,12 +89,13 @@ async fn restart(call: &Call, member: &Member, label: &str) -> Result<()> {
 
     loop {
         // Errors are expected while a node is away, so they only explain a timeout.
-        let error = step(call, member).await.map(|next| stage = next).err();
+        let error = step(call, member, &known_alarms).await.map(|next| stage = next).err();
         let status = match &stage {
             Stage::Waiting(groups) if groups.is_empty() => "has not confirmed its restart".to_owned(),
             Stage::Waiting(groups) => format!("is needed for the majority of {}", groups.join(", ")),
             Stage::Refused(why) => return Err(Error::new(Code::Unavailable, format!("was not restarted: {why}"))),
             Stage::Restarting => "has begun to restart, and is not back yet".to_owned(),
+            Stage::Alarmed(resources) => format!("is back with a new {} alarm", resources.join(" and ")),
             Stage::CatchingUp(groups) => format!("is back, and behind on {}", groups.join(", ")),
             Stage::Done => {
                 report(call, &format!("{label}: is back and up to date"));
@@ -99,6 +108,10 @@ async fn restart(call: &Call, member: &Member, label: &str) -> Result<()> {
         if is_new {
             seen.push(discriminant(&stage));
             began = Instant::now();
+        }
+        if matches!(stage, Stage::Alarmed(_)) && began.elapsed() >= ALARM_GRACE.min(call.timeout) {
+            let message = format!("{status}, which blocks all publishers. Check its limits before you go on.");
+            return Err(Error::new(Code::Unavailable, message));
         }
         if began.elapsed() >= call.timeout {
             let cause = error.map(|error| format!("\nSee its log. The last error was: {}", error.message));
@@ -114,9 +127,25 @@ async fn restart(call: &Call, member: &Member, label: &str) -> Result<()> {
     }
 }
 
-async fn step(call: &Call, member: &Member) -> Result<Stage> {
-    let arguments = [("member", Value::from(member.name.as_str())), ("boot", Value::from(member.boot))];
-    match call.call_with(STEP, call.timeout.max(CALL_TIMEOUT), arguments).await {
+async fn step(call: &Call, member: &Member, known_alarms: &Value) -> Result<Stage> {
+    let arguments = [
+        ("member", Value::from(member.name.as_str())),
+        ("boot", Value::from(member.boot)),
+        (KNOWN_ALARMS, known_alarms.clone()),
+    ];
+    ask(call, STEP, arguments).await
+}
+
+async fn cluster_status(call: &Call) -> Result<Value> {
+    ask(call, "cluster_status", []).await
+}
+
+async fn ask<T: DeserializeOwned, const N: usize>(
+    call: &Call,
+    command: &str,
+    arguments: [(&str, Value); N],
+) -> Result<T> {
+    match call.call_with(command, call.timeout.max(CALL_TIMEOUT), arguments).await {
         Ok(reply) => decode(reply),
         Err(Failure::Unreachable(why) | Failure::Authentication(why)) => Err(Error::new(Code::Unavailable, why)),
         Err(Failure::Timeout) => Err(Error::new(Code::Timeout, "no reply")),
