@@ -295,3 +295,53 @@ fn a_new_alarm_stops_the_restart_and_an_old_one_does_not() {
     cluster[0].ctl_ok(&["rolling_restart"]);
     assert_eq!(boots(&cluster), [2, 3, 2]);
 }
+
+/// Starts three nodes. The second one restarts first, with a release that passes the check and runs the shell command
+/// `before_boot` before it boots.
+fn start_with_next_boot(before_boot: &str) -> Cluster {
+    let mut cluster = Setup::new().lay_out(3);
+    let installed = cluster.directory().join("warren");
+    install(&warren_binary(), &installed);
+    cluster[1].set_binary(&installed);
+    cluster.start_all();
+
+    let script = cluster.directory().join("next-release");
+    let binary = warren_binary().display().to_string();
+    let text = format!("#!/bin/sh\ncase $* in *--check) ;; server*) {before_boot} ;; esac\nexec '{binary}' \"$@\"\n");
+    fs::write(&script, text).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    install(&script, &installed);
+    cluster
+}
+
+#[test]
+fn a_node_that_exits_is_reported_without_a_timeout() {
+    let cluster = start_with_next_boot("exit 1");
+    let untouched = format!("Left running as they were: {}, {}", cluster[2].name(), cluster[0].name());
+    assert_fails(
+        &cluster[0],
+        &["--timeout", "60"],
+        69,
+        &format!("has exited. See its log.\nRestarted: none\n{untouched}"),
+    );
+    assert_eq!(boots(&cluster), [1, 1, 1]);
+}
+
+#[test]
+fn a_node_that_is_slow_to_boot_is_waited_for_until_the_timeout() {
+    let cluster = start_with_next_boot("exec sleep 300");
+    assert_fails(&cluster[0], &["--timeout", "5"], 75, "is not back yet; gave up after 5 seconds");
+}
+
+#[test]
+fn a_node_that_is_removed_during_its_restart_is_reported() {
+    let cluster = start_with_next_boot("echo the boot hangs; exec sleep 300");
+    std::thread::scope(|scope| {
+        let node = &cluster[0];
+        scope.spawn(move || assert_fails(node, &["--timeout", "60"], 69, "was removed from the cluster"));
+        wait_for("the stop", SOON, || cluster[1].log().contains("the boot hangs").then_some(()));
+        wait_for("the removal", SOON, || {
+            node.ctl(&["forget_cluster_node", cluster[1].name()]).status.success().then_some(())
+        });
+    });
+}

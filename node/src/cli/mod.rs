@@ -15,6 +15,7 @@ mod dry_run;
 mod error;
 mod eval;
 pub mod examples;
+mod exit_watch;
 mod failures;
 mod format;
 mod input;

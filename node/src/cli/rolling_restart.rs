@@ -12,6 +12,7 @@ use warren_management::wire::PLAN_FEATURE_FLAG;
 use warren_management::{Code, Error, Result};
 
 use super::Call;
+use super::exit_watch::ExitWatch;
 use super::target::{Failure, NodeReply};
 use crate::admin::rolling_restart::{KNOWN_ALARMS, Member, PLAN, Plan, STEP, Stage};
 use crate::process::exit::Exit;
@@ -26,11 +27,13 @@ const ALARM_GRACE: Duration = Duration::from_secs(5);
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
 pub async fn run(call: &Call) -> Exit {
+    let began = Instant::now();
     let plan: Plan = match call.call(PLAN, call.timeout.max(CALL_TIMEOUT)).await.map(decode) {
         Ok(Ok(plan)) => plan,
         Ok(Err(refusal)) => return call.refused(&refusal),
         Err(failure) => return call.failed(&failure),
     };
+    let check_time = began.elapsed();
     for Member { name, version, binary, next, .. } in &plan.members {
         report(call, &format!("{name}: runs {version}, and can restart with {} from {binary}", next.version));
     }
@@ -46,7 +49,7 @@ pub async fn run(call: &Call) -> Exit {
 
     for (index, member) in plan.members.iter().enumerate() {
         let label = format!("[{}/{}] {}", index + 1, names.len(), member.name);
-        if let Err(error) = restart(call, member, &label).await {
+        if let Err(error) = restart(call, member, &label, check_time).await {
             let restarted = &names[..index];
             let untouched = &names[index + 1..];
             let message = format!(
@@ -74,13 +77,14 @@ pub async fn run(call: &Call) -> Exit {
 }
 
 /// Repeats the step until the node is back and up to date. Each stage has the command's timeout.
-async fn restart(call: &Call, member: &Member, label: &str) -> Result<()> {
+async fn restart(call: &Call, member: &Member, label: &str, check_time: Duration) -> Result<()> {
     report(call, &format!("{label}: waiting until it is safe to stop"));
     let before = cluster_status(call)
         .await
         .map_err(|error| Error::new(error.code, format!("was not restarted: {}", error.message)))?;
     let own_alarms = before["alarms"].as_array().into_iter().flatten().filter(|alarm| alarm["node"] == member.name);
     let known_alarms: Value = own_alarms.map(|alarm| alarm["resource"].clone()).collect();
+    let mut watch = ExitWatch::begin(member, &before, check_time).await;
 
     let mut stage = Stage::Waiting(Vec::new());
     let mut seen = vec![discriminant(&stage)];
@@ -88,8 +92,11 @@ async fn restart(call: &Call, member: &Member, label: &str) -> Result<()> {
     let mut reported = began;
 
     loop {
-        // Errors are expected while a node is away, so they only explain a timeout.
+        // Errors are expected while a node is away, so an error alone does not end the wait.
         let error = step(call, member, &known_alarms).await.map(|next| stage = next).err();
+        if error.is_some() {
+            check_can_return(call, member, &mut watch).await?;
+        }
         let status = match &stage {
             Stage::Waiting(groups) if groups.is_empty() => "has not confirmed its restart".to_owned(),
             Stage::Waiting(groups) => format!("is needed for the majority of {}", groups.join(", ")),
@@ -124,6 +131,19 @@ async fn restart(call: &Call, member: &Member, label: &str) -> Result<()> {
             reported = Instant::now();
         }
         tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Fails if a member that does not reply was removed from the cluster, or has exited.
+async fn check_can_return(call: &Call, member: &Member, watch: &mut ExitWatch) -> Result<()> {
+    // There is no status while the node that the command line talks to restarts.
+    let status = cluster_status(call).await.unwrap_or_default();
+    if status["disk_nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| *node != member.name)) {
+        return Err(Error::new(Code::Unavailable, "was removed from the cluster."));
+    }
+    match watch.exited().await {
+        Some(evidence) => Err(Error::new(Code::Unavailable, format!("{evidence}. See its log."))),
+        None => Ok(()),
     }
 }
 

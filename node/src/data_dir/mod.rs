@@ -7,8 +7,12 @@ use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use rustix::process::Pid;
+
 use crate::config::settings::NodeName;
 
+/// The file that a process locks, and writes its id to, while it uses a node's directory.
+const LOCK_FILE: &str = "node.lock";
 /// The file that holds the cluster's secret.
 const SECRET_FILE: &str = ".erlang.cookie";
 /// The file that holds the secret before it.
@@ -24,6 +28,16 @@ pub fn node_dir(data_dir: &Path, node: &NodeName) -> PathBuf {
 /// Whether a node has booted in this directory. One that cannot be searched may have a node, and fails to open anyway.
 pub fn has_node(dir: &Path) -> bool {
     !dir.join("node.json").symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+}
+
+/// The process that uses a node's directory, if this user can see that process.
+pub fn holder(dir: &Path) -> Option<Pid> {
+    let lock = dir.join(LOCK_FILE);
+    let pid: u32 = fs::read_to_string(&lock).ok()?.trim().parse().ok()?;
+    // On a volume that is shared with a container or another host, the number may belong to an unrelated process.
+    let mut open = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
+    open.find(|file| fs::read_link(file.path()).is_ok_and(|path| path == lock))?;
+    Pid::from_raw(pid.try_into().ok()?)
 }
 
 /// A node's admin socket.
@@ -98,7 +112,7 @@ impl DataDir {
     pub fn lock(data_dir: &Path, node: &NodeName) -> Result<Self, DataDirError> {
         let dir = node_dir(data_dir, node);
         create_private(&dir)?;
-        let lock_path = dir.join("node.lock");
+        let lock_path = dir.join(LOCK_FILE);
         let mut lock = OpenOptions::new()
             .read(true)
             .write(true)
