@@ -408,3 +408,15 @@ fn help_for_a_tool_is_that_tools_own() {
     assert!(warren(&["help", "plugins"]).stdout.contains("disable"));
     assert_eq!(warren(&["help", "ctl", "add_user"]).stdout, warren(&["ctl", "help", "add_user"]).stdout);
 }
+
+#[test]
+fn help_names_the_tool_that_was_called_and_the_global_options() {
+    for tool in ["streams", "queues", "ctl"] {
+        let usage = format!("Usage: warren {tool} [");
+        assert!(warren(&[tool, "help"]).stdout.starts_with(&usage), "{tool}");
+        assert!(warren(&[tool, "shrink"]).stderr.contains(&usage), "{tool}");
+        let help = warren(&[tool, "help", "shrink"]).stdout;
+        assert!(help.starts_with(&usage), "{help}");
+        assert!(["--formatter", "--dry-run", "--vhost", "--data-dir"].iter().all(|name| help.contains(name)), "{help}");
+    }
+}

@@ -20,7 +20,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn run(call: &Call, action: Action) -> Exit {
     match spec(call, action) {
         Ok(spec) => follow(call, &spec).await.map_or_else(|exit| exit, |job| report(call, &job)),
-        Err(error) => usage::wrong(Some(call.command), &error.message),
+        Err(error) => usage::wrong(call.tool, Some(call.command), &error.message),
     }
 }
 

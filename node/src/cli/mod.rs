@@ -55,6 +55,8 @@ const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// A command with its arguments.
 struct Call {
+    /// The tool that was called. Several tools may have the command.
+    tool: Tool,
     command: &'static Command,
     globals: Globals,
     /// Arguments and options by name.
@@ -72,7 +74,7 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
     let words = words.into_iter().map(expand);
     let arguments = match arguments::parse(words) {
         Ok(arguments) => arguments,
-        Err(error) => return usage::wrong(None, &error.to_string()),
+        Err(error) => return usage::wrong(tool, None, &error.to_string()),
     };
     let Some(name) = arguments.command.clone() else {
         return usage::tool(tool, arguments.globals.help);
@@ -84,11 +86,11 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
         say!("{}", usage::command(tool, command));
         return Exit::Ok;
     }
-    match Call::new(command, arguments) {
+    match Call::new(tool, command, arguments) {
         Ok(call) if relocation::handles(&call) => block_on(relocation::run(&call)),
         Ok(call) if call.globals.dry_run && !matches!(command.dry_run, DryRun::Own) => call.rehearse(),
-        Ok(call) => call.run(tool),
-        Err(Refused::Usage(error)) => usage::wrong(Some(command), &error.to_string()),
+        Ok(call) => call.run(),
+        Err(Refused::Usage(error)) => usage::wrong(tool, Some(command), &error.to_string()),
         Err(Refused::Data(why)) => {
             complain!("Error:\n{why}");
             Exit::Data
@@ -97,7 +99,7 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
 }
 
 impl Call {
-    fn run(mut self, tool: Tool) -> Exit {
+    fn run(mut self) -> Exit {
         match self.command.kind {
             Kind::Deprecated(notice) => {
                 say!("{notice}");
@@ -111,9 +113,9 @@ impl Call {
                 complain!("Error:\nthis command is not available in Warren");
                 return Exit::Usage;
             }
-            Kind::Own(commands::Own::Help) => return usage::help(tool, self.text("command")),
+            Kind::Own(commands::Own::Help) => return usage::help(self.tool, self.text("command")),
             Kind::Own(commands::Own::Autocomplete) => {
-                print(&usage::beginning(tool, self.text("prefix")));
+                print(&usage::beginning(self.tool, self.text("prefix")));
                 return Exit::Ok;
             }
             _ => {}

@@ -152,7 +152,7 @@ async fn wait(call: &Call) -> Exit {
     let file = call.text("pidfile");
     let pid = call.text("pid");
     if file.is_empty() == pid.is_empty() {
-        return usage::wrong(Some(call.command), "expected either a pid file or --pid");
+        return usage::wrong(call.tool, Some(call.command), "expected either a pid file or --pid");
     }
     let deadline = Instant::now() + call.timeout;
     loop {

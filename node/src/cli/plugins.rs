@@ -36,7 +36,7 @@ pub async fn run(call: &Call, action: Action) -> Exit {
 
 async fn dispatch(call: &Call, action: Action) -> CliResult {
     if call.flag("online") && call.flag("offline") {
-        return Err(usage::wrong(Some(call.command), "Cannot set both online and offline"));
+        return Err(usage::wrong(call.tool, Some(call.command), "Cannot set both online and offline"));
     }
     let status = status(call, action).await?;
     match action {
@@ -223,8 +223,12 @@ fn arguments(call: &Call, action: Action) -> CliResult<Vec<&str>> {
     let names: Vec<&str> = call.args["plugin"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     match (call.flag("all"), names.is_empty()) {
         (true, true) => Ok(Plugins::ALL.names()),
-        (true, false) => Err(usage::wrong(Some(call.command), "Cannot set both --all and a list of plugins")),
-        (false, true) if action != Action::Set => Err(usage::wrong(Some(call.command), "not enough arguments")),
+        (true, false) => {
+            Err(usage::wrong(call.tool, Some(call.command), "Cannot set both --all and a list of plugins"))
+        }
+        (false, true) if action != Action::Set => {
+            Err(usage::wrong(call.tool, Some(call.command), "not enough arguments"))
+        }
         (false, _) => Ok(names),
     }
 }

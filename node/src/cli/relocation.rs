@@ -28,7 +28,7 @@ pub fn handles(call: &Call) -> bool {
 
 pub async fn run(call: &Call) -> Exit {
     if call.command.flow == Flow::Rebalance && !call.flag("replicas") {
-        return usage::wrong(Some(call.command), "--no-wait needs --replicas");
+        return usage::wrong(call.tool, Some(call.command), "--no-wait needs --replicas");
     }
     let outcome = if call.globals.dry_run { rehearse(call).await } else { relocate(call).await };
     outcome.err().unwrap_or(Exit::Ok)

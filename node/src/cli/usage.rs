@@ -1,14 +1,19 @@
 //! Usage texts and what is said about wrong command lines.
 
 use super::arguments::takes_value;
-use super::commands::{self, Command, Kind};
+use super::commands::{self, Command, DryRun, Flow, Kind, Own};
 use super::{Tool, meanings};
 use crate::process::exit::Exit;
 
-/// What every usage line has.
+/// The options of all commands, apart from those whose description depends on the command.
 const GLOBAL_OPTIONS: &str = "Global options:
   -n, --node <node>        The node to ask (default: $WARREN_NODENAME, else rabbit@ this host)
-  -t, --timeout <seconds>  How long to wait for it, or `infinity`
+  -l, --longnames          Completes a node's name with the full host name
+  --data-dir <directory>   The data directory that has the node's admin socket
+  --erlang-cookie <text>   The cluster's secret, for a node on another machine
+  --cookie-file <file>     A file with that secret
+  -p, --vhost <name>       The virtual host, if the command works in one (default: /)
+  -t, --timeout <seconds>  How long to wait for the node, or `infinity`
   -q, --quiet              Prints no banner
   --no-table-headers       Prints no header row
   -s, --silent             Prints neither";
@@ -39,7 +44,7 @@ fn spelling(option: &str) -> String {
 
 /// The help of a command.
 pub fn command(tool: Tool, command: &Command) -> String {
-    let mut text = brief(command);
+    let mut text = brief(tool, command);
     if let Some(width) = command.options.iter().copied().map(|option| spelling(option).len()).max() {
         text.push_str("\n\nOptions:");
         for option in command.options {
@@ -48,7 +53,7 @@ pub fn command(tool: Tool, command: &Command) -> String {
         }
     }
     text.push_str("\n\n");
-    text.push_str(GLOBAL_OPTIONS);
+    text.push_str(&global_options(command));
     let timeout = command.timeout.map_or_else(|| "none".to_owned(), |seconds| format!("{seconds} s"));
     text.push_str(&format!("\n\nDefault timeout: {timeout}"));
 
@@ -59,17 +64,38 @@ pub fn command(tool: Tool, command: &Command) -> String {
     text
 }
 
+/// The options that every command accepts, with what they do for this command.
+fn global_options(command: &Command) -> String {
+    let mut text = GLOBAL_OPTIONS.to_owned();
+    let address = match command.kind {
+        Kind::Own(Own::CheckPortConnectivity) => "The host to connect to, as the node's clients know it",
+        _ => "The node's peer address as host:port, if its name does not lead there",
+    };
+    text += &format!("\n  --address <address>      {address}");
+    text += "\n  --formatter <name>       Output format: table, pretty_table, json, json_stream, csv, string";
+    if command.erlang.is_some() {
+        text += ", erlang";
+    }
+
+    let rehearsal = match command.dry_run {
+        DryRun::Arguments if command.flow == Flow::Rebalance => "With --replicas, only lists the moves",
+        DryRun::Arguments => "Only checks the command line, and asks no node",
+        DryRun::FlagPlan => "Only lists the flags that would be enabled",
+        DryRun::ConversionPlan => "Only shows what the conversion would change",
+        DryRun::RemovalPlan => "Only shows what would be deleted",
+        DryRun::Own => "Asks the cluster what would happen, and changes nothing",
+    };
+    format!("{text}\n  --dry-run                {rehearsal}")
+}
+
 /// A command line to copy. It names the tool that was asked, because `grow` and `shrink` differ between tools.
 fn example(tool: Tool, command: &Command) -> String {
     format!("warren {} {} {}", tool.subcommand(), command.name, command.example).trim_end().to_owned()
 }
 
 /// A command's usage line, columns and summary. The help begins with them, and scripts read them there.
-fn brief(command: &Command) -> String {
-    let tool = match command.tools {
-        [only] if !command.belongs_to(Tool::Ctl) => only.subcommand(),
-        _ => "ctl",
-    };
+fn brief(tool: Tool, command: &Command) -> String {
+    let tool = tool.subcommand();
     let mut line = format!(
         "Usage: warren {tool} [--node <node>] [--timeout <seconds>] [--quiet] [--silent] {}",
         synopsis(command)
@@ -83,9 +109,7 @@ fn brief(command: &Command) -> String {
 
 /// The commands of a tool.
 fn overview(tool: Tool) -> String {
-    let mut text = String::from(
-        "Usage: warren ctl|diagnostics|plugins|queues|upgrade [--node <node>] [options] <command> [<arguments>]\n",
-    );
+    let mut text = format!("Usage: warren {} [--node <node>] [options] <command> [<arguments>]\n", tool.subcommand());
     for (title, group) in commands::groups() {
         let mut listed = group.iter().filter(|command| command.is_listed(tool)).peekable();
         if listed.peek().is_some() {
@@ -155,10 +179,10 @@ pub fn unknown(tool: Tool, name: &str) -> Exit {
 }
 
 /// Wrong arguments.
-pub fn wrong(of: Option<&Command>, why: &str) -> Exit {
+pub fn wrong(tool: Tool, of: Option<&Command>, why: &str) -> Exit {
     complain!("Error (argument validation): {why}");
     if let Some(of) = of {
-        complain!("{}", brief(of));
+        complain!("{}", brief(tool, of));
     }
     Exit::Usage
 }
@@ -167,9 +191,6 @@ pub fn wrong(of: Option<&Command>, why: &str) -> Exit {
 mod tests {
     use super::*;
     use crate::cli::{Call, Refused, arguments};
-
-    const TOOLS: [Tool; 7] =
-        [Tool::Ctl, Tool::Diagnostics, Tool::Plugins, Tool::Queues, Tool::Standby, Tool::Streams, Tool::Upgrade];
 
     /// Splits a line as a shell does. Whatever a shell could interpret must be in single quotes.
     fn shell_words(line: &str) -> Vec<String> {
@@ -198,7 +219,7 @@ mod tests {
         // The validation of `add_signing_key` reads the file.
         let key = tempfile::NamedTempFile::new().unwrap();
         let with_key = |word: String| if word == "key.pem" { key.path().display().to_string() } else { word };
-        for tool in TOOLS {
+        for tool in Tool::ALL {
             for listed in commands::all().filter(|command| command.is_listed(tool)) {
                 let text = help_of(tool, listed.name);
                 let (_, line) = text.split_once("\n\nExample:\n  ").expect(listed.name);
@@ -207,7 +228,7 @@ mod tests {
                 assert_eq!(Tool::from_subcommand(&words.next().unwrap()), Some(tool), "{line}");
                 let parsed = arguments::parse(words).unwrap_or_else(|error| panic!("{line}: {error}"));
                 assert_eq!(parsed.command.as_deref(), Some(listed.name), "{line}");
-                match Call::new(commands::find(tool, listed.name).unwrap(), parsed) {
+                match Call::new(tool, commands::find(tool, listed.name).unwrap(), parsed) {
                     Ok(_) => {}
                     Err(Refused::Usage(error)) => panic!("{line}: {error}"),
                     Err(Refused::Data(error)) => panic!("{line}: {error}"),
@@ -221,18 +242,19 @@ mod tests {
         let usage = "Usage: warren ctl [--node <node>] [--timeout <seconds>] [--quiet] [--silent] log_tail \
                      [--number <value>]\n\nPrints the last lines of the log file.";
         let options = "Options:\n  --number <value>  Number of lines (default: 10)";
+        let globals = global_options(commands::find(Tool::Ctl, "log_tail").unwrap());
         let example = "Example:\n  warren ctl log_tail --number 50";
-        assert_eq!(brief(commands::find(Tool::Ctl, "log_tail").unwrap()), usage);
+        assert_eq!(brief(Tool::Ctl, commands::find(Tool::Ctl, "log_tail").unwrap()), usage);
         assert_eq!(
             help_of(Tool::Ctl, "log_tail"),
-            format!("{usage}\n\n{options}\n\n{GLOBAL_OPTIONS}\n\nDefault timeout: 60 s\n\n{example}")
+            format!("{usage}\n\n{options}\n\n{globals}\n\nDefault timeout: 60 s\n\n{example}")
         );
     }
 
     #[test]
     fn a_command_without_arguments_is_its_own_example() {
-        let end =
-            format!("responds.\n\n{GLOBAL_OPTIONS}\n\nDefault timeout: 60 s\n\nExample:\n  warren diagnostics ping");
+        let globals = global_options(commands::find(Tool::Diagnostics, "ping").unwrap());
+        let end = format!("responds.\n\n{globals}\n\nDefault timeout: 60 s\n\nExample:\n  warren diagnostics ping");
         assert!(help_of(Tool::Diagnostics, "ping").ends_with(&end));
     }
 

@@ -11,7 +11,7 @@ use super::error::{InputError, UsageError};
 use super::format::Formatter;
 use super::input::Input;
 use super::target::Target;
-use super::{Call, FOREVER, document};
+use super::{Call, FOREVER, Tool, document};
 use crate::config::environment::{self, Environment};
 use crate::process::exit::Exit;
 
@@ -34,7 +34,7 @@ impl From<UsageError> for Refused {
 }
 
 impl Call {
-    pub(super) fn new(command: &'static Command, arguments: Arguments) -> Result<Self, Refused> {
+    pub(super) fn new(tool: Tool, command: &'static Command, arguments: Arguments) -> Result<Self, Refused> {
         let Arguments { mut globals, words, options, .. } = arguments;
         let mut args = Map::new();
         for (name, value) in options {
@@ -71,7 +71,7 @@ impl Call {
 
         let target = Target::new(&globals, &Environment::new(&environment::process)).map_err(Refused::Data)?;
         let timeout = globals.timeout.or(command.timeout.map(Duration::from_secs)).unwrap_or(FOREVER);
-        Ok(Call { command, globals, args, columns, timeout, target })
+        Ok(Call { tool, command, globals, args, columns, timeout, target })
     }
 
     /// A password that was not given is a line of standard input.

@@ -20,6 +20,10 @@ pub enum Tool {
 }
 
 impl Tool {
+    /// Every tool, with `ctl` first.
+    pub const ALL: [Tool; 7] =
+        [Tool::Ctl, Tool::Diagnostics, Tool::Plugins, Tool::Queues, Tool::Standby, Tool::Streams, Tool::Upgrade];
+
     /// The tool behind a subcommand of `warren`.
     pub fn from_subcommand(word: &str) -> Option<Self> {
         match word {
