@@ -138,7 +138,7 @@ fn run() -> Exit {
     if let Some(tool) = tool {
         return tool_with(tool, arguments.drain(2..));
     }
-    match parser().try_get_matches_from(arguments).and_then(|matches| Warren::from_arg_matches(&matches)) {
+    match parser().try_get_matches_from(&arguments).and_then(|matches| Warren::from_arg_matches(&matches)) {
         Ok(warren) => match warren.command {
             Command::LocalCluster(options) => local_cluster::run(options),
             Command::Server(options) => server::run(options),
@@ -155,11 +155,21 @@ fn run() -> Exit {
             Command::Streams(Words { words }) => cli::run(Tool::Streams, words),
             Command::Upgrade(Words { words }) => cli::run(Tool::Upgrade, words),
         },
-        Err(error) => {
-            let _ = error.print();
-            if error.use_stderr() { Exit::Usage } else { Exit::Ok }
-        }
+        Err(error) => print_parser_error(&error, &arguments),
     }
+}
+
+/// The parser does not know the tools' commands, so it would suggest `warren streams` for `warren status`.
+fn print_parser_error(error: &clap::Error, arguments: &[OsString]) -> Exit {
+    if error.kind() == clap::error::ErrorKind::InvalidSubcommand
+        && let Some(word) = arguments.iter().skip(1).find(|word| *word != "help").and_then(|word| word.to_str())
+        && let Some(meant) = cli::suggestion::without_tool(word, &parser())
+    {
+        complain!("Command '{word}' not found. Did you mean '{meant}'?");
+        return Exit::Usage;
+    }
+    let _ = error.print();
+    if error.use_stderr() { Exit::Usage } else { Exit::Ok }
 }
 
 fn print_report(result: Result<warren_perf::Report, warren_perf::Error>) -> Exit {

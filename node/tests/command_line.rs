@@ -420,3 +420,12 @@ fn help_names_the_tool_that_was_called_and_the_global_options() {
         assert!(["--formatter", "--dry-run", "--vhost", "--data-dir"].iter().all(|name| help.contains(name)), "{help}");
     }
 }
+
+#[test]
+fn a_command_without_its_tool_is_suggested_with_it() {
+    for (word, expected) in [("status", "'warren ctl status'"), ("sever", "'server'")] {
+        let ran = warren(&[word]);
+        assert_eq!(ran.code, Some(64));
+        assert!(ran.stderr.contains(expected), "{}", ran.stderr);
+    }
+}

@@ -34,6 +34,7 @@ mod report;
 mod requests;
 mod rolling_restart;
 mod secrets;
+pub mod suggestion;
 pub mod target;
 mod usage;
 mod validation;

@@ -2,7 +2,7 @@
 
 use super::arguments::takes_value;
 use super::commands::{self, Command, DryRun, Flow, Kind, Own};
-use super::{Tool, meanings};
+use super::{Tool, meanings, suggestion};
 use crate::process::exit::Exit;
 
 /// The options of all commands, apart from those whose description depends on the command.
@@ -171,7 +171,7 @@ pub fn help(tool: Tool, name: &str) -> Exit {
 
 /// A command that does not exist.
 pub fn unknown(tool: Tool, name: &str) -> Exit {
-    match commands::similar(tool, name) {
+    match suggestion::command(Some(tool), name) {
         Some(similar) => complain!("Command '{name}' not found. Did you mean '{similar}'?"),
         None => complain!("Command '{name}' not found."),
     }

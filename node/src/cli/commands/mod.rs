@@ -82,26 +82,9 @@ pub fn served_as(name: &str) -> Option<&'static Command> {
     all().chain(internal::COMMANDS).find(|command| command.handler.is_some() && command.remote_name == name)
 }
 
-/// The command whose name is nearest to a mistyped one.
-pub fn similar(tool: Tool, name: &str) -> Option<&'static str> {
-    let commands = all().filter(|command| command.belongs_to(tool) && !matches!(command.kind, Kind::NotOffered));
-    commands
-        .map(|command| (strsim::damerau_levenshtein(command.name, name), command.name))
-        .filter(|(distance, found)| *distance <= found.len().min(name.len()) / 3)
-        .min()
-        .map(|(_, name)| name)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn mistyped_commands_get_a_suggestion() {
-        assert_eq!(similar(Tool::Ctl, "list_queuess"), Some("list_queues"));
-        assert_eq!(similar(Tool::Ctl, "statsu"), Some("status"));
-        assert_eq!(similar(Tool::Ctl, "xyz"), None);
-    }
 
     #[test]
     fn names_are_unique_and_tools_have_their_commands() {

@@ -1,28 +1,28 @@
 //! Commands that need no node.
 
-use super::{Command, Kind, Own, Secret, command};
+use super::{Command, Kind, Own, Secret, query};
 
 /// How values are encrypted.
 const CIPHER: &[&str] = &["cipher", "hash", "iterations"];
 
 pub const COMMANDS: &[Command] = &[
-    command("help", &["command?"], "", Kind::Own(Own::Help))
+    query("help", &["command?"], "", Kind::Own(Own::Help))
         .about("Lists the commands, or explains one")
         .example("version"),
-    command("autocomplete", &["prefix?"], "", Kind::Own(Own::Autocomplete))
+    query("autocomplete", &["prefix?"], "", Kind::Own(Own::Autocomplete))
         .about("Lists the commands that start with a prefix")
         .example("list"),
-    command("version", &[], "", Kind::Own(Own::Version))
+    query("version", &[], "", Kind::Own(Own::Version))
         .about("Prints the RabbitMQ version that Warren reports to clients"),
-    command("check_config", &["file?"], "", Kind::Own(Own::CheckConfig))
+    query("check_config", &["file?"], "", Kind::Own(Own::CheckConfig))
         .check()
         .about("Validates a configuration file")
         .example("rabbitmq.conf"),
-    command("hash_password", &["password<"], "Will hash password ****", Kind::Own(Own::HashPassword))
+    query("hash_password", &["password<"], "Will hash password ****", Kind::Own(Own::HashPassword))
         .options(&["hashing-algorithm"])
         .about("Hashes a password for definitions or `--pre-hashed-password`")
         .example("'a password'"),
-    command(
+    query(
         "encrypt_conf_value",
         &["value", "passphrase<"],
         "Encrypting value to be used in rabbitmq.conf...",
@@ -36,7 +36,7 @@ pub const COMMANDS: &[Command] = &[
         ("hash", "Writes RabbitMQ's format, with `sha224`, `sha256` (its default), `sha384` or `sha512`"),
         ("iterations", "Writes RabbitMQ's format, deriving the key in this many rounds (its default is 1)"),
     ]),
-    command(
+    query(
         "decrypt_conf_value",
         &["value", "passphrase<"],
         "Decrypting a rabbitmq.conf string value...",
@@ -45,11 +45,11 @@ pub const COMMANDS: &[Command] = &[
     .options(CIPHER)
     .about("Decrypts a value of the configuration file")
     .example("'encrypted:v2:...' 'the passphrase'"),
-    command("encode", &["value", "passphrase<"], "Encrypting value ...", Kind::Own(Own::Secret(Secret::Encode)))
+    query("encode", &["value", "passphrase<"], "Encrypting value ...", Kind::Own(Own::Secret(Secret::Encode)))
         .options(CIPHER)
         .about("Encrypts a value in RabbitMQ's Erlang term format")
         .example(r#"'<<"a password">>' 'the passphrase'"#),
-    command("decode", &["value", "passphrase<"], "Decrypting value...", Kind::Own(Own::Secret(Secret::Decode)))
+    query("decode", &["value", "passphrase<"], "Decrypting value...", Kind::Own(Own::Secret(Secret::Decode)))
         .options(CIPHER)
         .about("Decrypts a value in RabbitMQ's Erlang term format")
         .example(r#"'{encrypted,<<"...">>}' 'the passphrase'"#),
