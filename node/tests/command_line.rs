@@ -429,3 +429,36 @@ fn a_command_without_its_tool_is_suggested_with_it() {
         assert!(ran.stderr.contains(expected), "{}", ran.stderr);
     }
 }
+
+#[test]
+fn a_dry_run_checks_values_without_a_node() {
+    for (command, good, bad) in [
+        ("set_policy p .*", r#"{"max-length": 1}"#, "{"),
+        ("set_policy p .*", r#"{"ha-mode": "all"}"#, r#"{"max-lenght": 1}"#),
+        ("set_operator_policy p .*", r#"{"max-length": 1}"#, r#"{"dead-letter-exchange": "x"}"#),
+        ("set_parameter federation-upstream east", r#"{"uri": "amqp://"}"#, "{"),
+        ("set_global_parameter owner", "1", "{"),
+        ("set_vhost_limits", r#"{"max-queues": 1}"#, r#"{"max-channels": 1}"#),
+        ("set_user_limits ada", r#"{"max-channels": 1}"#, r#"{"max-queues": 1}"#),
+        ("set_permissions ada .* .*", ".*", "("),
+        ("set_disk_free_limit", "1GB", "plenty"),
+    ] {
+        let words: Vec<&str> = ["ctl", "--dry-run"].into_iter().chain(command.split(' ')).collect();
+        let passes = |value: &str| warren(&[&words[..], &[value]].concat()).code == Some(0);
+        assert_eq!([passes(good), passes(bad)], [true, false], "{command}");
+    }
+}
+
+#[test]
+fn a_dry_run_of_an_import_refuses_what_no_cluster_would_take() {
+    let directory = tempfile::tempdir().unwrap();
+    for (text, code) in [
+        (r#"{"queues": ["#, 65),
+        (r#"{"queues": [{"vhost": "shop", "name": "q", "arguments": {"x-message-ttl": "soon"}}]}"#, 69),
+        (r#"{"queues": [{"vhost": "shop", "name": "q", "durable": false}]}"#, 0),
+        (r#"{"permissions": [{"vhost": "shop", "user": "ada"}]}"#, 0),
+    ] {
+        let ran = warren(&["ctl", "import_definitions", &write(directory.path(), "d.json", text), "--dry-run"]);
+        assert_eq!(ran.code, Some(code), "{text}: {}", ran.stderr);
+    }
+}

@@ -135,3 +135,9 @@ pub async fn reconcile_vhosts(broker: &Broker, request: &Request) -> CommandResu
     let Reconciled { nodes, vhosts } = vhosts::reconcile(broker, item_timeout(request)).await?;
     text(format!("{nodes} nodes serve all {vhosts} virtual hosts"))
 }
+
+/// Checks the regular expressions of a permission or a topic permission, which needs no node.
+pub fn validate_patterns(request: &Request) -> warren_management::Result<()> {
+    let patterns: Vec<&str> = ["configure", "write", "read"].iter().filter_map(|name| request.optional(name)).collect();
+    rules::patterns(&patterns).map_err(|error| super::invalid(error.to_string()))
+}

@@ -8,7 +8,7 @@ use warren_broker::Broker;
 use warren_broker::alarms::{DiskLimit, MemoryLimit};
 use warren_management::node::{self, ListenerInfo, NOT_APPLICABLE};
 use warren_management::wire::{DOCUMENT, Request};
-use warren_management::{App, Process, events, lifecycle};
+use warren_management::{App, Process, Result, events, lifecycle};
 
 use super::response::{CommandResult, Response, done, reply, row, text, to_row};
 use super::state::NodeState;
@@ -90,20 +90,30 @@ pub fn secret_hash(broker: &Broker) -> CommandResult {
 
 /// `set_vm_memory_high_watermark`: a fraction of the memory, or `absolute` and a size.
 pub fn set_memory_limit(broker: &Broker, request: &Request) -> CommandResult {
-    let limit = match request.text("limit")? {
-        "absolute" => value::bytes(request.text("value")?).map(MemoryLimit::Absolute),
-        fraction => value::number(fraction, 1.0).map(MemoryLimit::Relative),
-    };
-    reply(node::set_memory_limit(broker, OPERATOR, limit.map_err(|error| invalid(error.to_string()))?))
+    reply(node::set_memory_limit(broker, OPERATOR, memory_limit(request)?))
 }
 
 /// `set_disk_free_limit`: a size, or `mem_relative` and how many times the memory.
 pub async fn set_disk_limit(broker: &Broker, request: &Request) -> CommandResult {
+    reply(node::set_disk_limit(broker, OPERATOR, disk_limit(request)?).await)
+}
+
+/// Parses the arguments of [`set_memory_limit`].
+pub fn memory_limit(request: &Request) -> Result<MemoryLimit> {
+    let limit = match request.text("limit")? {
+        "absolute" => value::bytes(request.text("value")?).map(MemoryLimit::Absolute),
+        fraction => value::number(fraction, 1.0).map(MemoryLimit::Relative),
+    };
+    limit.map_err(|error| invalid(error.to_string()))
+}
+
+/// Parses the arguments of [`set_disk_limit`].
+pub fn disk_limit(request: &Request) -> Result<DiskLimit> {
     let limit = match request.text("limit")? {
         "mem_relative" => value::number(request.text("value")?, f64::MAX).map(DiskLimit::OfMemory),
         size => value::bytes(size).map(DiskLimit::Absolute),
     };
-    reply(node::set_disk_limit(broker, OPERATOR, limit.map_err(|error| invalid(error.to_string()))?).await)
+    limit.map_err(|error| invalid(error.to_string()))
 }
 
 /// `consume_event_stream`.

@@ -2,25 +2,49 @@
 
 use serde_json::json;
 use warren_broker::Broker;
-use warren_broker::operations::policy::{LIMITS, PolicySpec, SetError, VHOST_LIMITS};
+use warren_broker::operations::policy::{self, LIMITS, PolicySpec, SetError, VHOST_LIMITS};
 use warren_broker::policy::Kind;
 use warren_management::policies::{self, PolicyInfo};
 use warren_management::wire::Request;
-use warren_management::{access, policy_effect, vhosts};
+use warren_management::{Result, access, policy_effect, vhosts};
 
 use super::response::{CommandResult, done, reply, rows_with_document, rows_with_json_text, value};
 use super::{OPERATOR, invalid};
 
-pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> CommandResult {
-    let spec = PolicySpec {
+fn spec(request: &Request) -> Result<PolicySpec> {
+    Ok(PolicySpec {
         vhost: request.vhost.clone(),
         name: request.text("name")?.to_owned(),
         pattern: request.text("pattern")?.to_owned(),
         apply_to: request.non_empty("apply-to").unwrap_or("all").to_owned(),
         priority: request.number("priority")?.unwrap_or(0),
         definition: request.document("definition")?,
-    };
-    broker.parameters().set_policy(OPERATOR, kind, spec).await?;
+    })
+}
+
+/// The checks of `set_policy` and `set_operator_policy` that need no node.
+pub fn validate(request: &Request, kind: Kind) -> Result<()> {
+    Ok(spec(request)?.validate(kind)?)
+}
+
+/// The checks of `set_parameter` that need no node.
+pub fn validate_parameter(request: &Request) -> Result<()> {
+    let value = request.document("value")?;
+    Ok(policy::validate_parameter(&request.vhost, request.text("component")?, request.text("name")?, &value)?)
+}
+
+/// The checks of `set_vhost_limits` that need no node.
+pub fn validate_vhost_limits(request: &Request) -> Result<()> {
+    Ok(policy::validate_parameter(&request.vhost, VHOST_LIMITS, LIMITS, &request.document("definition")?)?)
+}
+
+/// The checks of `set_user_limits` that need no node.
+pub fn validate_user_limits(request: &Request) -> Result<()> {
+    Ok(policy::validate_user_limits(request.text("user")?, &request.document("definition")?)?)
+}
+
+pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> CommandResult {
+    broker.parameters().set_policy(OPERATOR, kind, spec(request)?).await?;
 
     match policy_effect::check(broker, kind, &request.vhost, request.text("name")?) {
         Some(ineffective) => value(json!({"warnings": [ineffective.describe()]})),

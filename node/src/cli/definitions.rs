@@ -5,10 +5,14 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use warren_broker::definitions::{Document, Rehearsal};
+use warren_management::{Code, Error};
 
 use super::Call;
 use super::format::Formatter;
 use crate::boot::definitions::read;
+use crate::config::components::node_config_of;
+use crate::config::settings::Settings;
 use crate::process::exit::Exit;
 use crate::process::output::print;
 
@@ -59,8 +63,8 @@ fn store(path: &Path, text: &str) -> std::io::Result<()> {
     stored
 }
 
-/// Has the node import a file, or standard input, and waits until all of it is there.
-pub async fn import(call: &Call) -> Exit {
+/// Reads the file, or standard input. A failure is printed.
+fn read_input(call: &Call) -> Result<String, Exit> {
     let file = call.text("file");
     let text = match file {
         "" | "-" => {
@@ -78,12 +82,48 @@ pub async fn import(call: &Call) -> Exit {
         Ok(text) => text,
         Err(error) => {
             complain!("Error:\ncannot read `{what}`: {error}");
-            return Exit::Data;
+            return Err(Exit::Data);
         }
     };
     let Ok(text) = String::from_utf8(text) else {
         complain!("Error:\n`{what}` is not UTF-8 text");
-        return Exit::Data;
+        return Err(Exit::Data);
+    };
+    Ok(text)
+}
+
+/// `import_definitions --dry-run`: imports the document into empty metadata in this process.
+pub async fn rehearse(call: &Call) -> Exit {
+    match read_input(call) {
+        Ok(text) => validate(call, &text).await.map_or_else(|error| call.refused(&error), |()| Exit::Ok),
+        Err(exit) => exit,
+    }
+}
+
+async fn validate(call: &Call, text: &str) -> Result<(), Error> {
+    let document = Document::parse(text.as_bytes()).map_err(|fault| Error::new(Code::Invalid, fault.to_string()))?;
+
+    // The node's configuration is unknown here, so whatever a configuration can allow is allowed.
+    let mut config = node_config_of(&call.target.node, &Settings::default(), Path::new(""), "");
+    config.queues.unlimited_wildcards = true;
+    config.max_global_parameter_size = None;
+    config
+        .flags
+        .permits
+        .extend(["transient_nonexcl_queues", "queue_master_locator"].map(|name| (name.to_owned(), true)));
+
+    let rehearsal = Rehearsal::of_unknown_cluster(config).map_err(Error::internal)?;
+    rehearsal
+        .import(&document)
+        .await
+        .map_err(|error| Error::new(Code::Unavailable, format!("the import would fail: {error}")))
+}
+
+/// Has the node import a file, or standard input, and waits until all of it is there.
+pub async fn import(call: &Call) -> Exit {
+    let text = match read_input(call) {
+        Ok(text) => text,
+        Err(exit) => return exit,
     };
     let reply = match call.call_with(call.command.name, call.timeout, [("document", Value::from(text))]).await {
         Ok(reply) => reply,

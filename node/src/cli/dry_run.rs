@@ -8,7 +8,7 @@ use warren_management::wire::{DOCUMENT, PLAN_CONVERSION, PLAN_FEATURE_FLAG, PLAN
 use super::commands::DryRun;
 use super::format::{self, Formatter};
 use super::target::NodeReply;
-use super::{Call, block_on};
+use super::{Call, block_on, definitions};
 use crate::process::exit::Exit;
 use crate::process::output::print;
 
@@ -22,6 +22,11 @@ impl Call {
             DryRun::FlagPlan => PLAN_FEATURE_FLAG,
             DryRun::ConversionPlan => PLAN_CONVERSION,
             DryRun::RemovalPlan => PLAN_FORGET,
+            DryRun::Validate(validate) => {
+                let request = self.request(self.args.clone(), &self.globals.vhost, &[], self.timeout);
+                return validate(&request).map_or_else(|error| self.refused(&error), |()| Exit::Ok);
+            }
+            DryRun::Definitions => return block_on(definitions::rehearse(self)),
             DryRun::Arguments | DryRun::Own => return Exit::Ok,
         };
         block_on(async {

@@ -80,6 +80,7 @@ fn global_options(command: &Command) -> String {
     let rehearsal = match command.dry_run {
         DryRun::Arguments if command.flow == Flow::Rebalance => "With --replicas, only lists the moves",
         DryRun::Arguments => "Only checks the command line, and asks no node",
+        DryRun::Validate(_) | DryRun::Definitions => "Only checks the input, as far as that needs no node",
         DryRun::FlagPlan => "Only lists the flags that would be enabled",
         DryRun::ConversionPlan => "Only shows what the conversion would change",
         DryRun::RemovalPlan => "Only shows what would be deleted",

@@ -15,14 +15,21 @@ use warren_metastore::records::Cluster;
 use warren_proto::amqp091::{FieldTable, FieldValue, Tuning};
 
 use super::Configuration;
-use super::settings::{Mechanism, Seed, Settings};
+use super::settings::{Mechanism, NodeName, Seed, Settings};
 use crate::admin::state::address;
 use crate::process::memory;
 use crate::server::listeners::any_address;
 
 /// The broker's settings. `node_dir` is this node's subdirectory of the data directory, and `secret` the cluster's.
 pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str) -> NodeConfig {
-    let Configuration { node, settings, .. } = configuration;
+    let mut config = node_config_of(&configuration.node, &configuration.settings, node_dir, secret);
+    config.previous_secret = configuration.previous_secret.clone().map(Bytes::from);
+    config.flags.recreate.clone_from(&configuration.recreate_flags);
+    config
+}
+
+/// [`node_config`] for settings that were not loaded from a node's files.
+pub fn node_config_of(node: &NodeName, settings: &Settings, node_dir: &Path, secret: &str) -> NodeConfig {
     let peers = settings.cluster.seeds.iter().map(peer);
     let queues_data = settings.queues_dir(node, node_dir);
 
@@ -36,7 +43,7 @@ pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str)
         peer_listen: SocketAddr::new(settings.peer.ip.unwrap_or_else(any_address), settings.peer.port),
         peer_address: address(node.host(), settings.peer.port),
         secret: Bytes::copy_from_slice(secret.as_bytes()),
-        previous_secret: configuration.previous_secret.clone().map(Bytes::from),
+        previous_secret: None,
         accept_previous_secret: settings.peer.accept_previous_secret,
         peer_tls: settings.tls.peers.clone(),
         peers: peers.collect(),
@@ -65,7 +72,7 @@ pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str)
             permits: settings.flags.permits.clone(),
             definitions: settings.flags.test_definitions.clone(),
             version: settings.flags.test_product_version.clone(),
-            recreate: configuration.recreate_flags.clone(),
+            recreate: None,
         },
         loads_definitions: !settings.definitions.paths.is_empty(),
         target_cluster_size: usize::try_from(settings.cluster.target_size_hint).unwrap_or(usize::MAX),

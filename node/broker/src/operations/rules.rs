@@ -46,7 +46,8 @@ pub(crate) fn user_tags(tags: &[String]) -> Result<(), Invalid> {
     if tags.len() <= MAX_USER_TAGS { Ok(()) } else { Err(Invalid::TooManyTags) }
 }
 
-pub(crate) fn patterns(patterns: &[&str]) -> Result<(), Invalid> {
+/// Checks the regular expressions of a permission.
+pub fn patterns(patterns: &[&str]) -> Result<(), Invalid> {
     patterns.iter().try_for_each(|&pattern| match ResourcePattern::fault(pattern) {
         Some(reason) => Err(Invalid::Pattern { pattern: pattern.to_owned(), reason }),
         None => Ok(()),

@@ -130,6 +130,7 @@ pub const COMMANDS: &[Command] = &[
         "Importing definitions in JSON from a file at \"{file}\" ...",
         Kind::Own(Own::ImportDefinitions),
     )
+    .dry_run(DryRun::Definitions)
     .banner_style(BannerStyle::ReadsFile("Importing definitions in JSON from standard input ..."))
     .prepare(input::json_format)
     .within(3600)

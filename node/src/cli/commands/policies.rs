@@ -3,7 +3,7 @@
 use warren_broker::policy;
 use warren_management::{self as management, Code};
 
-use super::{BannerStyle, Command, DIAGNOSTICS, Kind, command, query};
+use super::{BannerStyle, Command, DIAGNOSTICS, DryRun, Kind, command, query};
 use crate::admin::response::{reply, rows_with_json_text};
 use crate::admin::{OPERATOR, policies};
 use crate::process::exit::Exit;
@@ -22,6 +22,7 @@ pub const COMMANDS: &[Command] = &[
          for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Policy)))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .options(&["priority", "apply-to"])
     .defaults(POLICY_DEFAULTS)
@@ -69,6 +70,7 @@ pub const COMMANDS: &[Command] = &[
          \"{priority}\" for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Operator)))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .options(&["priority", "apply-to"])
     .defaults(POLICY_DEFAULTS)
@@ -106,6 +108,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting runtime parameter \"{name}\" for component \"{component}\" to \"{value}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .dry_run(DryRun::Validate(policies::validate_parameter))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .banner_style(BannerStyle::UncheckedUris)
     .own_entries()
@@ -148,6 +151,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting global runtime parameter \"{name}\" to \"{value}\" ...",
         Kind::Done(""),
     )
+    .dry_run(DryRun::Validate(|request| request.document("value").map(drop)))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets a parameter of the cluster")

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use warren_management::Code;
+use warren_management::wire::Request;
 
 use crate::admin::dispatch::{Call, Handler, Serve};
 use crate::admin::response::CommandResult;
@@ -157,6 +158,10 @@ pub enum Flow {
 pub enum DryRun {
     /// Does nothing more.
     Arguments,
+    /// Runs those checks of the request that need no node.
+    Validate(fn(&Request) -> warren_management::Result<()>),
+    /// Reads the definitions, and imports them into empty metadata.
+    Definitions,
     /// Prints the feature flags that would be enabled, with their callbacks.
     FlagPlan,
     /// Prints what a queue's conversion would change.

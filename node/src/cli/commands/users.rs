@@ -4,7 +4,7 @@ use warren_broker::operations::admin::Password;
 use warren_management::access::Scope;
 use warren_management::{self as management, Code};
 
-use super::{Command, DIAGNOSTICS, Kind, Own, command, query};
+use super::{Command, DIAGNOSTICS, DryRun, Kind, Own, command, query};
 use crate::admin::response::{reply, rows};
 use crate::admin::{OPERATOR, access, policies};
 use crate::cli::{input, limits};
@@ -73,6 +73,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting permissions for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .dry_run(DryRun::Validate(access::validate_patterns))
     .exits(&[(Code::NoSuchVhost, Exit::Unavailable), (Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets a user's permissions in the virtual host")
@@ -84,6 +85,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting permissions for user \"{user}\" in all virtual hosts ...",
         Kind::Done(""),
     )
+    .dry_run(DryRun::Validate(access::validate_patterns))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets a user's permissions in every virtual host that exists")
@@ -130,6 +132,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting topic permissions on \"{exchange}\" for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .dry_run(DryRun::Validate(access::validate_patterns))
     .exits(&[(Code::NoSuchVhost, Exit::Unavailable), (Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Restricts a user's routing keys on a topic exchange")
@@ -183,6 +186,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting user limits to \"{definition}\" for user \"{user}\" ...",
         Kind::Done(""),
     )
+    .dry_run(DryRun::Validate(policies::validate_user_limits))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets `max-connections` and `max-channels` from a JSON object")

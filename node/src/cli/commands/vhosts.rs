@@ -3,7 +3,7 @@
 use warren_management::Code;
 use warren_management::vhosts;
 
-use super::{Command, DIAGNOSTICS, Kind, Own, command, query};
+use super::{Command, DIAGNOSTICS, DryRun, Kind, Own, command, query};
 use crate::admin::response::{reply, rows};
 use crate::admin::{OPERATOR, access, policies};
 use crate::cli::limits;
@@ -108,6 +108,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting vhost limits to \"{definition}\" for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .dry_run(DryRun::Validate(policies::validate_vhost_limits))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets `max-connections`, `max-queues` and `max-bytes` from a JSON object")
