@@ -1,16 +1,22 @@
 //! Generates the command index of `docs/cli.md`, and checks that the file has it.
 
+use super::Tool;
 use super::commands::{all, groups};
 
 const MARKER: &str =
     "<!-- Generated from node/src/cli/commands. To update: WARREN_UPDATE_DOCS=1 cargo test --lib reference -->\n";
 
-/// The names of each group's commands. Everything else about them is in `help`.
+/// A table for each group, with each command's tools and description. Arguments and options are in `help`.
 fn index() -> String {
     let mut text = String::new();
     for (title, commands) in groups() {
-        let names: Vec<String> = commands.iter().map(|command| format!("`{}`", command.name)).collect();
-        text += &format!("\n## {title}\n\n{}\n", names.join(", "));
+        text += &format!("\n## {title}\n\n| Command | Tools | Description |\n|---|---|---|\n");
+        for command in commands {
+            let tools: Vec<&str> =
+                Tool::ALL.into_iter().filter(|tool| command.belongs_to(*tool)).map(Tool::subcommand).collect();
+            let tools = if tools.len() == Tool::ALL.len() { "all".to_owned() } else { tools.join(", ") };
+            text += &format!("| `{}` | {tools} | {} |\n", command.name, command.summary().replace('|', "\\|"));
+        }
     }
     text
 }
