@@ -15,7 +15,7 @@ use super::variables::{ARGUMENTS, HAS_FORMER_NAME, Unread};
 use super::{Origin, Overrides, Problem};
 use crate::data_dir::{has_node, node_dir};
 
-/// The variables that make up a node's name. They apply together or not at all.
+/// The variables that make up a node's name.
 const NAMING: [&str; 2] = ["NODENAME", "USE_LONGNAME"];
 
 /// Variables of `rabbitmq-env.conf` without which a node would be more open than intended.
@@ -73,32 +73,34 @@ impl EnvFile {
         !self.taken.is_empty() || self.unread.iter().any(|line| ARGUMENTS.contains(&line.name.as_str()))
     }
 
-    /// Applies `NODENAME` and returns true, unless something else names the node, or it has data only under the name
-    /// that it has without the file. Releases before 0.6 ignored the variable.
+    /// Applies `NODENAME` and `USE_LONGNAME`, and returns whether `NODENAME` applies. A variable is left out if the node
+    /// has data only under the name that it has without the variable, since earlier releases ignored both.
     pub fn take_name(&mut self, overrides: &Overrides, environment: &Environment<'_>) -> bool {
-        let is_naming = |line: &Unread| NAMING.contains(&line.name.as_str());
-        let mut named = EnvFile { taken: self.taken.clone(), unread: Vec::new() };
-        for line in self.unread.iter().filter(|line| is_naming(line)) {
-            let Some(value) = &line.value else { return false };
-            named.taken.insert(line.name.clone(), value.clone());
-        }
-        if named.taken.get("NODENAME").is_none_or(String::is_empty) {
-            return false;
-        }
-
-        // As with RabbitMQ's own variable in the environment, the file is outranked in silence.
+        // As in RabbitMQ, a name from elsewhere outranks the file without a warning.
         if overrides.node.is_some() || Bitnami::detect(overrides, environment).names_node() {
             self.unread.retain(|line| line.name != "NODENAME");
-            return false;
         }
-        if self.finds_data(overrides, environment) && !named.finds_data(overrides, environment) {
-            self.unread.iter_mut().filter(|line| is_naming(line)).for_each(|line| line.reason = HAS_FORMER_NAME);
+        let is_naming = |line: &Unread| NAMING.contains(&line.name.as_str());
+        let is_computed = |line: &Unread| is_naming(line) && line.value.is_none();
+        if !self.unread.iter().any(is_naming) || self.unread.iter().any(is_computed) {
             return false;
         }
 
-        self.taken = named.taken;
-        self.unread.retain(|line| !is_naming(line));
-        true
+        let choices: [&[&str]; 3] = [&NAMING, &["USE_LONGNAME"], &[]];
+        let with_data = choices.into_iter().find(|names| self.with(names).finds_data(overrides, environment));
+        let applied = with_data.unwrap_or(&NAMING);
+        self.taken = self.with(applied).taken;
+        self.unread.retain(|line| !applied.contains(&line.name.as_str()));
+        self.unread.iter_mut().filter(|line| is_naming(line)).for_each(|line| line.reason = HAS_FORMER_NAME);
+        self.taken.get("NODENAME").is_some_and(|name| !name.is_empty())
+    }
+
+    /// A copy in which the assignments to `names` take effect too.
+    fn with(&self, names: &[&str]) -> EnvFile {
+        let lines = self.unread.iter().filter(|line| names.contains(&line.name.as_str()));
+        let mut taken = self.taken.clone();
+        taken.extend(lines.filter_map(|line| Some((line.name.clone(), line.value.clone()?))));
+        EnvFile { taken, unread: Vec::new() }
     }
 
     /// Whether the node that these assignments lead to has booted before.
@@ -110,7 +112,8 @@ impl EnvFile {
         let environment = &Environment::new(&with_bitnami);
 
         let host = host_name(overrides.long_names || environment.flag("USE_LONGNAME"));
-        let node = NodeName::parse(environment.value("NODENAME").as_deref().unwrap_or("rabbit"), &host);
+        let name = overrides.node.clone().or_else(|| environment.value("NODENAME"));
+        let node = NodeName::parse(name.as_deref().unwrap_or("rabbit"), &host);
         node.is_ok_and(|node| has_node(&node_dir(&super::data_dir(overrides, environment), &node)))
     }
 

@@ -207,6 +207,29 @@ fn the_env_file_names_a_node_unless_that_would_hide_its_data() {
 }
 
 #[test]
+fn the_env_file_allows_long_names_without_naming_the_node() {
+    let root = tree(&[("w.conf", b""), ("env", b"USE_LONGNAME=true")]);
+    let path = |name: &str| Some(root.path().join(name).display().to_string());
+    let read = |name: &str| match name {
+        "WARREN_CONFIG_FILE" => path("w.conf"),
+        "WARREN_CONF_ENV_FILE" => path("env"),
+        "WARREN_DATA_DIR" => path(""),
+        _ => None,
+    };
+    let boot = |given: Option<&str>| {
+        let overrides = Overrides { node: given.map(str::to_owned), ..Overrides::default() };
+        load(&overrides, &Environment::new(&read)).unwrap().node.to_string()
+    };
+    assert_eq!(boot(Some("shop@mq.example")), "shop@mq.example");
+    assert_eq!(boot(None), format!("rabbit@{}", environment::host_name(true)));
+
+    let short = format!("rabbit@{}", environment::host_name(false));
+    std::fs::create_dir(root.path().join(&short)).unwrap();
+    std::fs::write(root.path().join(&short).join("node.json"), "").unwrap();
+    assert_eq!(boot(None), short);
+}
+
+#[test]
 fn login_frames_have_room_for_tokens_unless_their_size_is_set() {
     let size = |text: &str| load_text(text, &[]).unwrap().settings.handshake.initial_frame_max;
     let oauth = "auth_backends.1 = oauth2\nauth_oauth2.resource_server_id = mq\nauth_oauth2.issuer = http://127.0.0.1";
