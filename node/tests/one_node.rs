@@ -265,3 +265,15 @@ fn boot_definitions_that_leave_no_user_draw_a_warning() {
     let log = std::fs::read_to_string(node.directory.path().join(format!("log.{}", node.port))).unwrap();
     assert!(log.contains("no user exists"), "{log}");
 }
+
+#[test]
+fn status_documents_have_the_members_that_monitoring_reads() {
+    let node = Node::start();
+    let document = |command: &str| node.ctl(&[command, "--formatter", "json"]).stdout.parse::<Value>().unwrap();
+    let status = document("status");
+    let number = |path: &str| status.pointer(path).and_then(Value::as_u64).expect(path);
+    assert!((3..number("/file_descriptors/total_limit")).contains(&number("/file_descriptors/total_used")));
+    assert!(number("/file_descriptors/sockets_used") < number("/file_descriptors/sockets_limit"));
+    assert!(number("/memory/other_proc") <= number("/memory/total/rss"));
+    assert_eq!(document("cluster_status")["ram_nodes"], Value::Array(Vec::new()));
+}

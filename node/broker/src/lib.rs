@@ -45,6 +45,7 @@ pub use connections::{BackPressure, Channel, ChannelStats, Connection, Connectio
 pub use interceptors::Interceptors;
 pub use node::Broker;
 pub use publisher::Publisher;
+pub use sampler::open_descriptors;
 pub use warren_cluster::policy::LeaderLocator;
 pub use warren_cluster::tasks::Tasks;
 pub use warren_cluster::{

@@ -111,7 +111,7 @@ impl Broker {
 
 /// Counts the open file descriptors. Since Linux 6.2 the directory's size is the count, which saves listing it.
 #[allow(clippy::disallowed_methods, reason = "the descriptors are those of the real process")]
-fn open_descriptors() -> u64 {
+pub fn open_descriptors() -> u64 {
     const DIRECTORY: &str = "/proc/self/fd";
     match std::fs::metadata(DIRECTORY).map(|directory| directory.len()) {
         Ok(count @ 1..) => count,

@@ -13,11 +13,18 @@ use warren_management::lifecycle::Expected;
 use warren_management::wire::Request;
 use warren_management::{App, Code, Error, Process, Progress, Result, definitions, lifecycle, migration};
 
-use super::response::{CommandResult, Response, done, reply, rows, rows_with_warnings, text, value};
+use super::response::{CommandResult, Response, done, reply, rows, rows_with_warnings, text, to_row, value};
 use super::state::{NodeState, address};
 use super::{OPERATOR, invalid, operation_timeout};
 use crate::boot::definitions::hash;
 use crate::config::settings::{NodeName, PEER_PORT};
+
+/// The cluster's status, with RabbitMQ's list of RAM nodes. Warren has no such nodes.
+pub async fn status(state: &NodeState) -> CommandResult {
+    let mut status = to_row(warren_management::cluster::status(state).await?)?;
+    status.insert("ram_nodes".to_owned(), json!([]));
+    value(status)
+}
 
 pub async fn join(state: &NodeState, request: &Request) -> CommandResult {
     let member = parse_peer(state, request.text("member")?)?;

@@ -1,20 +1,27 @@
 //! Commands for the state and the resource limits of this node.
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest, Md5};
-use serde_json::json;
+use rustix::process::{Resource, getrlimit};
+use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::alarms::{DiskLimit, MemoryLimit};
 use warren_management::node::{self, ListenerInfo, NOT_APPLICABLE};
 use warren_management::wire::{DOCUMENT, Request};
 use warren_management::{App, Process, Result, events, lifecycle};
+use warren_net::ConnectionLimit;
 
 use super::response::{CommandResult, Response, done, reply, row, text, to_row};
 use super::state::NodeState;
 use super::{OPERATOR, invalid};
 use crate::config::value;
 use crate::process::status;
+
+/// Probes call `status`, so it does not wait long for the figures of a busy store.
+const MEMORY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Replies with the process id and its start time, so that the caller can wait for the exit.
 pub fn stop(state: &NodeState) -> CommandResult {
@@ -64,7 +71,8 @@ pub fn listeners(state: &NodeState) -> CommandResult {
 pub async fn status(state: &NodeState) -> CommandResult {
     let mut status = to_row(node::status(state).await)?;
     status.extend(row([
-        ("memory", json!({"strategy": "rss", "total": {"rss": state.resident_memory()}})),
+        ("memory", memory(state).await),
+        ("file_descriptors", file_descriptors()),
         ("connection_obstacles", json!(warren_management::listener_health::connection_obstacles(state))),
         ("erlang_version", NOT_APPLICABLE.into()),
         ("crypto_lib_version", NOT_APPLICABLE.into()),
@@ -79,6 +87,27 @@ pub async fn status(state: &NodeState) -> CommandResult {
     Ok(match state.broker().and_then(|_| super::checks::running(state)) {
         Ok(_) => Response::Value(status.into()),
         Err(error) => Response::Failed(status.into(), error),
+    })
+}
+
+/// Memory by RabbitMQ's categories. There is only the total while the broker does not run, or its stores are stalled.
+async fn memory(state: &NodeState) -> Value {
+    let Ok(Ok(breakdown)) = tokio::time::timeout(MEMORY_TIMEOUT, node::memory_categories(state)).await else {
+        return json!({"strategy": "rss", "total": {"rss": state.resident_memory()}});
+    };
+    let mut memory = json!(breakdown.categories);
+    memory["strategy"] = breakdown.strategy.into();
+    memory["total"] = json!(breakdown.total);
+    memory
+}
+
+fn file_descriptors() -> Value {
+    let sockets = ConnectionLimit::clients();
+    json!({
+        "total_used": warren_broker::open_descriptors(),
+        "total_limit": getrlimit(Resource::Nofile).current,
+        "sockets_used": sockets.used(),
+        "sockets_limit": sockets.max(),
     })
 }
 

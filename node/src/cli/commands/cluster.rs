@@ -14,7 +14,7 @@ pub const COMMANDS: &[Command] = &[
         .within(60)
         .of(DIAGNOSTICS)
         .about("Shows the nodes, their listeners, alarms and feature flags")
-        .runs(&async |c| reply(management::cluster::status(c.state).await)),
+        .runs(&async |c| cluster::status(c.state).await),
     command("set_cluster_name", &["name"], "Setting cluster name to {name} ...", Kind::Done(""))
         .about("Renames the cluster")
         .example("production")
