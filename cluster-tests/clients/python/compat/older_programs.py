@@ -3,7 +3,7 @@
 import pika
 import pytest
 from gates.clients import bodies, quorum, send, take
-from mqtt.case import equal
+from mqtt.case import Case, equal
 from scenario import collect, consume_within
 
 
@@ -18,6 +18,14 @@ def test_nacks_use_up_the_delivery_limit_of_each_queue_and_the_count_goes_on(cas
         counts.append((properties.headers or {}).get("x-delivery-count"))
         case.channel.basic_nack(method.delivery_tag)
     equal(counts, [None, 1, 2, 3, 4])
+
+
+def test_a_binding_key_may_have_many_hash_words(case: Case) -> None:
+    quorum(case, "work")
+    case.channel.queue_bind("work", "amq.topic", "#.a.#.b.#.c.#")
+    for key in ["a.c.b", "x.a.a.b.y.c", "a.b.c"]:
+        case.channel.basic_publish("amq.topic", key, key)
+    equal(bodies(case, 2, "work"), ["x.a.a.b.y.c", "a.b.c"])
 
 
 def test_recovers_use_up_the_delivery_limit(case):
