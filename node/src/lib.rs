@@ -133,7 +133,7 @@ fn run() -> Exit {
     {
         arguments.swap(1, 2);
     }
-    // These tools read their own arguments, which saves them the setting up of a parser for everything.
+    // The tools parse their own arguments. Dispatching here saves the time of building clap's parser.
     let tool = arguments.get(1).and_then(|word| word.to_str()).and_then(Tool::from_subcommand);
     if let Some(tool) = tool {
         return tool_with(tool, arguments.drain(2..));

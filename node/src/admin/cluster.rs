@@ -91,7 +91,7 @@ pub async fn forget(state: &NodeState, request: &Request, progress: &Progress) -
     let broker = state.broker()?;
     let name = member(state, request)?;
     let last = if request.flag(forget::RESETS) { LastReplica::Delete } else { LastReplica::Refuse };
-    // Only a request that a peer forwards names no node.
+    // A request without a node name was forwarded by a peer. The command line always sends a name.
     if request.node.is_empty() {
         return reply(forget::forwarded(broker, name.as_str(), last, progress).await);
     }

@@ -17,10 +17,10 @@ pub fn environment(state: &NodeState) -> CommandResult {
 pub fn effective(configuration: &Configuration) -> Value {
     let mut settings = configuration.settings.clone();
     let mut all: Row = configuration.in_force.clone().into_iter().collect();
-    // What the rows take from the settings reflects variables and other spellings, so it replaces what was written.
+    // Values from the settings replace the written ones, because they also reflect environment variables and aliases.
     all.extend(keys::all().filter_map(|key| key.entry(&mut settings)));
 
-    // Of the two keys of an alarm, only the one that counts is shown.
+    // An alarm has a relative and an absolute key. Show only the key that is in effect.
     let memory = match settings.alarms.memory {
         MemoryLimit::Relative(share) => ("vm_memory_high_watermark.relative", json!(share)),
         MemoryLimit::Absolute(bytes) => ("vm_memory_high_watermark.absolute", json!(bytes)),

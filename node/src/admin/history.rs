@@ -14,7 +14,7 @@ use crate::logging;
 
 /// The latest entries, oldest first as in a log.
 pub async fn list(broker: &Broker, request: &Request) -> CommandResult {
-    // `--node` and `--vhost` are options of all commands, and always have a value.
+    // The filters have other option names, because the global `--node` and `--vhost` always have a value.
     let filter = Filter::parse(|name| match name {
         "node" => request.optional("on-node"),
         "vhost" => request.optional("in-vhost"),

@@ -74,7 +74,7 @@ pub async fn resolve_hostname(request: &Request) -> CommandResult {
 pub fn resolver_info(state: &NodeState) -> CommandResult {
     const HOSTS: &str = "/etc/hosts";
     const SERVERS: &str = "/etc/resolv.conf";
-    // What cannot be read says nothing.
+    // An unreadable file is treated as empty.
     let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
     let order = read("/etc/nsswitch.conf");
     let servers = read(SERVERS);

@@ -1,4 +1,4 @@
-//! The node's log file, for operators who are elsewhere.
+//! Reads the node's log file for `log_tail` and `log_tail_stream`, which may run on another machine.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -62,7 +62,7 @@ fn last_lines(path: &Path, count: usize) -> io::Result<Vec<String>> {
         file.by_ref().take(back).read_to_end(&mut bytes)?;
         let text = String::from_utf8_lossy(&bytes);
         let lines: Vec<&str> = text.lines().collect();
-        // The first line may be the end of a longer one.
+        // The first line that was read may be cut off, so read back until there is one line more than requested.
         if lines.len() > count || back >= size.min(MOST) {
             return Ok(lines[lines.len().saturating_sub(count)..].iter().map(|line| (*line).to_owned()).collect());
         }
@@ -105,7 +105,7 @@ fn news(path: &Path, from: Option<Place>) -> io::Result<(String, Place)> {
         let now = fs::metadata(path)?;
         return Ok((String::new(), Place { file: now.ino(), offset: now.len() }));
     };
-    // What is left of a file that was moved away comes first.
+    // Finish the file of the last read first, even if a rotation has renamed it.
     if let Some(file) = find(path, from.file) {
         let (text, place) = lines(&file, from.offset)?;
         if !text.is_empty() {
@@ -114,12 +114,13 @@ fn news(path: &Path, from: Option<Place>) -> io::Result<(String, Place)> {
     }
     match fs::metadata(path) {
         Ok(now) if now.ino() != from.file || now.len() < from.offset => {
-            // As long as it is empty, the node may still write to the old one.
+            // The log was rotated or truncated. Keep the old position while the new file is empty, since the node may
+            // still be writing to the old file.
             let first = lines(path, 0)?;
             Ok(if first.0.is_empty() { (first.0, from) } else { first })
         }
         Ok(_) => Ok((String::new(), from)),
-        // It is not opened anew yet.
+        // The log was renamed, and the node has not created the new file yet.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((String::new(), from)),
         Err(error) => Err(error),
     }
@@ -142,7 +143,7 @@ fn lines(path: &Path, offset: u64) -> io::Result<(String, Place)> {
     file.seek(SeekFrom::Start(offset))?;
     file.take(MOST).read_to_end(&mut bytes)?;
     let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-    // Without an end of a line in so much there is none to wait for.
+    // Leave an incomplete last line for the next read, unless that line alone fills the read limit.
     if whole > 0 || (bytes.len() as u64) < MOST {
         bytes.truncate(whole);
     }

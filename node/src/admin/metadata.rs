@@ -1,5 +1,4 @@
-//! The metadata tree as it is, for operators: `metadata get|list|tree|export|watch`. Reads this node's copy and changes
-//! nothing; hashes of passwords are left out.
+//! `metadata get|list|tree|export|watch`: shows this node's copy of the metadata tree, without password hashes.
 
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ pub async fn show(broker: &Broker, request: &Request) -> CommandResult {
     }
     let tree = broker.metadata().tree();
     let revision = broker.metadata().projections().peek().applied();
-    // A big tree takes a while; the handle does not change meanwhile.
+    // Walking a large tree is slow, so it runs on a blocking thread. `tree` is an immutable snapshot.
     let work = warren_env::blocking::spawn(move || match action.as_str() {
         "get" => get(&tree, &text),
         "list" => list(&tree, &text),
@@ -81,7 +80,7 @@ fn get(tree: &Tree, text: &str) -> Lines {
     let mut shown = export::line(&path, node, Secrets::Hidden);
     let children: Vec<String> = node.children().map(|(component, _)| component.to_string()).collect();
     if let Some(object) = shown.as_object_mut() {
-        // What it says is in the fields.
+        // The raw payload would only repeat the decoded fields.
         if object.contains_key("fields") {
             object.remove("payload");
         }

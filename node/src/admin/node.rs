@@ -83,7 +83,7 @@ pub async fn status(state: &NodeState) -> CommandResult {
         ("enabled_plugin_file", state.configuration.plugin_source.file.display().to_string().into()),
     ]));
 
-    // Wait loops take its success to mean that clients can connect.
+    // Fail until the node serves clients, because scripts poll `status` to learn when they can connect.
     Ok(match state.broker().and_then(|_| super::checks::running(state)) {
         Ok(_) => Response::Value(status.into()),
         Err(error) => Response::Failed(status.into(), error),

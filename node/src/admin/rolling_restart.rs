@@ -224,7 +224,8 @@ async fn advance(state: &NodeState, request: &Request) -> Result<Stage> {
         return Ok(if behind.is_empty() { Stage::Done } else { Stage::CatchingUp(names(&behind)) });
     }
 
-    // The wait may have been long, so the files are checked again. That takes time too, so safety has the last word.
+    // Check the files again, since the wait may have been long. The cluster can change during that check, so ask once
+    // more afterwards whether this node may stop.
     if let Some(waiting) = claim_turn(state, request).await? {
         return Ok(waiting);
     }
@@ -236,7 +237,7 @@ async fn advance(state: &NodeState, request: &Request) -> Result<Stage> {
         return Ok(waiting);
     }
 
-    // The server drains, since a call ends when its caller leaves.
+    // Leave the drain to the server's main task. This handler is cancelled if the command line disconnects.
     if !state.is_ending() {
         Operation::new("rolling_restart", OPERATOR.name())
             .with(ACCEPT_PAUSE, request.flag(ACCEPT_PAUSE))

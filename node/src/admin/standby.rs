@@ -44,7 +44,8 @@ pub async fn promote(state: &NodeState, request: &Request) -> CommandResult {
     let promotion = if is_planned {
         let own_urls = Vec::from_iter(own_url.or_else(|| warren_standby::own_url(broker, &state.listeners())));
         let uncovered = if request.flag("accept-uncovered") { Uncovered::Accept } else { Uncovered::Refuse };
-        // It is used twice, and the last third is for completing the promotion or calling it off.
+        // The promotion waits twice for the standby to catch up, each time for a third of the timeout. The last third
+        // is for completing or cancelling the promotion.
         warren_standby::promote_planned(broker, OPERATOR, own_urls, uncovered, operation_timeout(request) / 3).await?
     } else if request.flag("drill") {
         warren_standby::promote_for_drill(broker, OPERATOR, request.flag("force")).await?

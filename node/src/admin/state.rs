@@ -174,7 +174,7 @@ impl Process for NodeState {
     }
 
     fn frontend_metrics(&self, broker: &Broker) -> Vec<MetricFamily> {
-        // The page has the plugins' metrics before those of AMQP.
+        // The order is reversed so that the metrics page lists the plugins before AMQP.
         frontends::ALL.iter().rev().flat_map(|frontend| (frontend.metrics)(broker)).collect()
     }
 

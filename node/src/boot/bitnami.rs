@@ -1,4 +1,5 @@
-//! What the start script of Bitnami's image does to a new broker, and what other start scripts expect of it.
+//! Creates the user and virtual hosts of Bitnami's variables on a new broker. Also tolerates start scripts that add
+//! that user again, or delete the `guest` that it replaced.
 
 use warren_broker::Broker;
 use warren_broker::operations::admin::{AdminError, Password, VhostChange};
@@ -60,7 +61,7 @@ pub fn has_made(configuration: &Configuration, broker: &Broker, name: &str) -> b
 
 /// Whether a user is missing since Bitnami's variables made another in its place. Such a script may delete it.
 pub fn has_replaced(configuration: &Configuration, broker: &Broker, name: &str) -> bool {
-    // With 0.5.0, an application's login replaced that user too.
+    // Release 0.5.0 also replaced `guest` when the variables were only an application's login.
     (configuration.bitnami.has_user || configuration.bitnami.has_application_login)
         && name == "guest"
         && broker.metadata().user(name).is_none()

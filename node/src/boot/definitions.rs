@@ -117,7 +117,8 @@ impl Definitions {
         }
         policy_effect::all(broker).iter().for_each(policy_effect::Ineffective::log);
         if is_partial {
-            // What waits would be forgotten if this node restarted first.
+            // Do not store the hash. Deferred queues and bindings are only in memory, so the next boot must not skip
+            // the import.
             return Ok(());
         }
         let noted = broker.metadata().write(GlobalParameter::set(IMPORTED_HASH, self.hash.into())).await;

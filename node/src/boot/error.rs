@@ -87,7 +87,7 @@ fn exit_of_start(error: &StartError) -> Exit {
         StartError::Transport(_) => Exit::Unavailable,
         StartError::Identity(IdentityError::Io { error, .. }) => exit_of(error),
         StartError::Identity(_) => Exit::Config,
-        // Starting again does not help; somebody has to do what the text says.
+        // Status 78 keeps the supervisor from restarting the node, since these errors need an operator.
         StartError::Store(StoreError::Corrupt(_) | StoreError::Newer(_)) => Exit::Config,
         StartError::Host(warren_raft::runtime::StartError::Store(StoreError::Corrupt(_))) => Exit::Config,
         StartError::Store(_) => Exit::Io,

@@ -42,7 +42,8 @@ pub fn check_directory(configuration: &Configuration) -> Result<(), FirstBootErr
     if has_node(&own) {
         return Ok(());
     }
-    // A new container has another host name, and so another node name, than the one that wrote the volume.
+    // Search the directories of all node names. A new container has another host name, and so another node name, than
+    // the container that wrote the volume.
     let bases = [data_dir].into_iter().chain(rabbitmq_data_dir).flat_map(|base| [base.clone(), base.join("mnesia")]);
     let others = bases.flat_map(|base| {
         let entries = base.read_dir().into_iter().flatten().flatten().take(MAX_ENTRIES);

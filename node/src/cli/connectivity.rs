@@ -12,7 +12,8 @@ pub async fn check(call: &Call) -> Exit {
         Ok(reply) => reply,
         Err(failure) => return call.failed(&failure),
     };
-    // A node that does not serve fails `status`, and lists the obstacles in it.
+    // `status` fails on a node that does not serve clients, but still sends its document with the reasons. Give up only
+    // if there is no document.
     if let Some(refusal) = reply.refusal.as_ref().filter(|_| reply.value.is_null()) {
         return call.refused(refusal);
     }

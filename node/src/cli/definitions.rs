@@ -22,7 +22,7 @@ const MAX_INPUT: u64 = 192 << 20;
 /// Writes the cluster's definitions to a file, or to standard output, which then has nothing else.
 pub async fn export(call: &Call) -> Exit {
     let file = call.text("file");
-    // Before anything is asked: a path that cannot be written to is no reason to keep a node busy.
+    // Check the path first, to spare the node an export that could not be saved.
     if file != "-" && Path::new(file).is_dir() {
         complain!("Error:\n`{file}` is a directory");
         return Exit::Data;
@@ -50,7 +50,7 @@ fn store(path: &Path, text: &str) -> std::io::Result<()> {
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     let part = Path::new(&part);
-    // It holds password hashes.
+    // The file holds password hashes, so it is not readable by all users.
     let created = std::fs::File::options().write(true).create(true).truncate(true).mode(0o640).open(part);
     let written = created.and_then(|mut file| {
         file.write_all(text.as_bytes())?;

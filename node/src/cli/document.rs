@@ -1,4 +1,4 @@
-//! Documents for people: sections with a line per value.
+//! Writes the JSON documents of commands such as `status` as text, in sections with one line per value.
 
 use std::fmt::Write;
 
@@ -196,7 +196,7 @@ pub fn cluster_status(value: &Value, _: &Unit) -> String {
         None => out.push_str("(none)\n"),
     }
     relayed_links(&mut out, &value["relayed_links"]);
-    // Nodes before 0.4 look for none.
+    // Nodes before release 0.4 report no findings, so the section is left out for them.
     if value["findings"].is_array() {
         list(&mut out, "Findings", &value["findings"], warren_management::health::describe);
     }

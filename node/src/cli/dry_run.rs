@@ -31,7 +31,7 @@ impl Call {
         };
         block_on(async {
             match self.call(plan, self.timeout.min(DRY_RUN_TIMEOUT)).await {
-                // A node before 0.6.0 has no such plan, but does have the command.
+                // Do not claim that the removal would be refused: a node before 0.6.0 refuses only the plan.
                 Ok(NodeReply { refusal: Some(refusal), .. }) if plan == PLAN_FORGET => {
                     complain!("Failed to find out what would be deleted:\n{}", refusal.message);
                 }

@@ -50,7 +50,7 @@ async fn ask(call: &Call, command: &str, name: &str, value: &str) -> Result<Job,
 }
 
 async fn follow(call: &Call, spec: &Value) -> Result<Job, Exit> {
-    // Before the start, so that no interrupt leaves a job behind.
+    // Install the handler before the job starts, so that Ctrl-C always cancels the job.
     let mut interrupts = signal(SignalKind::interrupt()).map_err(|error| call.refused(&Error::internal(error)))?;
     let began = Instant::now();
     let mut interval = MIN_INTERVAL;

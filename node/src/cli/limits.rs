@@ -1,4 +1,5 @@
-//! `list_vhost_limits` and `list_user_limits`: the limits of one as an object, or with `--global` those of all as rows.
+//! `list_vhost_limits` and `list_user_limits`. The limits of one virtual host or user are printed as a JSON object.
+//! With `--global`, each virtual host or user is a row.
 
 use serde_json::Value;
 

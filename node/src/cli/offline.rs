@@ -28,7 +28,8 @@ const NO_LEGACY_STORE: &str = "DEPRECATED: found no legacy store, and on the Raf
 
 /// Lets the node start from its own legacy tables.
 pub(super) fn force_boot(call: &Call) -> Exit {
-    // Container hooks call this unconditionally, so without a legacy store it succeeds whatever the configuration.
+    // Container hooks always call `force_boot`. So it succeeds if there is no legacy store, even with an invalid
+    // configuration.
     let loaded = config::load(&own::overrides(call, None), &Environment::new(&environment::process)).ok();
     let Some(config) = loaded.filter(|config| legacy_store::exists(&node_dir(&config.data_dir, &config.node))) else {
         print(&format::text(call.formatter(), NO_LEGACY_STORE));
@@ -163,13 +164,14 @@ fn lock(config: &Configuration) -> Result<DataDir, Exit> {
 
 /// Gives up root for the user that the node runs as, who could not open the files that root creates.
 fn become_owner(directory: &Path) -> std::io::Result<()> {
-    // The node has created this file itself, whereas the directory may be a volume that belongs to root.
+    // Take the node's user from a file that the node created. The directory may be a volume that belongs to root.
     let owner = directory.join("node.json").metadata()?;
     if !Uid::effective().is_root() || owner.uid() == 0 {
         return Ok(());
     }
 
-    // Only root may change its groups, so they come first. Such a volume is open to the node through its group.
+    // Set the groups before the user, while this process is still root. The directory's group is included, because it
+    // gives access to a volume that root owns.
     unistd::setgroups(&[Gid::from_raw(directory.metadata()?.gid())])?;
     unistd::setgid(Gid::from_raw(owner.gid()))?;
     Ok(unistd::setuid(Uid::from_raw(owner.uid()))?)

@@ -1,4 +1,4 @@
-//! Commands that are more than one question to a node.
+//! Commands that do not just send one request and print its reply: they poll, use local files, or need no node.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -66,7 +66,7 @@ pub async fn run(call: &Call, own: Own) -> Exit {
         Own::Alarms(question) => alarms::run(call, question).await,
         Own::FollowLog => follow_log(call).await,
         Own::FollowEvents => follow_events(call).await,
-        // Handled before there is a target.
+        // `Call::run` handles these two itself.
         Own::Help | Own::Autocomplete => Exit::Ok,
     }
 }
@@ -159,7 +159,7 @@ async fn wait(call: &Call) -> Exit {
         let left = deadline.saturating_duration_since(Instant::now());
         let found = if file.is_empty() { parse_pid(pid) } else { read_pid(Path::new(file)) };
         let why = match found {
-            // The file may be of the node's last life.
+            // Keep waiting: the pid file may be left over from the node's previous run.
             Ok(pid) if has_ended(pid) && !file.is_empty() => format!("process {} is not running", pid.as_raw_nonzero()),
             Ok(pid) if has_ended(pid) => {
                 complain!("Error:\nprocess {} is not running", pid.as_raw_nonzero());
@@ -187,7 +187,7 @@ async fn wait(call: &Call) -> Exit {
 
 /// Prints what the node logs from now on, until it is ended or time is up.
 async fn follow_log(call: &Call) -> Exit {
-    // Checked when it was read.
+    // `--duration` was validated, so parsing fails only if the option is absent.
     let duration = call.text("duration").parse().map_or(call.timeout, Duration::from_secs);
     let deadline = Instant::now() + duration;
     let mut from = Value::Null;
@@ -215,7 +215,7 @@ async fn follow_log(call: &Call) -> Exit {
 
 /// Prints the node's events from now on, until it is ended or time is up.
 async fn follow_events(call: &Call) -> Exit {
-    // Checked when it was read.
+    // `--duration` was validated, so parsing fails only if the option is absent.
     let duration = call.text("duration").parse().map_or(call.timeout, Duration::from_secs);
     let request = call.request(call.args.clone(), &call.globals.vhost, &[], super::FOREVER);
     let print = |text: &str| text.lines().all(|line| heard(format_args!("{line}")));
@@ -343,7 +343,7 @@ async fn ping(call: &Call) -> Exit {
 }
 
 async fn node_health_check(call: &Call) -> Exit {
-    // Nodes of every release serve this one, and only once their app has booted.
+    // Use `check_virtual_hosts`, because every release has it, and it succeeds only after the boot.
     match call.call("check_virtual_hosts", call.timeout).await {
         Ok(NodeReply { refusal: Some(refusal), .. }) => call.refused(&refusal),
         Ok(_) => {
@@ -431,7 +431,7 @@ fn pid_of(reply: &Value) -> Option<Pid> {
 /// The process that replied to `stop`, if this one can see it and will outlive it.
 fn stopping_process(reply: &Value) -> Option<Pid> {
     let started = reply["start_time"].as_u64()?;
-    // The end of a container's first process kills all others.
+    // Do not wait for process 1: when a container's first process ends, this command is killed too.
     pid_of(reply).filter(|pid| !pid.is_init() && start_time(*pid) == Some(started))
 }
 

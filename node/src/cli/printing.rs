@@ -38,7 +38,7 @@ impl Call {
                     columns.insert(columns.len().min(1), ZONE_COLUMN.to_owned());
                 }
                 if formatter.is_for_programs() {
-                    // Programs get what has no room in the grid, too.
+                    // Machine formats also get the fields that the grid has no room for.
                     let more = reply.rows.iter().flat_map(|row| row.keys()).filter(|key| !key.contains(' '));
                     let more: BTreeSet<&String> = more.filter(|key| !columns.contains(key)).collect();
                     columns.extend(more.into_iter().cloned().collect::<Vec<_>>());
@@ -69,7 +69,7 @@ impl Call {
         print(&text);
         self.warn(&reply);
         match &reply.refusal {
-            // What programs read is the list alone.
+            // The listing is partial. Report the error on standard error only, so that the output stays parsable.
             Some(refusal) => self.complain_of(refusal),
             None => Exit::Ok,
         }

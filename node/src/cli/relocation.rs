@@ -95,7 +95,8 @@ async fn watch(call: &Call, mut status: Status) -> Result<Status, Error> {
         tokio::time::sleep(POLL).await;
         let reply = call.call(STATUS, call.timeout.min(CALL_TIMEOUT)).await.ok();
         let Some(latest) = reply.and_then(|reply| serde_json::from_value::<Status>(reply.value).ok()) else { continue };
-        // A decommission gets a new id with each further consent.
+        // Another id means another relocation, unless both remove the same node. A decommission gets a new id when it
+        // is repeated with a further option such as `--allow-fewer-replicas`.
         if latest.id != status.id && (latest.node.is_none() || latest.node != status.node) {
             return Err(Error::new(Code::Unavailable, "it has ended, and another rebalance or decommission has begun"));
         }

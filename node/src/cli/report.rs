@@ -1,4 +1,4 @@
-//! `report`: what somebody who helps would ask for, in one text. Secrets are in none of it.
+//! `report`: prints the statuses and listings that a support request needs, without secrets.
 
 use serde_json::Value;
 use warren_management::wire::Row;
@@ -31,17 +31,17 @@ pub async fn report(call: &Call) -> Exit {
     for command in DOCUMENTS.iter().filter_map(|name| commands::find(Tool::Ctl, name)) {
         let name = command.name;
         match call.call(name, call.timeout).await {
-            // A node that does not serve fails `status`, but still sends it.
+            // `status` fails on a node that does not serve clients, but still sends its document.
             Ok(reply) => match reply.refusal.filter(|_| reply.value.is_null()) {
                 None => {
                     let unit = document::unit("").unwrap_or(("bytes", 1.0));
                     section(&format!("{name} of node {}", call.target.node), &(command.sections)(&reply.value, &unit));
                 }
-                // Every node has a status, so it is another one that replies.
+                // A refusal of `status` without a document means that a node of another name replied.
                 Some(refusal) if name == DOCUMENTS[0] => return call.refused(&refusal),
                 Some(refusal) => section(name, &format!("Error: {}\n", refusal.message)),
             },
-            // Nobody is there: there is nothing to report.
+            // The node is unreachable, so the remaining requests would fail too.
             Err(failure) => return call.failed(&failure),
         }
     }
@@ -68,7 +68,7 @@ async fn list(call: &Call, name: &'static str, vhost: &str) {
     let columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
     let text = match call.list(name, vhost, &columns).await {
         Ok(mut reply) => {
-            // The values of parameters, as JSON text.
+            // Hide the passwords of URIs in the values of parameters, which are JSON text.
             for value in reply.rows.iter_mut().filter_map(|row| row.get_mut("value")) {
                 if let Value::String(text) = value {
                     *text = warren_client::redact(text);

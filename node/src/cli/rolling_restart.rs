@@ -110,7 +110,7 @@ async fn restart(call: &Call, member: &Member, label: &str, check_time: Duration
             }
         };
 
-        // A node that crashes again and again returns to earlier stages, and gets no more time for that.
+        // Only the first entry into a stage resets the timeout, so that a node in a crash loop cannot extend it.
         let is_new = !seen.contains(&discriminant(&stage));
         if is_new {
             seen.push(discriminant(&stage));

@@ -73,7 +73,7 @@ impl Target {
             ..Overrides::default()
         };
         let (_, rabbitmq) = warren_config::files::locate(Path::new("/etc"), &overrides, environment);
-        // The file's problems are for the node to report.
+        // Errors in `rabbitmq-env.conf` are ignored here. The node reports them when it boots.
         let mut script = EnvFile::load(rabbitmq.as_deref(), environment, &mut Vec::new());
         let is_named_by_file = script.take_name(&overrides, environment);
         let read = |name: &str| script.variable(name, environment);
@@ -88,7 +88,8 @@ impl Target {
             .map_err(|error| InputError::InvalidNodeName(error.into()))?;
         let data_dir = config::data_dir(&overrides, environment);
         let is_directed = globals.address.is_some() || data_dir::node_dir(&data_dir, &node).exists();
-        // The file may be that of a RabbitMQ on this machine, which must not hide a local cluster.
+        // Ignore a name from `rabbitmq-env.conf` when looking for a local cluster. That file may belong to a RabbitMQ
+        // on this machine.
         let asked = name.as_deref().filter(|_| !is_named_by_file);
         let local = if is_directed { None } else { local_cluster_node(asked, &data_dir) };
         let (node, data_dir) = local.unwrap_or((node, data_dir));
@@ -116,7 +117,7 @@ impl Target {
             return (CallTarget::Address(address.clone()), secret);
         }
         let socket = data_dir::admin_socket(&self.data_dir, &self.node);
-        // The nodes of a local cluster share a host, so the usual peer port is another node's.
+        // Never fall back to TCP for a node of a local cluster: another of its nodes may have the default peer port.
         let is_of_local_cluster = || Directory::of_data(&self.data_dir).and_then(|run| run.node(self.node.as_str()));
         if Path::new(&socket).exists() || is_of_local_cluster().is_some() {
             return (CallTarget::Unix(socket), secret);

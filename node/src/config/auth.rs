@@ -51,7 +51,8 @@ pub(super) fn chains(
     }
     let chains = settings.build().and_then(|main| settings.build_http_dispatch().map(|http| (main, http)));
     chains.unwrap_or_else(|error| {
-        // A key with a bad value would be reported again as missing.
+        // Report this error only if all values were valid. A key with a bad value would otherwise be reported a second
+        // time, as missing.
         if problems.len() == earlier_problems {
             problems.push(Problem::new(Origin::File("configuration".into()), format!("auth_backends: {error}")));
         }

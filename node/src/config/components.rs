@@ -67,7 +67,7 @@ pub fn node_config_of(node: &NodeName, settings: &Settings, node_dir: &Path, sec
         max_global_parameter_size: settings.limits.global_parameter_size,
         disabled_queue_types: settings.limits.disabled_queue_types.clone(),
         flags: FlagSettings {
-            // Checked when it was read.
+            // The list was validated when the configuration was loaded.
             forced: settings.flags.forced.as_deref().and_then(|text| Forced::parse(text).ok()).unwrap_or_default(),
             permits: settings.flags.permits.clone(),
             definitions: settings.flags.test_definitions.clone(),

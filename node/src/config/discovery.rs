@@ -73,7 +73,8 @@ impl Kubernetes {
                 "k8s peer discovery finds no peers: `{node}` is not a StatefulSet's name such as \
                  `rabbit@warren-0.warren`, and cluster_formation.k8s.seed_node is not set"
             );
-            // Each pod would form a cluster of its own. Elsewhere, somebody is trying out a chart's file.
+            // This is an error where peers are expected, since each pod would form a cluster of its own. A single node
+            // outside Kubernetes only warns, so that a chart's file can be tried out there.
             let expects_peers = size > 1 || environment.raw("KUBERNETES_SERVICE_HOST").is_some();
             let list = if expects_peers { problems } else { warnings };
             list.push(Problem::new(Origin::File("configuration".into()), text));

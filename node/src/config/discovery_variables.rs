@@ -1,5 +1,5 @@
-//! The variables of RabbitMQ's discovery plugins. They are named and never applied: nodes have registered without them,
-//! and one that took them at its next boot would look for its peers elsewhere.
+//! The variables of RabbitMQ's discovery plugins. They are reported and never applied. Existing nodes have registered
+//! without them, and would look for their peers in another place if the variables began to apply.
 
 use super::discovery::Backend;
 use super::environment::Environment;

@@ -47,7 +47,7 @@ impl Baseline {
     }
 
     fn changed_keys(&self, now: &Baseline) -> Vec<String> {
-        // Some lines come from variables that apply only to a first boot.
+        // Unchanged files mean no drift. The values may still differ, since some variables apply only to a first boot.
         if self.files == now.files {
             return Vec::new();
         }
@@ -85,7 +85,7 @@ impl Drift {
 
     /// Reads the files again, unless that is under way.
     pub async fn refresh(self: Arc<Self>) {
-        // A pipe cannot be read twice.
+        // Skip the comparison if a file's contents are unknown, as with a pipe, which cannot be read twice.
         if self.boot.files.values().any(Option::is_none) {
             return;
         }
@@ -97,7 +97,8 @@ impl Drift {
         let environment = Environment::new(&environment::process);
         let found = Files::load(Path::new("/etc"), &self.boot.overrides, &environment, &mut Vec::new()).paths;
         let files = contents(self.boot.files.keys().chain(&found));
-        // An error may have been mended in a file that is only named by these, such as a certificate.
+        // Reload an invalid configuration even if its files are unchanged. The error may have been in a file that they
+        // refer to, such as a certificate.
         let is_valid = self.status.lock().error_at.is_none();
         if is_valid && files == last.files && last.at.elapsed() < MAX_AGE {
             return;
@@ -117,7 +118,7 @@ fn shared(in_force: &BTreeMap<String, Value>) -> BTreeMap<String, String> {
     let families = SHARED_PREFIXES.map(|prefix| {
         let family = in_force.iter().filter(|(key, _)| key.starts_with(prefix));
         let lines: Vec<String> = family.map(|(key, value)| format!("{key}={value}")).collect();
-        // Nodes of different builds compare this, which rules out the standard library's hash.
+        // Nodes of different builds compare this digest, and the standard library's hash may differ between builds.
         let digest = Sha256::digest(lines.join("\n"));
         let variant = format!("variant {:02x}{:02x}{:02x}", digest[0], digest[1], digest[2]);
         (format!("{prefix}*"), if lines.is_empty() { "unset".to_owned() } else { variant })

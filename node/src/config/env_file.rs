@@ -1,8 +1,8 @@
-//! `rabbitmq-env.conf`. The script is not run; literal values of protective variables, of arguments and of the node's
-//! name are taken from it.
+//! Reads `rabbitmq-env.conf` without running it as a script. Literal values apply for the variables that restrict
+//! access, pass Erlang arguments, list plugins or name the node.
 //!
-//! The data directory and the ports never are: a node that has run without them would come back empty, or where its
-//! peers do not look for it.
+//! The data directory and the ports are never taken from the file. A node that has run without those values would come
+//! back empty, or on a port where its peers do not look for it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -47,7 +47,7 @@ impl EnvFile {
         let Some(path) = path.filter(|path| may_exist(path)) else { return file };
         let script = read(&path).map_err(|why| problems.push(Problem::new(Origin::File(path.clone()), why)));
         let script = script.unwrap_or_default();
-        // A command could make an assignment conditional, or undo it.
+        // Trust the values only if the script has nothing but assignments. A command could skip or undo an assignment.
         let is_plain = script.lines().all(|line| is_blank(line) || assignment(line).is_some());
         for (index, line) in script.lines().enumerate() {
             let Some((written, text)) = assignment(line) else { continue };

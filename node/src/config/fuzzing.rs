@@ -1,4 +1,4 @@
-//! What the fuzz targets in `node/fuzz` check of private code.
+//! Entry points through which the fuzz targets in `node/fuzz` reach this crate's private parsers.
 
 use std::path::Path;
 
@@ -23,7 +23,7 @@ pub fn config_file(path: &Path) {
     let environment = Environment::new(&variable);
     EnvFile::load(None, &environment, &mut Vec::new());
 
-    // The variable hides the file.
+    // `ENABLED_PLUGINS` outranks the file, so read once with the variable and once without it.
     let mut source = PluginSource::new(&Files::default(), &environment);
     let _ = source.read();
     source.variable = None;
@@ -49,7 +49,8 @@ pub fn erlang_terms(data: &[u8]) {
     let variable = Origin::Environment("ARGS".to_owned());
     settings.extend(erlang::arguments::parse(&text, &variable, erlang::is_application).unwrap_or_default().0);
     for setting in &settings {
-        // With every key, and with keys of a fixed depth, which leave parts of a setting ignored.
+        // Translate once with all keys known, and once with only keys of certain depths, so that parts of the setting
+        // are ignored.
         for keys in [&["**"][..], &["*", "*.*.*"]] {
             let translation = erlang::translate(setting, keys);
             for line in &translation.lines {

@@ -62,7 +62,7 @@ pub fn apply_environment(
         settings.peer.port = port;
         peer_port_given = true;
     }
-    // An empty list is a list, too.
+    // `given` also returns an empty variable, which is a valid list of no flags.
     if let Some((list, origin)) = read.environment.given("FEATURE_FLAGS") {
         match Forced::parse(&list) {
             Ok(_) => settings.flags.forced = Some(list),

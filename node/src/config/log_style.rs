@@ -61,7 +61,7 @@ pub(super) const KEYS: &[Key] = &[key(
 fn apply(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let style = &mut draft.settings.log.output(key[0]).style;
 
-    // A wrong value only warns, since Warren 0.3 has started with any.
+    // An invalid value is only a warning, because release 0.3 booted with any value here.
     draft.no_effect = set_option(style, key.get(1).copied(), text).err();
     Ok(())
 }

@@ -103,7 +103,8 @@ impl NewVhosts {
             "max_length_bytes" | "max_in_memory_bytes" => Value::from(value::bytes(text)?),
             _ => Value::from(text.parse::<i64>().map_err(|_| ValueError::malformed(text, "an integer"))?),
         };
-        // One that has no right line is not told to be empty as well.
+        // Create the policy only after the value has parsed. A policy with only invalid lines would otherwise also be
+        // reported as empty.
         let policy = group(&mut self.policies, id, || PolicyDraft::new(id));
         match key {
             "vhost_pattern" => text.clone_into(&mut policy.vhosts),

@@ -1,4 +1,4 @@
-//! Lays Erlang settings over the `key = value` lines, and reports the parts that have no twin.
+//! Applies Erlang settings on top of the `key = value` lines, and reports the settings that have no equivalent key.
 
 use super::environment::Environment;
 use super::erlang::{self, Ignored, Setting};
@@ -45,7 +45,7 @@ pub fn apply(lines: &mut Vec<Assignment>, settings: &[Setting], findings: &mut F
     let uses_ldap = lines.iter().any(may_name_ldap)
         || settings.iter().any(|setting| erlang::translate(setting, &keys).lines.iter().any(may_name_ldap));
     for setting in settings {
-        // A section that is left over must not stop the boot with a value that has no twin.
+        // Only warn of LDAP settings while that backend is unused, so that an untranslatable one cannot stop the boot.
         if !uses_ldap && setting.name().starts_with("rabbitmq_auth_backend_ldap.") {
             let text = format!("{} has no effect: auth_backends does not name this backend", setting.name());
             findings.warnings.push(Problem::new(setting.origin(), text));

@@ -71,12 +71,14 @@ impl PluginSource {
         lists.dedup();
         let file = if lists.is_empty() { files.home.join("enabled_plugins") } else { lists.remove(0) };
         let assignments = &files.assignments;
-        // Streams are stored without the plugin too, so their directory must not open its port.
+        // `stream.data_dir` does not enable the stream plugin and its port, since streams are stored without the plugin
+        // too.
         let is_set =
             |prefix: &str| assignments.iter().any(|line| line.key[0] == prefix && line.name() != "stream.data_dir");
         let configured: Vec<_> = prefixes().filter(|(prefix, _)| is_set(prefix)).map(|(_, plugin)| plugin).collect();
 
-        // Older releases ignored the keys of Web AMQP, so only one that names a port may open it.
+        // Only a key that sets a port enables Web AMQP. Older releases ignored its keys, and an upgrade must not open a
+        // port unasked.
         let has_web_amqp_port = assignments
             .iter()
             .any(|line| super::pattern::matches("web_amqp.tcp|ssl.port|listener", &line.key).is_some());
@@ -130,7 +132,8 @@ impl PluginSource {
     pub(super) fn load(&self, has_tls: bool, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) -> Plugins {
         let names = self.read().map_err(|problem| problems.push(problem)).unwrap_or_default();
         for name in names.iter().filter(|name| !Plugins::ALL.contains(name)) {
-            // Enabling the trust store is enough to make RabbitMQ demand client certificates.
+            // With TLS, the missing trust store is an error: in RabbitMQ, that plugin alone makes client certificates
+            // mandatory.
             let list = if name == "rabbitmq_trust_store" && has_tls { &mut *problems } else { &mut *warnings };
             let text = erlang_only_note(name).unwrap_or_else(|| format!("plugin {name} is not available in Warren"));
             list.push(self.problem(text));

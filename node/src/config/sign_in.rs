@@ -25,7 +25,7 @@ pub(super) fn read(
         match settings.set(&key, &line.value) {
             Ok(Applied::Yes) => applied.push(line),
             Ok(Applied::NoEffect(reason)) => warn_ignored(warnings, line, &format!("has no effect: {reason}")),
-            // The table of keys has reported it.
+            // An unknown key was already reported when the line was looked up in the table of keys.
             Err(SettingError::UnknownKey) => {}
             Err(error) => invalid.push(Problem::new(line.origin.clone(), format!("{}: {error}", line.name()))),
         }
@@ -45,7 +45,7 @@ pub(super) fn read(
         }
     }
     let sign_in = sign_in?;
-    // The backend has warned of the keys that it does not use itself.
+    // The OAuth backend has warned of the keys that it ignores. Withdraw the warnings for keys that the sign-in uses.
     for line in assignments.iter().filter(|line| sign_in.uses_key(&line.name())) {
         warnings.retain(|warning| warning.ignored_key != Some(line.name()));
     }

@@ -1,8 +1,8 @@
-//! Where a node's admin socket is.
+//! Chooses and finds the path of a node's admin socket.
 //!
-//! Whoever can open the socket controls the node. It belongs in the node's directory, but a folder that a Mac or
-//! Windows shares with a container holds no socket, or none with a mode. The socket is then in a private directory
-//! elsewhere, which a file in the node's directory names.
+//! Whoever can open the socket controls the node. The socket is normally in the node's directory. A folder that macOS
+//! or Windows shares with a container may not support sockets or their permissions. The socket is then in a private
+//! directory elsewhere, and a file in the node's directory points there.
 
 use std::fs;
 use std::io;

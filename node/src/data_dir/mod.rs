@@ -156,7 +156,7 @@ impl DataDir {
 pub fn create_private(dir: &Path) -> Result<(), DataDirError> {
     fs::DirBuilder::new().recursive(true).mode(0o750).create(dir).map_err(at(dir))?;
     let mode = fs::metadata(dir).map_err(at(dir))?.permissions().mode();
-    // A mounted volume may belong to another user.
+    // A failure is only a warning, since a mounted volume may belong to another user.
     if mode & 0o007 != 0
         && let Err(error) = fs::set_permissions(dir, fs::Permissions::from_mode(mode & !0o007))
     {
@@ -196,7 +196,7 @@ fn create_secret(path: &Path) -> Result<String, DataDirError> {
     let mut bytes = [0; 20];
     File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut bytes)).map_err(at(path))?;
     let secret: String = bytes.iter().map(|byte| char::from(b'A' + byte % 26)).collect();
-    // Written aside and linked into place, so that nobody reads half of it.
+    // Write a temporary file and link it into place, so that no node reads a partial secret.
     let aside = path.with_extension(format!("{}.tmp", std::process::id()));
     let mut file =
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside).map_err(at(&aside))?;
@@ -216,7 +216,7 @@ pub fn previous_secret(data_dir: &Path, given: Option<&str>) -> Result<Option<St
         return Ok(Some(secret.to_owned()));
     }
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(PREVIOUS_SECRET_FILE));
-    // A home directory that the node may not enter has none.
+    // `exists` is false in a home directory that the node may not enter, which counts as having no previous secret.
     let mut paths = [Some(data_dir.join(PREVIOUS_SECRET_FILE)), home].into_iter().flatten();
     let Some(path) = paths.find(|path| path.exists()) else { return Ok(None) };
 

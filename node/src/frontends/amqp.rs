@@ -1,5 +1,6 @@
-//! AMQP 0-9-1 and AMQP 1.0, which share their listeners: a connection's first bytes tell them apart. The keys here are
-//! those of AMQP 1.0. The listeners' and those of AMQP 0-9-1 belong to the core, since other protocols follow them.
+//! AMQP 0-9-1 and AMQP 1.0, which share their listeners: a connection's first bytes tell them apart. This module has
+//! the keys of AMQP 1.0. The keys for listeners and for AMQP 0-9-1 are in `config::keys`, since they also affect other
+//! protocols.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a frontend says about itself.
+//! The types with which a protocol describes its keys, listeners, listings and metrics to the rest of the binary.
 
 use std::sync::Arc;
 

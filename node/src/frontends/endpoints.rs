@@ -1,4 +1,4 @@
-//! The keys of sockets and WebSockets, which are alike for every protocol that has its own.
+//! The keys for sockets and WebSockets, which have the same form for each protocol with listeners of its own.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -86,7 +86,7 @@ const WEB: ListenerKind = ListenerKind {
     local: Some(LocalListener {
         heading: "Web MQTT",
         path: "/ws",
-        // Behind the web UIs, which reach 15675 in a larger cluster.
+        // Start after the ports of the web UIs, which include 15675 in a cluster of four or more nodes.
         first_port: |nodes| 15672 + nodes.max(3),
         configuration: |port| format!("web_mqtt.tcp.listener = 127.0.0.1:{port}\n"),
     }),
@@ -106,7 +106,7 @@ const WEB_SECURE: ListenerKind = ListenerKind {
 
 fn start(&Context { broker, settings, plain, .. }: &Context<'_>) -> Vec<Service> {
     let Settings { frontend, native, web, web_tls } = &settings.frontends.mqtt;
-    // `ssl_cert_login_from` is complete only once the TLS keys are, which is after `finish`.
+    // Take `ssl_cert_login_from` here, because the TLS settings are completed after this frontend's `finish`.
     let certificate_login = frontend.certificate_login.map(|_| settings.tls.login_from);
     let mqtt =
         warren_mqtt::Mqtt::start(Arc::clone(broker), warren_mqtt::Settings { certificate_login, ..frontend.clone() });

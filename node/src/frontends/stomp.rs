@@ -166,7 +166,7 @@ fn connection_row(connection: ConnectionInfo) -> Value {
     ] {
         row[column] = row[field].clone();
     }
-    // RabbitMQ's plugin is a client of the broker, with a channel.
+    // RabbitMQ lists the AMQP channel that its STOMP plugin uses. Warren has none, so the column is empty.
     row["channel"] = json!("");
     row
 }

@@ -1,5 +1,5 @@
-//! How `local-cluster --start` reaches the running `local-cluster`, which has to be a node's parent to stop it on
-//! Ctrl-C.
+//! The socket through which `local-cluster --start` asks the running `local-cluster` to start a node. That process must
+//! be the node's parent, so that Ctrl-C stops the node.
 //!
 //! A request is a line with the node's name. The reply is empty if the node is running, and otherwise says why not.
 

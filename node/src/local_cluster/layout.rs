@@ -48,7 +48,7 @@ impl Layout {
         let amqp = ports("WARREN_RUN_AMQP_PORTS", count, AMQP_PORT, 1)?;
         let peer = ports("WARREN_RUN_PEER_PORTS", count, PEER_PORT, 10)?;
         let mut reservations = Vec::new();
-        // Held until all are chosen, so that none is chosen twice.
+        // Each port stays reserved until all are chosen, so that no port is chosen twice.
         let mut held = Vec::new();
         let mut reserve = |port: u16| {
             let reservation = Reservation::new(port).map_err(|error| Error::Port(port, error))?;
@@ -58,7 +58,7 @@ impl Layout {
             Ok::<_, Error>(address.port())
         };
         amqp.iter().chain(&peer).try_for_each(|port| reserve(*port).map(drop))?;
-        // A cluster that avoids another broker's AMQP port leaves it its other ports too.
+        // Without the default AMQP port, avoid the other default ports too. They probably belong to another broker.
         let is_default = amqp.contains(&AMQP_PORT);
         let mut prefer = |port: u16| reserve(if is_default { port } else { 0 }).or_else(|_| reserve(0));
         let mut nodes = Vec::new();

@@ -42,7 +42,7 @@ impl Node {
         fs::create_dir_all(path.join("log"))?;
         let output = File::options().create(true).append(true).open(&log)?;
         let log_start = output.metadata()?.len();
-        // The caller's variables are meant for other nodes, as is the secret in the home directory.
+        // Do not pass on broker variables, or `HOME` with its secret. They are meant for the caller's other nodes.
         let is_foreign = |name: &str| name.starts_with("WARREN_") || name.starts_with("RABBITMQ_") || name == "HOME";
         let process = Command::new(program)
             .args(["server", "--node", &node, "--config"])
@@ -55,7 +55,8 @@ impl Node {
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output)
-            // Ctrl-C must not reach it too: a second signal cuts its shutdown short.
+            // A process group of its own keeps Ctrl-C from the node. The supervisor signals the node itself, and a
+            // second signal would cut the shutdown short.
             .process_group(0)
             .spawn()?;
         let node_dir = directory.data().join(node);
@@ -113,7 +114,7 @@ impl Node {
 
     fn failure(&self) -> Error {
         let mut bytes = Vec::new();
-        // A log that cannot be read is only not quoted.
+        // If the log cannot be read, the report just quotes nothing from it.
         let _ = File::open(&self.log)
             .and_then(|mut file| file.seek(SeekFrom::Start(self.log_start)).and_then(|_| file.read_to_end(&mut bytes)));
         let text = String::from_utf8_lossy(&bytes);

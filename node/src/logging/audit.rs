@@ -27,7 +27,7 @@ impl AuditFile {
                 tracing::warn!(%error, "failed to reopen the audit file");
             }
 
-            // A write that failed may have left a part of its line.
+            // Start a new line after a failed write, which may have left a partial one.
             let start = if is_failing { "\n" } else { "" };
             let written = (&file).write_all(format!("{start}{}\n", escape_line_breaks(line)).as_bytes());
             if !is_failing && let Err(error) = &written {

@@ -44,7 +44,7 @@ impl LogFile {
 
     /// Opens the file again by its name.
     pub fn reopen(&self) -> io::Result<()> {
-        // A pipe is never moved away, and its reader could hold up both the opening and the lock.
+        // Reopen only regular files. A pipe is never rotated, and a stalled reader could block the open or the lock.
         if self.path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
             return Ok(());
         }

@@ -30,7 +30,7 @@ impl<'s> Line<'s> {
 
     /// The message and the fields.
     pub fn text(&self) -> String {
-        // Indented, a continuation cannot pass for an event of its own.
+        // Indent continuation lines, so that they cannot be mistaken for separate events.
         let mut out = escape_controls(&self.fields.message).replace('\n', "\n    ");
         for (name, value) in &self.fields.others {
             let _ = match value {
@@ -90,7 +90,7 @@ impl<'s> Line<'s> {
             "node" => node.to_owned(),
             "pid" => std::process::id().to_string(),
             _ => match self.fields.others.iter().find(|(field, _)| field == name) {
-                // As JSON, so that a line break in a name cannot begin a line.
+                // Write the value as JSON, so that a line break in it cannot start a new log line.
                 Some((_, value)) => escape_controls(&value.to_string()).into_owned(),
                 None => format!("<unknown {name}>"),
             },

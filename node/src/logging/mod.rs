@@ -83,7 +83,7 @@ pub fn start(log: &Log, default_dir: &Path, node: &str) -> io::Result<Option<Log
         layers.push(Box::new(Layer::<Registry>::with_filter(output, targets)));
     }
 
-    // Only tests start it twice in a process.
+    // These calls fail only if logging is started twice in a process, as it is in tests.
     let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layers));
     let _ = OUTPUTS.set(outputs);
     Ok(file)
@@ -102,7 +102,7 @@ pub fn check(log: &Log, default_dir: &Path, node: &str) -> io::Result<()> {
     let files = file_names(log, node).into_iter().zip([log.file.enabled, log.audit.enabled]);
     for (name, _) in files.filter(|(_, is_enabled)| *is_enabled) {
         let path = std::path::absolute(log.dir.as_deref().unwrap_or(default_dir).join(name))?;
-        // What is missing would be created in the nearest directory that exists.
+        // The file and its directories may not exist yet, so check that the nearest existing ancestor is writable.
         let mut results = path.ancestors().map(|path| rustix::fs::access(path, rustix::fs::Access::WRITE_OK));
         if let Some(Err(error)) = results.find(|result| *result != Err(rustix::io::Errno::NOENT)) {
             return Err(io::Error::other(format!("{}: {error}", path.display())));

@@ -52,7 +52,7 @@ impl Destination {
         use std::io::IsTerminal;
         use std::os::fd::AsFd;
 
-        // A descriptor of its own: a write that stalls must not hold the lock of standard output.
+        // Write through a duplicate descriptor, so that a stalled write does not hold the lock of standard output.
         let stdout = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
         let is_regular_file = stdout.metadata()?.is_file();
         let colours = stdout.is_terminal() && std::env::var_os("NO_COLOR").is_none();
@@ -79,7 +79,7 @@ impl<S: Subscriber> Layer<S> for Output {
         let line = Line::new(event, &self.style);
         let text = match (self.format, &self.destination) {
             (LogFormat::Json, _) => line.json(&self.node),
-            // Its header has the time and the level.
+            // Send only the text, since the syslog header has the time and the level.
             (LogFormat::Plain, Destination::Syslog { .. }) if self.style.template.is_none() => line.text(),
             (LogFormat::Plain, other) => {
                 line.plain(&self.node, matches!(other, Destination::Stream { colours: true, .. }))

@@ -101,7 +101,7 @@ mod tests {
             spool.push(letter.repeat(MAX_BYTES / 2));
         }
         spool.flush(Duration::ZERO);
-        // Hours, if each call waited.
+        // This loop would take hours if each flush waited for its timeout.
         (0..20_000).for_each(|_| spool.flush(Duration::from_millis(500)));
 
         assert_eq!(spool.dropped(), 3);

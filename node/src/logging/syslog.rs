@@ -49,7 +49,7 @@ pub fn start(settings: &Syslog) -> io::Result<Arc<Spool>> {
     let tls = settings.connector().map_err(io::Error::other)?;
     let mut client = Client { settings: settings.clone(), tls, connection: None, warned: None };
 
-    // The log begins before the node's runtime, and outlasts it.
+    // Syslog needs a runtime of its own, because logging starts before the node's runtime and ends after it.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     Spool::start("syslog", move |message| runtime.block_on(client.deliver(message)))
 }
@@ -106,7 +106,7 @@ impl Client {
         let server = self.settings.server();
         let address = (server.as_str(), self.settings.port);
         if self.settings.transport == Transport::Udp {
-            // Nothing tells which of a name's addresses listens, and most servers do on IPv4.
+            // UDP cannot tell on which of the host's addresses the server listens. Prefer IPv4, which most servers use.
             let found = tcp::resolve(address).await?.into_iter().min_by_key(|address| address.is_ipv6());
             let address = found.ok_or(io::ErrorKind::AddrNotAvailable)?;
             let any: IpAddr =
@@ -127,7 +127,7 @@ impl Client {
 
 /// The first write after the server has closed would succeed, and its message would be lost.
 async fn check_open(socket: &mut Socket) -> io::Result<()> {
-    // This runtime has not run since the last message, and polls its sockets now.
+    // Yield so that the runtime polls its sockets. It has not run since the last message.
     tokio::task::yield_now().await;
     match socket.try_read(&mut [0; 256]) {
         Ok(0) => Err(io::ErrorKind::ConnectionReset.into()),

@@ -17,7 +17,7 @@ const OVERSIZE: usize = 8 << 20;
 /// Has large allocations go back to the system when they are freed. Otherwise the successive copies of a large message
 /// are all resident together.
 pub fn release_large_at_once() {
-    // The arena exists from its first use.
+    // jemalloc creates the arena for large allocations on first use, so allocate once before configuring it.
     drop(std::hint::black_box(Vec::<u8>::with_capacity(OVERSIZE)));
     let mut decay_ms: isize = 0;
     // SAFETY: passes an ssize_t with its size, as the name requires.
@@ -55,7 +55,7 @@ pub fn purge_above(bytes: u64) {
 /// What jemalloc says of itself, in bytes: allocated, active (whole pages of it), resident, retained (mapped without
 /// memory), metadata (its own records). 0 where it does not say.
 pub fn stats() -> [(&'static str, u64); 5] {
-    // Its stats are those of the last epoch.
+    // jemalloc caches its statistics. Advancing the epoch refreshes them.
     let mut epoch: u64 = 1;
     let size = size_of::<u64>();
     // SAFETY: `epoch` is a u64 in and out, as the name requires.

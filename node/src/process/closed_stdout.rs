@@ -17,7 +17,8 @@ static WAS_CLOSED: AtomicBool = AtomicBool::new(false);
 static CONSTRUCTOR: extern "C" fn() = probe;
 
 extern "C" fn probe() {
-    // A new file gets the lowest free descriptor. It takes two, since standard input may be closed as well.
+    // A new file gets the lowest free descriptor, which is 1 if standard output is closed. Open two files, since the
+    // first gets 0 if standard input is closed as well.
     let files = [(); 2].map(|()| open(c"/dev/null", OFlags::RDONLY, Mode::empty()));
     WAS_CLOSED.store(files.iter().flatten().any(|file| file.as_raw_fd() == 1), Ordering::Relaxed);
 }

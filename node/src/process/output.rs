@@ -1,4 +1,4 @@
-//! What commands print. A reader that has left (`warren ctl help | head -1`) is no error, as for any other Unix tool.
+//! Writes to standard output and standard error. A closed pipe, as in `warren ctl help | head -1`, is not an error.
 
 use std::borrow::Cow;
 use std::fmt::Arguments;

@@ -1,4 +1,4 @@
-//! What the binary asks of the processor (`.cargo/config.toml`), checked before anything else can trip over it.
+//! Checks at startup that the processor has the instructions that the binary was compiled for (`.cargo/config.toml`).
 
 /// The first feature that the binary was built for and that this processor lacks.
 ///

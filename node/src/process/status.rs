@@ -19,7 +19,7 @@ impl Stat {
     }
 
     fn parse(text: &str) -> Option<Stat> {
-        // The first two fields are the id and the name, which may hold anything.
+        // Skip the first two fields, the id and the name. The name may contain spaces and parentheses.
         let fields: Vec<&str> = text.rsplit_once(") ")?.1.split(' ').collect();
         let field = |number: usize| fields.get(number - 3).copied();
         Some(Stat { zombie: field(3)? == "Z", threads: field(20)?.parse().ok()?, start_time: field(22)?.parse().ok()? })

@@ -1,11 +1,10 @@
-//! The app of a node, in RabbitMQ's words: what serves clients and takes part in the cluster. `stop_app` ends it and
-//! leaves the process there, which still replies to operators on its peer port and admin socket.
+//! Stops and starts a node's app, which is RabbitMQ's word for the part that serves clients and takes part in the
+//! cluster. After `stop_app`, the process still replies to operators on its peer port and admin socket.
 //!
-//! To stop or start the app, the process ends it in order and then runs its own program again (`exec`), with the same
-//! process id, arguments and environment. So nothing of an app outlives it: no thread, open file or half of a state.
-//! The two sockets are away for as long as that takes; the lock of the data directory is held meanwhile. What is to
-//! happen to the data, as for `reset`, is written down before and done by the process that starts, which alone has no
-//! database open (`warren_broker::membership::reset_or_join`).
+//! To stop or start the app, the process shuts down in order and then executes its own program again, with the same
+//! process id, arguments and environment. So no thread, open file or state survives. The peer port and the admin socket
+//! are closed meanwhile. A change to the data, such as a `reset`, is recorded before the `exec`. The new program
+//! carries it out before it opens any database (`warren_broker::membership::reset_or_join`).
 //!
 //! A rolling restart does the same with the binary that is now installed.
 

@@ -154,7 +154,7 @@ pub async fn run_installed() -> Result<NextBoot, CheckError> {
 }
 
 fn collect(mut child: Child) -> Result<NextBoot, CheckError> {
-    // Only the errors can be more than a pipe holds, so they are read first.
+    // Read standard error first. Only that output can fill its pipe and so block the child.
     let errors = read(child.stderr.take());
     let report = read(child.stdout.take());
     let status = child.wait()?;

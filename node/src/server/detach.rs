@@ -62,6 +62,6 @@ pub fn await_port(node: &mut Child, address: SocketAddr) -> bool {
 
 /// Leaves the caller's session, so that its signals do not reach the node.
 pub fn leave_session() {
-    // Fails only for a process that has left already, as after the `exec` of `stop_app`.
+    // This fails only if the process leads a session already, as after the `exec` of `stop_app`.
     let _ = rustix::process::setsid();
 }

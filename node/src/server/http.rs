@@ -24,7 +24,7 @@ pub fn add_listeners(
     let management = &settings.management;
     let api =
         warren_http::Settings { max_message_size: settings.limits.max_message_size as usize, ..management.api.clone() };
-    // Operators must get in when clients have taken all their sockets.
+    // The API has its own connection limit, so that operators can connect when clients have used up theirs.
     let limit = ConnectionLimit::new(reserved_descriptors() / 4);
     let plain =
         ListenerOptions { limit, handshake_timeout: settings.tls.handshake_timeout, ..ListenerOptions::default() };
@@ -47,7 +47,7 @@ pub fn add_listeners(
 fn add_metrics_listeners(listeners: &mut ClientListeners, state: &Arc<NodeState>, plain: &ListenerOptions) {
     let settings = &state.configuration.settings;
     let metrics = &settings.prometheus;
-    // Sockets of its own, so that a busy API leaves no gap in the metrics.
+    // The metrics endpoint has its own connection limit too, so that a busy API cannot block scrapes.
     let limit = ConnectionLimit::new(reserved_descriptors() / 8);
     for (protocol, purpose, address, binding, tls) in [
         (

@@ -1,4 +1,4 @@
-//! Lends the votes of a node whose app is stopped to its own removal.
+//! Lets a node whose app is stopped vote in Raft again, so that its removal from the cluster can get a majority.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub async fn vote_when_asked(state: &Arc<NodeState>, config: NodeConfig, transpo
         tracing::warn!("the removal of this node was not completed");
         return Transition::Restart(App::Stopped);
     }
-    // A restart would break the `reset` that may be waiting for the removal.
+    // Never return from here: that would restart the process, and break a `reset` that waits for the removal.
     tracing::info!("this node has left its cluster");
     std::future::pending().await
 }

@@ -154,7 +154,7 @@ impl ClientListeners {
         let mut open = self.open.lock();
         for (_, Service { protocol, purpose, options, handler, .. }, address, listener) in bound {
             tracing::info!(%address, "listening for {purpose}");
-            // Testcontainers waits for RabbitMQ's words, with the address in place.
+            // Testcontainers waits for RabbitMQ's exact line, so the address is in the text instead of a field.
             match *protocol {
                 "amqp" => tracing::info!("started TCP listener on {address}"),
                 "amqp/ssl" => tracing::info!("started TLS (SSL) listener on {address}"),
@@ -172,7 +172,7 @@ impl ClientListeners {
         match service.protocol {
             "amqp/ssl" => 1,
             "amqp" => 2,
-            // An optional protocol must not take its default port away from AMQP.
+            // A protocol that has the same port as AMQP binds last, so that AMQP gets the port.
             _ if amqp_ports.any(|amqp| service.ports().any(|port| port == amqp)) => 3,
             _ => 0,
         }

@@ -225,7 +225,7 @@ impl Server {
         first_boot::report_other_names(&configuration);
         data.place_admin_socket()?;
         if configuration.settings.tls.peers.as_ref().is_some_and(|tls| !tls.is_required()) {
-            // On standard error, where no log level hides it.
+            // Print to standard error, so that no log level hides the warning.
             complain!("Warning: peers without TLS are still accepted; set peer.tls.required = true once all have it");
         }
         let secret = data_dir::secret(dir, configuration.secret.as_deref())?;
@@ -271,7 +271,7 @@ impl Server {
         };
 
         let outcome = runtime.block_on(self.serve());
-        // Tasks that ignore the stop do not hold the process.
+        // The timeout keeps a stuck task from delaying the exit.
         runtime.shutdown_timeout(Duration::from_millis(500));
 
         let exit = match outcome {
@@ -326,7 +326,8 @@ impl Server {
         let purpose = "inter-node and CLI tool communication";
         let tls = settings.tls.peers.as_ref().map(|tls| tls.acceptor().clone());
         state.add_listener(Listening { tls, ..Listening::new(node_config.peer_listen, "clustering", purpose) });
-        // A list that does not name a member is only for finding a cluster: its entries need not be the nodes' names.
+        // A cluster member drops a list of seeds that lacks its own name. Such a list only serves to find the cluster,
+        // and its entries may not be real node names.
         if state.identity.cluster.is_some() && node_config.peers.iter().all(|peer| peer.name != node_config.name) {
             node_config.peers.clear();
         }
@@ -575,7 +576,7 @@ async fn drain(state: &NodeState, signals: &mut Signals) -> Transition {
         () = signals.stop() => return Transition::Exit,
     };
     if let Err(error) = drained {
-        // The shutdown closes clients and transfers leaders too.
+        // Restart anyway, since the shutdown also closes clients and transfers leaders.
         tracing::warn!(%error, "failed to drain before the restart");
     }
     state.requested().await

@@ -1,4 +1,4 @@
-//! Telling the service manager how the start and the stop go (systemd's `Type=notify`). Nothing happens without one.
+//! Reports the progress of a start or stop to systemd (`Type=notify`). Does nothing without a service manager.
 
 use std::os::unix::net::UnixDatagram;
 
@@ -14,7 +14,7 @@ fn send(socket: &UnixDatagram, path: &std::path::Path, state: &str) -> std::io::
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::SocketAddr;
 
-    // A name that starts with @ is not a file but an abstract one.
+    // A name that starts with @ is an abstract socket address, which has no file.
     match path.to_str().and_then(|text| text.strip_prefix('@')) {
         Some(name) => socket.send_to_addr(state.as_bytes(), &SocketAddr::from_abstract_name(name)?),
         None => socket.send_to(state.as_bytes(), path),

@@ -1,4 +1,4 @@
-//! Clients.
+//! Commands for client connections and their channels.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! Cluster.
+//! Commands for the cluster's members, metadata and definitions.
 
 use warren_management::{self as management, groups};
 

@@ -1,4 +1,4 @@
-//! What a node serves for the code of other commands and for its peers. Nobody types these names.
+//! Requests that only the command line's own code and peers send. They are not offered as commands.
 
 use serde_json::json;
 use warren_management::{self as management, forget, groups, members, wire};

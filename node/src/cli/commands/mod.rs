@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn names_are_unique_and_tools_have_their_commands() {
         for (index, command) in all().enumerate() {
-            // A later namesake must be reachable through tools of its own.
+            // If two commands share a name, the later one needs a tool that the earlier one is not in.
             let is_apart =
                 |other: &Command| !other.tools.is_empty() && !other.tools.iter().any(|tool| command.belongs_to(*tool));
             assert!(all().skip(index + 1).filter(|other| other.name == command.name).all(is_apart), "{}", command.name);

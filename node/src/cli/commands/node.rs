@@ -1,4 +1,4 @@
-//! Node.
+//! Commands that inspect, configure, start and stop one node.
 
 use warren_broker::identity;
 use warren_management::{self as management, App, Code, lifecycle, maintenance};

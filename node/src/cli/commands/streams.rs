@@ -68,7 +68,8 @@ pub const COMMANDS: &[Command] = &[
     .runs(&async |c| {
         reply(members::delete(c.broker()?, OPERATOR, &*c.queue()?, c.arg("member")?, queues::safety(c.request)).await)
     }),
-    // A node serves `grow` and `shrink` by their rows for quorum queues, and goes by `type`.
+    // These two rows have no handler. The node uses the quorum queue commands of the same names, and the argument
+    // `type` makes those select streams.
     command("grow", &["member", "strategy"], "Growing {strategy} streams on {member}...", CHANGED)
         .of(STREAMS)
         .options(SELECTION)

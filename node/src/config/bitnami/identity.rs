@@ -43,7 +43,8 @@ impl Identity {
         let mounted = [volume, &bitnami.home].into_iter().map(|parent| parent.join("mnesia")).find(|dir| dir.is_dir());
         let volume = mounted.clone().filter(|_| !is_chosen);
 
-        // A new node takes the first of the names and of the directories, and one with data keeps its own.
+        // List the candidate names and directories by precedence. A new node takes the first of each, and a node with
+        // data keeps the pair under which its data is found.
         let own_name = environment.value("NODENAME");
         let given_name = bitnami.take("NODE_NAME");
         let mut names: Vec<String> = overrides.node.iter().chain(&own_name).cloned().collect();
@@ -56,7 +57,7 @@ impl Identity {
 
         let host = host_name(overrides.long_names || environment.flag("USE_LONGNAME"));
         let directory_of = |name: &str, dir: &Path| Some(node_dir(dir, &NodeName::parse(name, &host).ok()?));
-        // The volume's node may be named after a value that the variable no longer has.
+        // Also consider the only node on the volume, in case `RABBITMQ_NODE_NAME` has changed since its first boot.
         let searched = volume.as_deref().filter(|_| own_name.is_none() && overrides.node.is_none());
         let former = searched.and_then(|dir| Some((only_node(dir)?, dir)));
         let named = directories.iter().flat_map(|&dir| names.iter().map(move |name| (name, dir)));
@@ -68,7 +69,7 @@ impl Identity {
             |marker: &str| existing.is_some() && !directory_of(name, dir).is_some_and(|own| own.join(marker).exists());
         let had_other_secret = lacks(SECRET_MARKER);
         let own_secret = environment.value("ERLANG_COOKIE");
-        // The second adds only `RABBITMQ_ERLANG_COOKIE_FILE`.
+        // The fallback covers `RABBITMQ_ERLANG_COOKIE_FILE`. The plain variable is in `own_secret` already.
         let given_secret =
             bitnami.take("ERL_COOKIE").or_else(|| bitnami.get("ERLANG_COOKIE").filter(|_| own_secret.is_none()));
         let secret = given_secret.clone().filter(|_| own_secret.is_none() && !had_other_secret);
@@ -99,7 +100,7 @@ impl Identity {
 
 /// The name of the node that has data in a directory, unless several have.
 fn only_node(dir: &Path) -> Option<String> {
-    // `has_node` would also count what cannot be searched, such as `lost+found`.
+    // `has_node` is not used here, because it is also true for unreadable directories such as `lost+found`.
     let mut nodes = dir.read_dir().ok()?.flatten().filter(|entry| entry.path().join("node.json").is_file());
     let name = nodes.next()?.file_name().into_string().ok()?;
     nodes.next().is_none().then_some(name)

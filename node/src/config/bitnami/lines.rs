@@ -97,13 +97,15 @@ impl Lines<'_> {
     }
 
     fn user(&mut self) -> bool {
-        // A `default_user` without a password of its own would get that of guest, and could use it from any host.
+        // Leave the password variable to the application only if no default user or password is configured. A
+        // `default_user` would otherwise get the password `guest`, and could log in with it from any host.
         let is_application = self.bitnami.has_application_login()
             && self.rival("default_user", &["DEFAULT_USER"]).is_none()
             && self.rival("default_pass", &["DEFAULT_PASS"]).is_none();
         if is_application {
             self.bitnami.leaves_password.set(true);
-            // A node that 0.5.0 created has this user. The variable must not open `guest` in its place.
+            // Release 0.5.0 created `user` in this case. Apply `MANAGEMENT_ALLOW_WEB_ACCESS` to that name, so that it
+            // does not allow remote logins for `guest`.
             self.web_access("user".to_owned());
             return false;
         }
@@ -118,7 +120,8 @@ impl Lines<'_> {
             name = Some("user".to_owned());
         }
 
-        // Everybody knows Bitnami's default password, and that of guest is no better under another name.
+        // Report a missing password instead of assuming Bitnami's well-known default. For a named user this stops a
+        // first boot, since that user would get the password `guest`.
         let is_settled = has_password
             || self.rival("default_pass", &["DEFAULT_PASS"]).is_some()
             || self.has("load_definitions")
@@ -136,18 +139,20 @@ impl Lines<'_> {
     /// Says whether the user `name` may log in from other hosts.
     fn web_access(&mut self, name: String) {
         if let Some((is_open, origin)) = self.bitnami.switch("MANAGEMENT_ALLOW_WEB_ACCESS", self.findings) {
-            // A line of this list replaces its default, and an older node may still have the user guest.
+            // Any `loopback_users` line replaces the default list. Add `guest` again, since an older node may still
+            // have that user.
             if self.rival("loopback_users", &["loopback_users"]).is_none() {
                 self.push("loopback_users.guest", "true", &origin);
             }
-            // A name may have dots. A line of a file for the same user comes later, and so wins.
+            // Build the key from its parts, since a user's name may have dots. A file's line for the same user comes
+            // later, and so wins.
             let key = vec!["loopback_users".to_owned(), name];
             self.added.push(Assignment { key, value: (!is_open).to_string(), origin });
         }
     }
 
     fn listeners(&mut self) {
-        // Without a certificate, the other variables are left to be reported.
+        // Without a certificate the other TLS variables are not read, and so are reported as having no effect.
         let has_certificate = self.bitnami.get("SSL_CERTFILE").is_some();
         if has_certificate {
             self.tls("SSL", "ssl_options");
@@ -170,7 +175,7 @@ impl Lines<'_> {
     fn management_tls(&mut self) -> bool {
         let own = self.bitnami.get("MANAGEMENT_SSL_CERTFILE");
         let has_own = own.is_some();
-        // Files that give the API a certificate have said how it is protected.
+        // The API falls back to the AMQP certificate only if no file configures its TLS.
         let is_configured = self.rival("management.ssl.certfile", &["management.listener.ssl"]).is_some();
         let shared = self.bitnami.get("SSL_CERTFILE").filter(|_| !is_configured);
         let Some((_, origin)) = own.or(shared) else { return false };

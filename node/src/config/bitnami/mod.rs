@@ -267,7 +267,7 @@ impl<'a> Bitnami<'a> {
         findings.first_boot.append(&mut self.unreadable.borrow_mut());
 
         let has_application_login = self.leaves_password.get();
-        // The application's virtual host must not take the place of the usual one.
+        // Create `/` too if the variable that replaced the default virtual host is only part of an application's login.
         if has_application_login && self.replaces_default_vhost.get() {
             vhosts.push(("/".to_owned(), None));
         }

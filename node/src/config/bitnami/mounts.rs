@@ -20,7 +20,7 @@ impl Bitnami<'_> {
 
     /// Reads the configuration files, and reports the scripts.
     pub(in crate::config) fn add_files(&self, files: &mut Files, findings: &mut Findings) {
-        // Release 0.5 did not read these.
+        // Release 0.5 read neither `CONF_FILE` nor `conf.d`, so a node that it created only warns of those files.
         let mut further: Vec<PathBuf> =
             self.take("CONF_FILE").map(|(path, _)| PathBuf::from(path)).into_iter().collect();
         for directory in self.conf_directories().into_iter().rev() {

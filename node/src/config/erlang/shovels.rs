@@ -28,7 +28,7 @@ pub fn translate(translation: &mut Translation<'_>, shovel: &Place, term: &Term)
             _ => translation.ignore(&place, &value),
         }
     }
-    // RabbitMQ declares nothing for a static shovel but its `declarations`.
+    // Mark both ends as predeclared, because RabbitMQ declares only what a static shovel's `declarations` list.
     translation.set(&shovel.join(SOURCE).join("predeclared"), term, "true");
     translation.set(&shovel.join(DESTINATION).join("predeclared"), term, "true");
     for (side, entries) in [(SOURCE, source), (DESTINATION, destination)] {

@@ -130,7 +130,7 @@ impl Translation<'_> {
                 self.refuse(place, item, "expected `{key, value}`");
                 continue;
             };
-            // Erlang's libraries differ in whether the first or the last one counts.
+            // A repeated key must have the same value, since Erlang's libraries differ in which occurrence wins.
             match seen.insert(name.to_owned(), value.scalar()) {
                 None => entries.push((name.to_owned(), value.clone())),
                 Some(earlier) if earlier.is_some() && earlier == value.scalar() => {}
@@ -239,7 +239,8 @@ impl Translation<'_> {
             (Shape::FeatureFlags, _, _, Some("undefined")) => {}
             (Shape::FeatureFlags, _, Some([tag, enabled, disabled]), _) if tag.atom() == Some("rel") => {
                 let changes = signed(enabled, '+').zip(signed(disabled, '-')).map(|(on, off)| [on, off].concat());
-                // An empty value would mean no flags, rather than no changes.
+                // Write no line if both lists are empty. An empty value would select no flags, instead of the default
+                // ones.
                 if changes.as_ref().is_none_or(|changes| !changes.is_empty()) {
                     self.expect(place, term, changes.map(|changes| changes.join(",")), "two lists of names");
                 }

@@ -1,5 +1,5 @@
-//! Which `key = value` line says what an Erlang setting says. Without a row here, a setting keeps its name behind the
-//! prefix of its application.
+//! Maps each Erlang setting to its twin, the `key = value` line with the same meaning. For a setting without a row
+//! here, the key is its application's prefix followed by the setting's name.
 
 use super::pattern;
 use crate::frontends::sections;
@@ -178,7 +178,8 @@ const RENAMED: &[(&str, &[(&str, &str)])] = &[
         &[
             ("app_name", "log.syslog.identity"),
             ("dest_host", "log.syslog.host"),
-            // No such term exists. The row makes `dest_host` replace both keys of the server.
+            // Erlang has no `dest_host.ip`. This row makes `dest_host` override `log.syslog.ip` as well as the host
+            // key.
             ("dest_host.ip", "log.syslog.ip"),
             ("dest_port", "log.syslog.port"),
             ("facility", "log.syslog.facility"),

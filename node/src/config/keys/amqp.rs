@@ -1,4 +1,4 @@
-//! Keys for what AMQP 0-9-1 negotiates. Other protocols take some of it over.
+//! Keys for the limits that AMQP 0-9-1 negotiates. Some of the keys also apply to other protocols.
 
 use warren_amqp091::Compatibility;
 

@@ -41,7 +41,7 @@ pub(super) const FIRST_BOOT: &[Key] = &[
         .shown_parsed(),
     key("definitions.hashing.algorithm", "sha256", "or `sha224`, `sha384`, `sha512`").parsed(|d, _, v| {
         let known = [
-            // The hash is compared with Warren's own only, so a better one does as well.
+            // SHA-256 stands in for SHA-1, since the hash is compared only with hashes that Warren wrote.
             ("sha", DefinitionsHash::Sha256),
             ("sha224", DefinitionsHash::Sha224),
             ("sha256", DefinitionsHash::Sha256),

@@ -93,7 +93,8 @@ pub(super) const ALARMS: &[Key] = &[
             let known = [
                 ("rss", MemoryStrategy::Resident),
                 ("allocated", MemoryStrategy::Allocated),
-                // What Erlang's own allocators say is nearest to what this one says.
+                // These strategies ask Erlang's allocators. The closest equivalent is the figure of this process's
+                // allocator.
                 ("erlang", MemoryStrategy::Allocated),
                 ("legacy", MemoryStrategy::Allocated),
             ];

@@ -112,7 +112,8 @@ impl Draft {
             }
         }
 
-        // The other fields say which keys were written, and a default must not pass for a line.
+        // Keep only the settings. The draft's other fields record which keys the operator wrote, which excludes
+        // defaults.
         Draft { settings: defaults.settings, host, ..Draft::default() }
     }
 }

@@ -267,7 +267,7 @@ fn global(
         "--no-silent" => globals.silent = false,
         "--no-table-headers" => globals.headers = !on,
         "--table-headers" => {
-            // The value may be left out, so only a boolean that is attached or follows counts.
+            // Unlike the other switches, this one takes its value from the next word if none is attached.
             globals.headers = match attached {
                 Some(text) => text != "false",
                 None => value()? != "false",
