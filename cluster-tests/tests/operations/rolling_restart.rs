@@ -160,16 +160,20 @@ fn loaded_nodes_take_a_new_setting_binary_and_secret() {
     load.finish();
 }
 
+fn declare_classic(node: &Node) {
+    runtime().block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+        let durable = lapin::options::QueueDeclareOptions { durable: true, ..Default::default() };
+        channel.queue_declare("lone".into(), durable, Default::default()).await.unwrap();
+    });
+}
+
 #[test]
 fn a_lone_node_restarts_with_consent_and_names_the_flags_to_enable() {
     let mut cluster = Setup::new().lay_out(1);
     cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.6.0");
     cluster.start_all();
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        let durable = lapin::options::QueueDeclareOptions { durable: true, ..Default::default() };
-        channel.queue_declare("lone".into(), durable, Default::default()).await.unwrap();
-    });
+    declare_classic(&cluster[0]);
 
     assert_fails(&cluster[0], &["--dry-run"], 69, "--accept-pause");
     let done: Value = cluster[0].ctl_ok(&["rolling_restart", "--accept-pause", "--formatter", "json"]).parse().unwrap();
@@ -344,4 +348,29 @@ fn a_node_that_is_removed_during_its_restart_is_reported() {
             node.ctl(&["forget_cluster_node", cluster[1].name()]).status.success().then_some(())
         });
     });
+}
+
+#[test]
+fn the_warnings_say_whether_messages_wait_for_a_restarting_node() {
+    let mut cluster = Setup::new().line("net_ticktime = 77").lay_out(2);
+    for index in 0..2 {
+        cluster[index].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.7.0");
+    }
+    cluster.start_all();
+    let node = &cluster[0];
+    declare_classic(node);
+    let warnings = |words: &[&str]| {
+        let output = node.ctl(words);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+
+    let plan = ["rolling_restart", "--accept-pause", "--dry-run"];
+    assert!(warnings(&plan).contains("are dropped, since warren_0.7.0 is disabled"));
+    assert!(warnings(&["drain", "--restarting"]).contains("no effect"));
+    node.ctl_ok(&["revive"]);
+
+    node.ctl_ok(&["enable_feature_flag", "warren_0.7.0"]);
+    assert!(warnings(&plan).contains("wait for up to 77 seconds"));
+    assert!(!warnings(&["drain", "--restarting"]).contains("no effect"));
 }

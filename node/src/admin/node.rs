@@ -11,7 +11,7 @@ use warren_broker::Broker;
 use warren_broker::alarms::{DiskLimit, MemoryLimit};
 use warren_management::node::{self, ListenerInfo, NOT_APPLICABLE};
 use warren_management::wire::{DOCUMENT, Request};
-use warren_management::{App, Process, Result, events, lifecycle};
+use warren_management::{App, Process, Result, events, lifecycle, maintenance};
 use warren_net::ConnectionLimit;
 
 use super::response::{CommandResult, Response, done, reply, row, text, to_row};
@@ -28,6 +28,23 @@ pub fn stop(state: &NodeState) -> CommandResult {
     lifecycle::stop(state, OPERATOR)?;
     let start_time = status::start_time(rustix::process::getpid());
     Ok(Response::Value(json!({"pid": std::process::id(), "start_time": start_time})))
+}
+
+/// `drain`. With `--restarting`, the peers expect the node back after its next orderly stop.
+pub async fn drain(state: &NodeState, request: &Request) -> CommandResult {
+    let broker = state.broker()?;
+    let is_restarting = request.flag("restarting");
+    // This comes first, because a stop hook goes on to stop the node even if the drain times out.
+    if is_restarting {
+        broker.maintenance().expect_back();
+    }
+
+    let drained = reply(maintenance::drain(state, OPERATOR).await)?;
+    if is_restarting && !broker.feature_flags().has_warren_0_7() {
+        let warning = "--restarting has no effect until the feature flag warren_0.7.0 is enabled";
+        return Ok(Response::Value(json!({"warnings": [warning]})));
+    }
+    Ok(drained)
 }
 
 /// `is_running`.

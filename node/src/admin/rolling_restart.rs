@@ -185,16 +185,40 @@ async fn check_uris(broker: &Broker, next: Option<Fingerprints>) -> Result<()> {
     Ok(())
 }
 
+/// Warns of what the restart does to the queues that only this node has.
 fn unreplicated(broker: &Broker) -> Vec<String> {
     let view = broker.metadata().projections().load();
-    describe(&health::unreplicated_queues(broker), |queue| {
+    let is_durable = |queue: &Affected| {
         let target = queue.virtual_host.as_ref().and_then(|vhost| view.queue(vhost, &queue.name));
-        let effect = match target.is_none_or(|target| target.record().durable) {
+        target.is_none_or(|target| target.record().durable)
+    };
+
+    let queues = health::unreplicated_queues(broker);
+    let mut warnings = describe(&queues, |queue| {
+        let effect = match is_durable(queue) {
             true => "pauses, and loses its transient messages",
             false => "is transient, so it is deleted with its messages",
         };
         format!("{} is only on {}: it {effect}", queue.readable_name, broker.name())
-    })
+    });
+    // A lone node has no peer through which messages could arrive during its restart.
+    if queues.iter().any(is_durable) && view.nodes().count() > 1 {
+        warnings.push(format!("while the durable classic queues of {} pause, {}", broker.name(), new_messages(broker)));
+    }
+    warnings
+}
+
+/// What happens to the messages that other nodes route to this node's durable classic queues during its restart.
+fn new_messages(broker: &Broker) -> String {
+    let at_risk = "publishes without confirms, and dead letters without at-least-once,";
+    if !broker.feature_flags().has_warren_0_7() {
+        return format!("publishes with confirms are rejected; {at_risk} are dropped, since warren_0.7.0 is disabled");
+    }
+    format!(
+        "publishes with confirms are rejected (STOMP and MQTT 3 publishers wait); {at_risk} wait for up to {} seconds \
+         (net_ticktime), and are dropped after that",
+        broker.config().net_ticktime.as_secs()
+    )
 }
 
 /// Serves [`STEP`].

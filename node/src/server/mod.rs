@@ -579,7 +579,13 @@ async fn drain(state: &NodeState, signals: &mut Signals) -> Transition {
         // Restart anyway, since the shutdown also closes clients and transfers leaders.
         tracing::warn!(%error, "failed to drain before the restart");
     }
-    state.requested().await
+
+    // A node that was told to stop during the drain will not come back, so its peers must not wait for it.
+    let transition = state.requested().await;
+    if let (Transition::Upgrade, Ok(broker)) = (transition, state.broker()) {
+        broker.maintenance().expect_back();
+    }
+    transition
 }
 
 /// Returns only if the program could not be executed.

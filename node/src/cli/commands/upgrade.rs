@@ -4,7 +4,7 @@ use warren_management::{Code, feature_flags, maintenance, migration};
 
 use super::{Command, DIAGNOSTICS, DryRun, Kind, Own, UPGRADE, command, query};
 use crate::admin::response::{listing, reply, rows, value};
-use crate::admin::{OPERATOR, checks, cluster, queues};
+use crate::admin::{OPERATOR, checks, cluster, node, queues};
 use crate::process::exit::Exit;
 
 pub const COMMANDS: &[Command] = &[
@@ -41,7 +41,9 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(UPGRADE)
     .about("Enters maintenance mode: closes clients and transfers leaders")
-    .runs(&async |c| reply(maintenance::drain(c.state, OPERATOR).await)),
+    .options(&["restarting"])
+    .meanings(&[("restarting", "Declares that the next stop is a restart, so that peers keep messages for the node")])
+    .runs(&async |c| node::drain(c.state, c.request).await),
     command(
         "revive",
         &[],

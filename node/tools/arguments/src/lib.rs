@@ -102,6 +102,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("if-empty", Some('e'), false),
     ("if-unused", Some('u'), false),
     ("force", None, false),
+    ("restarting", None, false),
     ("stopping", None, false),
     ("only-down", None, false),
     ("accept-pause", None, false),

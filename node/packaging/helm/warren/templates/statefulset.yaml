@@ -153,7 +153,8 @@ spec:
                     await="rabbitmq-upgrade await_online_quorum_plus_one -t {{ sub .Values.terminationGracePeriodSeconds 90 }}"
                     # Images before 0.6 refuse the option with status 64.
                     $await --stopping || [ $? != 64 ] || $await
-                    rabbitmq-upgrade drain -t 30
+                    # Images before 0.7 refuse this option in the same way.
+                    rabbitmq-upgrade drain -t 30 --restarting || [ $? != 64 ] || rabbitmq-upgrade drain -t 30
           volumeMounts:
             - { name: data, mountPath: /var/lib/rabbitmq }
             - { name: config, mountPath: /etc/rabbitmq, readOnly: true }
