@@ -1,4 +1,9 @@
 //! Dispatches calls on the peer port to the components that registered their methods.
+//!
+//! Each call is a [`Method`] constant beside the code that serves it.
+
+mod codec;
+mod method;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -10,7 +15,11 @@ use parking_lot::RwLock;
 use serde::Serialize;
 use warren_raft::transport::{CallHandler, Caller, IncomingCall, Replies};
 
-type Handler = Box<dyn Fn(Bytes, Replies) -> BoxFuture<'static, ()> + Send + Sync>;
+pub use codec::{Codec, Malformed};
+pub use method::{Method, Refusal, ReplySender, ReplyStream, UNREADABLE};
+
+/// Decodes a request, and returns the future that serves it.
+type Handler = Arc<dyn Fn(Bytes, Replies) -> Result<BoxFuture<'static, Result<(), Refusal>>, Refusal> + Send + Sync>;
 
 /// Who may call a method.
 #[derive(Debug, Clone, Copy)]
@@ -45,8 +54,12 @@ impl PeerCalls {
     /// Makes methods reply `not_ready` until their owners, which start later than the peer port, register them.
     pub fn reserve(&self, methods: &[&'static str]) {
         for method in methods {
-            self.register(method, Callers::Any, Weak::<()>::new(), |_, _, _| async {});
+            self.insert(method, Callers::Any, Arc::new(|_, _| Err(Refusal::not_ready())));
         }
+    }
+
+    fn insert(&self, method: &'static str, callers: Callers, handler: Handler) {
+        self.methods.write().insert(method, (callers, handler));
     }
 
     /// Handles `method` for as long as `owner` lives; afterwards it replies `not_ready`.
@@ -60,20 +73,25 @@ impl PeerCalls {
         T: Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let handler: Handler = Box::new(move |payload, replies| match owner.upgrade() {
-            Some(owner) => handle(owner, payload, replies).boxed(),
-            None => async move { reply_not_ready(&replies).await }.boxed(),
-        });
-        self.methods.write().insert(method, (callers, handler));
+        let start = move |payload, replies| {
+            Ok(handle(owner.upgrade().ok_or_else(Refusal::not_ready)?, payload, replies).map(Ok).boxed())
+        };
+        self.insert(method, callers, Arc::new(start));
     }
 }
 
 impl CallHandler for PeerCalls {
     fn call(&self, call: IncomingCall, replies: Replies) -> BoxFuture<'_, ()> {
-        match self.methods.read().get(call.method.as_str()) {
-            Some((callers, handler)) if callers.allow(&call.caller) => handler(call.payload, replies),
-            _ => self.management.call(call, replies),
-        }
+        let registered = self.methods.read().get(call.method.as_str()).cloned();
+        let Some((_, handler)) = registered.filter(|(callers, _)| callers.allow(&call.caller)) else {
+            return self.management.call(call, replies);
+        };
+        Box::pin(async move {
+            let served = async { handler(call.payload, replies.clone())?.await };
+            if let Err(Refusal { code, message }) = served.await {
+                replies.fail(code, message).await;
+            }
+        })
     }
 }
 
@@ -83,9 +101,4 @@ pub async fn reply_json<T: Serialize + Sync>(value: &T, replies: &Replies) {
         Ok(bytes) => drop(replies.send(bytes).await),
         Err(error) => replies.fail("internal", error.to_string()).await,
     }
-}
-
-/// Tells the caller to retry later.
-pub(crate) async fn reply_not_ready(replies: &Replies) {
-    replies.fail("not_ready", "the node is starting").await;
 }

@@ -274,8 +274,8 @@ impl Boot {
         flags.set_transport(&transport);
 
         let calls = Arc::new(PeerCalls::new(admin));
-        calls.reserve(&[formation::JOIN, removal::MEMBERSHIP_STATUS, orders::ORDER, visibility::APPLIED, limits::USED]);
-        calls.reserve(&[visibility::ANNOUNCE]);
+        calls.reserve(&[formation::JOIN, removal::MEMBERSHIP_STATUS, orders::ORDER, limits::USED]);
+        calls.reserve(&[visibility::APPLIED.name(), visibility::ANNOUNCE.name()]);
         flags.register_calls(&calls);
         let founder = config.discovery.founder(&config.name, &config.peers);
         let hello = HelloService::register(&identity, founder, Arc::clone(&flags), &calls);

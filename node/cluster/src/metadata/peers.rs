@@ -1,6 +1,5 @@
 //! Metadata traffic between nodes, outside Raft: forwarded commands and applied indexes.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +10,7 @@ use warren_raft::transport::{Lane, Transport};
 
 use super::visibility::{ANNOUNCE, APPLIED, VISIBILITY_TIMEOUT, query_applied};
 use super::{Metadata, RETRY, WriteError};
-use crate::peer_calls::{Callers, PeerCalls, reply_not_ready};
+use crate::peer_calls::{PeerCalls, Refusal};
 
 impl Metadata {
     /// Sends a command to the member on `leader`. A full lane drops it, and the writer retries.
@@ -82,28 +81,17 @@ impl Metadata {
     /// Registers [`ANNOUNCE`], and [`APPLIED`], which replies with the applied index once that has reached the requested
     /// one, or on timeout.
     pub fn register_calls(&self, calls: &PeerCalls) {
-        calls.register(
-            ANNOUNCE,
-            Callers::Nodes,
-            Arc::downgrade(&self.shared.lag),
-            |lag, payload, replies| async move {
-                match lag.hear(&payload) {
-                    true => drop(replies.send(Vec::<u8>::new()).await),
-                    false => replies.fail("invalid", "the announcement has the wrong length").await,
-                }
-            },
-        );
-
-        calls.register(APPLIED, Callers::Any, Arc::downgrade(&self.host), |host, payload, replies| async move {
-            let Some(host) = host.get() else { return reply_not_ready(&replies).await };
-            let Ok(index) = payload.as_ref().try_into().map(u64::from_be_bytes) else {
-                return replies.fail("invalid", "an index has eight bytes").await;
-            };
-            let _ = tokio::time::timeout(VISIBILITY_TIMEOUT, host.wait_applied(GroupId::METADATA, index)).await;
-            match host.status(GroupId::METADATA) {
-                Some(status) => drop(replies.send(status.applied.to_be_bytes().to_vec()).await),
-                None => reply_not_ready(&replies).await,
+        ANNOUNCE.serve(calls, &self.shared.lag, |lag, announcement| async move {
+            match lag.hear(&announcement) {
+                true => Ok(()),
+                false => Err(Refusal::new("invalid", "the announcement has the wrong length")),
             }
+        });
+
+        APPLIED.serve(calls, &self.host, |host, index| async move {
+            let host = host.get().ok_or_else(Refusal::not_ready)?;
+            let _ = tokio::time::timeout(VISIBILITY_TIMEOUT, host.wait_applied(GroupId::METADATA, index)).await;
+            Ok(host.status(GroupId::METADATA).ok_or_else(Refusal::not_ready)?.applied)
         });
     }
 }

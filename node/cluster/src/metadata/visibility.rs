@@ -26,15 +26,17 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use warren_proto::ids::{NodeId, Reference};
 use warren_proto::peer::broker_message::Kind;
-use warren_raft::transport::{CallError, CallTarget, Transport};
+use warren_raft::transport::{CallError, Transport};
 
 use super::lag::Lag;
 use super::peers::send_one;
+use crate::peer_calls::{Codec, Method};
 
 /// The peer call that returns once a node has applied a given index.
-pub const APPLIED: &str = "metadata.applied";
+pub const APPLIED: Method<u64, u64> =
+    Method::new("metadata.applied", Codec::BIG_ENDIAN, Codec::BIG_ENDIAN).open_to_tools();
 /// The peer call that tells a node when routes last changed.
-pub const ANNOUNCE: &str = "metadata.announce";
+pub const ANNOUNCE: Method<Bytes, ()> = Method::new("metadata.announce", Codec::RAW, Codec::EMPTY);
 
 /// How long a reply waits for other nodes to apply its write, so that listings and logins on those nodes reflect the
 /// write too.
@@ -301,12 +303,9 @@ async fn send_announcements(
         // Read the applied revision before building the announcement, so that the announcement covers all changes up to
         // that revision.
         let complete = lag.applied();
-        let call = async {
-            transport.call(CallTarget::Node(node), ANNOUNCE, lag.announcement(), ANNOUNCE_TIMEOUT).await?.one().await
-        };
-        match call.await {
+        match ANNOUNCE.ask(&transport, node, &lag.announcement(), ANNOUNCE_TIMEOUT).await {
             // A node that refuses the call is not running its broker, and will catch up before it serves.
-            Ok(_) | Err(CallError::Failed { .. }) => {
+            Ok(()) | Err(CallError::Failed { .. }) => {
                 raise(&known.heard, complete.0);
             }
             Err(_) => tokio::time::sleep(PAUSE).await,
@@ -316,9 +315,5 @@ async fn send_announcements(
 
 /// A node's applied index, once that has reached `index` or the node has waited for [`VISIBILITY_TIMEOUT`].
 pub(super) async fn query_applied(transport: &Transport, node: NodeId, index: u64) -> Option<u64> {
-    let reply = async {
-        let question = Bytes::copy_from_slice(&index.to_be_bytes());
-        transport.call(CallTarget::Node(node), APPLIED, question, 2 * VISIBILITY_TIMEOUT).await?.one().await
-    };
-    reply.await.ok().and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)))
+    APPLIED.ask(transport, node, &index, 2 * VISIBILITY_TIMEOUT).await.ok()
 }

@@ -29,6 +29,12 @@ pub enum CallTarget {
     Unix(PathBuf),
 }
 
+impl From<NodeId> for CallTarget {
+    fn from(node: NodeId) -> Self {
+        CallTarget::Node(node)
+    }
+}
+
 /// Who calls.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Caller {
