@@ -304,7 +304,9 @@ async fn send_announcements(
         // that revision.
         let complete = lag.applied();
         match ANNOUNCE.ask(&transport, node, &lag.announcement(), ANNOUNCE_TIMEOUT).await {
-            // A node that refuses the call is not running its broker, and will catch up before it serves.
+            Err(error) if error.is_busy() => tokio::time::sleep(PAUSE).await,
+            // A node that refuses the call for another reason is not running its broker, and will catch up before it
+            // serves.
             Ok(()) | Err(CallError::Failed { .. }) => {
                 raise(&known.heard, complete.0);
             }

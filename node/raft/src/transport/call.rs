@@ -18,6 +18,9 @@ use warren_proto::peer::{self, CallReply, CallRequest};
 use super::dial::{self, ConnectionClosed, DialError, Dialed, Identity};
 use super::{QUIET_KEEPALIVE, Transport};
 
+/// The code of a call that the other node did not start, because it serves too many at once.
+const BUSY: &str = "busy";
+
 /// Where a call goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CallTarget {
@@ -90,6 +93,11 @@ impl CallError {
     /// An error that the method replies with.
     pub fn failed(code: impl Into<String>, message: impl Into<String>) -> Self {
         CallError::Failed { code: code.into(), message: message.into() }
+    }
+
+    /// Whether the other node had no room for the call. Its method has not seen the request, and a retry may succeed.
+    pub fn is_busy(&self) -> bool {
+        matches!(self, CallError::Failed { code, .. } if code == BUSY)
     }
 }
 
@@ -353,8 +361,26 @@ fn was_not_sent(status: &Status) -> bool {
 fn from_status(status: Status) -> CallError {
     match status.code() {
         Code::Unauthenticated => CallError::AuthenticationFailed(status.message().to_owned()),
-        Code::ResourceExhausted => CallError::failed("busy", status.message()),
+        // tonic gives this code to HTTP/2's ENHANCE_YOUR_CALM too, which is a broken stream and no reply. Only such a
+        // locally made status has a source.
+        Code::ResourceExhausted if status.source().is_none() => CallError::failed(BUSY, status.message()),
         Code::Unimplemented | Code::FailedPrecondition => CallError::failed("not_ready", status.message()),
         _ => CallError::Unreachable(status.message().to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_stream_that_http2_resets_for_load_is_not_a_reply() {
+        let mut status = Status::resource_exhausted("too much load");
+        assert!(from_status(status.clone()).is_busy());
+
+        status.set_source(Arc::new(std::io::Error::other("ENHANCE_YOUR_CALM")));
+        assert_eq!(from_status(status), CallError::Unreachable("too much load".into()));
     }
 }
