@@ -8,16 +8,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use warren_cluster::peer_calls::{Callers, PeerCalls};
+use warren_cluster::peer_calls::{Codec, Malformed, Method, PeerCalls, Refusal};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::queue::cursor::{Cursor, CursorError};
-use warren_raft::transport::CallTarget;
 
 use crate::node::QUEUE_TIMEOUT;
 use crate::{Broker, BrokerError};
 
-const BROWSE: &str = "queues/browse";
+const BROWSE: Method<Request, Page> =
+    Method::new("queues/browse", Codec::JSON, Codec { encode, decode }).with_malformed_code("unavailable");
 /// A page has at most this many messages. Unless it has only one, it also has at most about this many bytes.
 const PAGE_MESSAGES: usize = 512;
 const PAGE_BYTES: usize = 256 << 10;
@@ -84,36 +84,32 @@ impl Broker {
     }
 
     async fn browse_at(&self, node: NodeId, request: &Request) -> Option<Page> {
-        let payload = serde_json::to_vec(request).ok()?;
-        let call = self.transport.call(CallTarget::Node(node), BROWSE, payload, QUEUE_TIMEOUT).await;
-        decode(call.ok()?.one().await.ok()?)
+        BROWSE.ask(&self.transport, node, request, QUEUE_TIMEOUT).await.ok()
     }
 
     pub(crate) fn register_browse_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(BROWSE, Callers::Nodes, Arc::downgrade(self), |broker, payload, replies| async move {
-            let page = async { encode(&broker.browse_here(serde_json::from_slice(&payload).ok()?).await.ok()?) };
-            match page.await {
-                Some(page) => drop(replies.send(page).await),
-                None => replies.fail("unavailable", "the queue cannot be read on this node").await,
-            }
+        BROWSE.serve(calls, self, |broker, request| async move {
+            let page = broker.browse_here(request).await;
+            page.map_err(|_| Refusal::new("unavailable", "the queue cannot be read on this node"))
         });
     }
 }
 
 /// A line of JSON with each message's size and bookmark, and then the messages.
-fn encode(page: &Page) -> Option<Vec<u8>> {
+fn encode(page: &Page) -> Result<Bytes, Malformed> {
     let index: Vec<_> = page.iter().map(|(message, bookmark)| (message.len(), bookmark)).collect();
-    let mut encoded = serde_json::to_vec(&index).ok()?;
+    let mut encoded = serde_json::to_vec(&index)?;
     encoded.push(b'\n');
     page.iter().for_each(|(message, _)| encoded.extend_from_slice(message));
-    Some(encoded)
+    Ok(encoded.into())
 }
 
-fn decode(mut encoded: Bytes) -> Option<Page> {
-    let line = encoded.split_to(encoded.iter().position(|byte| *byte == b'\n')? + 1);
-    let index: Vec<(usize, Bookmark)> = serde_json::from_slice(&line).ok()?;
+fn decode(mut encoded: Bytes) -> Result<Page, Malformed> {
+    let line = encoded.split_to(encoded.iter().position(|byte| *byte == b'\n').ok_or("the page has no index")? + 1);
+    let index: Vec<(usize, Bookmark)> = serde_json::from_slice(&line)?;
     index
         .into_iter()
         .map(|(size, bookmark)| (size <= encoded.len()).then(|| (encoded.split_to(size), bookmark)))
-        .collect()
+        .collect::<Option<Page>>()
+        .ok_or_else(|| "the page is truncated".into())
 }

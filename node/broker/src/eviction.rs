@@ -7,19 +7,17 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_env::time::Instant;
 use warren_proto::ids::{NodeId, SessionRef};
 use warren_queue_host::queue_rpc::evictions::Losses;
 use warren_queue_host::queue_rpc::registry::CloseReason;
 use warren_raft::defect::Defect;
-use warren_raft::transport::{CallTarget, Replies};
 
 use crate::node::Broker;
 
-const EVICTED: &str = "queues/evicted";
+const EVICTED: Method<Notice, ()> = Method::new("queues/evicted", Codec::JSON, Codec::NULL);
 /// Timeout of the `EVICTED` call, of the metadata fence before an eviction, and of the deletions after it. All are
 /// retried.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -153,20 +151,14 @@ impl Broker {
             return Some(());
         }
 
-        let payload = serde_json::to_vec(&notice).ok()?;
-        let replies = self.transport.call(CallTarget::Node(node), EVICTED, payload, TIMEOUT).await.ok()?;
-        replies.one().await.ok().map(drop)
+        EVICTED.ask(&self.transport, node, &notice, TIMEOUT).await.ok()
     }
 
     pub(crate) fn register_eviction_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(EVICTED, Callers::Nodes, Arc::downgrade(self), Self::close_evicted_clients);
+        EVICTED.serve(calls, self, Self::close_evicted_clients);
     }
 
-    async fn close_evicted_clients(self: Arc<Self>, payload: Bytes, replies: Replies) {
-        let Ok(notice) = serde_json::from_slice::<Notice>(&payload) else {
-            return replies.fail("invalid", "malformed notice").await;
-        };
-
+    async fn close_evicted_clients(self: Arc<Self>, notice: Notice) -> Result<(), Refusal> {
         let reason = || CloseReason::Operator(CLOSE_TEXT.to_owned());
         let mut clients = 0;
         for (incarnation, id) in notice.sessions {
@@ -181,6 +173,6 @@ impl Broker {
         if clients > 0 {
             tracing::warn!(clients, "this node was declared gone; closing clients that lost queues or deliveries");
         }
-        reply_json(&(), &replies).await;
+        Ok(())
     }
 }

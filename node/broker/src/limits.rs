@@ -8,26 +8,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 use warren_cluster::metadata::Metadata;
-use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_cluster::peer_calls::{Method, PeerCalls};
 use warren_proto::ids::NodeId;
 use warren_queue_host::error::{BrokerError, Restriction};
-use warren_raft::transport::{CallTarget, Transport};
+use warren_raft::transport::Transport;
 
 use crate::connections::{Connections, Counts};
 
 /// The peer call that returns a node's counts for a user and a virtual host.
-pub(crate) const USED: &str = "broker/used";
+pub(crate) const USED: Method<Question, Used> = Method::json("broker/used").open_to_tools();
 /// How long to wait for another node's counts.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What to count.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Question {
+pub(crate) struct Question {
     user: String,
     vhost: String,
     /// A client identifier within the virtual host.
@@ -180,31 +178,10 @@ impl ConnectionLimits {
     }
 
     async fn ask_all(&self, question: Question) -> Used {
-        let mut used = self.used_here(&question);
-        let payload = Bytes::from(serde_json::to_vec(&question).unwrap_or_default());
-
-        let mut asking = JoinSet::new();
-        let others = self.metadata.nodes();
-        let others: Vec<NodeId> = others.iter().map(|node| node.id).filter(|id| *id != self.me).collect();
-        for node in others.into_iter().filter(|node| self.transport.is_up(*node)) {
-            let transport = self.transport.clone();
-            let payload = payload.clone();
-            asking.spawn(async move {
-                let reply = transport
-                    .call(CallTarget::Node(node), USED, payload, REPLY_TIMEOUT)
-                    .await
-                    .ok()?
-                    .one()
-                    .await
-                    .ok()?;
-                serde_json::from_slice::<Used>(&reply).ok()
-            });
-        }
-
-        while let Some(response) = asking.join_next().await {
-            used = used.plus(response.ok().flatten().unwrap_or_default());
-        }
-        used
+        let here = self.used_here(&question);
+        let mut others: Vec<NodeId> = self.metadata.nodes().iter().map(|node| node.id).collect();
+        others.retain(|node| *node != self.me && self.transport.is_up(*node));
+        USED.ask_all(&self.transport, &others, &question, REPLY_TIMEOUT).await.into_iter().fold(here, Used::plus)
     }
 
     fn used_here(&self, of: &Question) -> Used {
@@ -223,12 +200,7 @@ impl ConnectionLimits {
 
     /// Registers [`USED`].
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(USED, Callers::Any, Arc::downgrade(self), |limits, payload, replies| async move {
-            match serde_json::from_slice(&payload) {
-                Ok(question) => reply_json(&limits.used_here(&question), &replies).await,
-                Err(error) => replies.fail("invalid", error.to_string()).await,
-            }
-        });
+        USED.serve(calls, self, |limits, question| async move { Ok(limits.used_here(&question)) });
     }
 }
 

@@ -11,17 +11,16 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_metastore::records::{GlobalParameter, Parameter, Standby};
 use warren_proto::ids::NodeId;
-use warren_raft::transport::CallTarget;
 
 use crate::config::NodeConfig;
 use crate::node::Broker;
 use crate::uri_cipher::UriCipher;
 
 /// Replies with the node's [`Fingerprints`]. Only a node that accepts a previous secret calls it.
-const FINGERPRINTS: &str = "secret/fingerprints";
+const FINGERPRINTS: Method<(), Fingerprints> = Method::new("secret/fingerprints", Codec::EMPTY, Codec::JSON);
 /// Interval between two rounds of calls, and the timeout of each call.
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -97,9 +96,7 @@ pub fn would_lose_uris(broker: &Broker, next: Option<Fingerprints>) -> bool {
 }
 
 pub(crate) fn register_calls(broker: &Arc<Broker>, calls: &PeerCalls) {
-    calls.register(FINGERPRINTS, Callers::Nodes, Arc::downgrade(broker), |broker, _, replies| async move {
-        reply_json(&broker.config().secret_fingerprints(), &replies).await;
-    });
+    FINGERPRINTS.serve(calls, broker, |broker, ()| async move { Ok(broker.config().secret_fingerprints()) });
 }
 
 /// Switches to the current secret once the peers have it, and ends.
@@ -133,8 +130,7 @@ pub(crate) async fn run(broker: Weak<Broker>) {
 }
 
 async fn ask(broker: &Broker, peer: NodeId) -> Option<Fingerprints> {
-    let replies = broker.transport().call(CallTarget::Node(peer), FINGERPRINTS, Bytes::new(), INTERVAL).await.ok()?;
-    serde_json::from_slice(&replies.one().await.ok()?).ok()
+    FINGERPRINTS.ask(broker.transport(), peer, &(), INTERVAL).await.ok()
 }
 
 #[cfg(test)]

@@ -6,13 +6,11 @@ mod codec;
 mod method;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
-use serde::Serialize;
 use warren_raft::transport::{CallHandler, Caller, IncomingCall, Replies};
 
 pub use codec::{Codec, Malformed};
@@ -23,7 +21,7 @@ type Handler = Arc<dyn Fn(Bytes, Replies) -> Result<BoxFuture<'static, Result<()
 
 /// Who may call a method.
 #[derive(Debug, Clone, Copy)]
-pub enum Callers {
+enum Callers {
     /// Other nodes only.
     Nodes,
     /// Nodes and command-line tools.
@@ -61,23 +59,6 @@ impl PeerCalls {
     fn insert(&self, method: &'static str, callers: Callers, handler: Handler) {
         self.methods.write().insert(method, (callers, handler));
     }
-
-    /// Handles `method` for as long as `owner` lives; afterwards it replies `not_ready`.
-    pub fn register<T, F>(
-        &self,
-        method: &'static str,
-        callers: Callers,
-        owner: Weak<T>,
-        handle: impl Fn(Arc<T>, Bytes, Replies) -> F + Send + Sync + 'static,
-    ) where
-        T: Send + Sync + 'static,
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let start = move |payload, replies| {
-            Ok(handle(owner.upgrade().ok_or_else(Refusal::not_ready)?, payload, replies).map(Ok).boxed())
-        };
-        self.insert(method, callers, Arc::new(start));
-    }
 }
 
 impl CallHandler for PeerCalls {
@@ -92,13 +73,5 @@ impl CallHandler for PeerCalls {
                 replies.fail(code, message).await;
             }
         })
-    }
-}
-
-/// Sends `value` as the call's one reply.
-pub async fn reply_json<T: Serialize + Sync>(value: &T, replies: &Replies) {
-    match serde_json::to_vec(value) {
-        Ok(bytes) => drop(replies.send(bytes).await),
-        Err(error) => replies.fail("internal", error.to_string()).await,
     }
 }

@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use warren_cluster::events::{Attributed, UNKNOWN_USER};
 use warren_cluster::membership::formation::{self, NoHello, Peer};
 use warren_cluster::metadata::{Metadata, WriteError};
+use warren_cluster::peer_calls::{Codec, Method};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Node, NodeMaintenance, Queue, Stored};
 use warren_proto::ids::{GroupId, NodeId};
@@ -29,15 +29,15 @@ use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::queue_transport::QueueTransport;
 use warren_raft::driver::{ChangeError, MemberChange, Removal};
 use warren_raft::runtime::Host;
-use warren_raft::transport::{CallTarget, Transport};
+use warren_raft::transport::Transport;
 
 use crate::config::NodeConfig;
 use crate::operations::Topology;
 
 /// The call that succeeds only on a node that votes for its own removal.
-pub(crate) const VOTING: &str = "cluster.voting";
+pub(crate) const VOTING: Method<(), bool> = Method::new("cluster.voting", Codec::EMPTY, Codec::JSON);
 /// The call that tells such a node that it was removed.
-pub(crate) const DISMISS: &str = "cluster.dismiss";
+pub(crate) const DISMISS: Method<(), bool> = Method::new("cluster.dismiss", Codec::EMPTY, Codec::JSON);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Delay between attempts to change the metadata group's members, and between checks for a node's heartbeats.
@@ -157,14 +157,7 @@ impl NodeRemoval {
     /// Whether the node is up only to vote for its removal.
     #[warren_env::boxed]
     pub async fn is_voting(&self, node: NodeId) -> bool {
-        self.transport.is_up(node) && self.call(node, VOTING).await
-    }
-
-    async fn call(&self, node: NodeId, method: &str) -> bool {
-        match self.transport.call(CallTarget::Node(node), method, Bytes::new(), CALL_TIMEOUT).await {
-            Ok(replies) => replies.one().await.is_ok(),
-            Err(_) => false,
-        }
+        self.transport.is_up(node) && VOTING.ask(&self.transport, node, &(), CALL_TIMEOUT).await.is_ok()
     }
 
     /// Deletes the record of a node that votes for its removal, so that no new queue is placed on it.
@@ -179,7 +172,7 @@ impl NodeRemoval {
     /// Tells a removed node to stop voting, and waits until it has. If the call is lost, its lease ends.
     #[warren_env::boxed]
     pub async fn dismiss(&self, node: NodeId) {
-        self.call(node, DISMISS).await;
+        let _ = DISMISS.ask(&self.transport, node, &(), CALL_TIMEOUT).await;
         self.sends_heartbeats(node).await;
     }
 

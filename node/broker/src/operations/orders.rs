@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use warren_cluster::peer_calls::{Callers, PeerCalls};
+use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
@@ -16,12 +15,13 @@ use warren_raft::driver::{ChangeError, GroupStatus, MemberChange, Removal};
 use warren_raft::log_store::{Member, MemberRole, Membership};
 use warren_raft::machine::Role;
 use warren_raft::majority::{Fitness, NoMajority};
-use warren_raft::transport::{CallError, CallTarget};
+use warren_raft::transport::CallError;
 
 use super::members::{InitialRole, MemberError, PAUSE, REPLY_TIMEOUT, Replicas, Safety, TRANSFER_TIME};
 
 /// The peer call that sends an [`Order`] to a queue's leader.
-pub(crate) const ORDER: &str = "queues/order";
+pub(crate) const ORDER: Method<OrderFor, ()> =
+    Method::new("queues/order", Codec::JSON, Codec::EMPTY_OBJECT).open_to_tools().with_malformed_code("again");
 
 /// A request that only a queue's leader can execute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -176,21 +176,12 @@ impl Drop for ChangeLock<'_> {
 impl Replicas {
     /// Registers [`ORDER`].
     pub(crate) fn register_member_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(ORDER, Callers::Any, Arc::downgrade(self), |replicas, payload, replies| async move {
-            match replicas.take_order(&payload).await {
-                Ok(()) => drop(replies.send("{}").await),
-                Err(refused) => {
-                    let (code, message) = refused.into_wire();
-                    replies.fail(code, message).await;
-                }
-            }
+        ORDER.serve(calls, self, |replicas, OrderFor { group, order }| async move {
+            replicas.execute_order(GroupId(group), order).await.map_err(|refused| {
+                let (code, message) = refused.into_wire();
+                Refusal::new(code, message)
+            })
         });
-    }
-
-    /// Executes an order from another node.
-    async fn take_order(&self, payload: &[u8]) -> Result<(), Refused> {
-        let order: OrderFor = serde_json::from_slice(payload).map_err(|_| Refused::Again)?;
-        self.execute_order(GroupId(order.group), order.order).await
     }
 
     async fn execute_order(&self, group: GroupId, order: Order) -> Result<(), Refused> {
@@ -384,12 +375,7 @@ impl Replicas {
     }
 
     async fn send_order(&self, leader: NodeId, group: GroupId, order: Order) -> Result<(), Refused> {
-        let payload = serde_json::to_vec(&OrderFor { group: group.0, order }).map_err(|_| Refused::Again)?;
-        let replies = self.transport.call(CallTarget::Node(leader), ORDER, Bytes::from(payload), REPLY_TIMEOUT).await;
-        let reply = match replies {
-            Ok(replies) => replies.one().await.map(|_| ()),
-            Err(error) => Err(error),
-        };
+        let reply = ORDER.ask(&self.transport, leader, &OrderFor { group: group.0, order }, REPLY_TIMEOUT).await;
         reply.map_err(|error| match error {
             CallError::Failed { code, message } => Refused::from_wire(&code, message),
             _ => Refused::Again,

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use warren_cluster::feature_flags::FeatureFlags;
-use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_queue_host::direct_reply::ReplyAddress;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_queue_host::session::registry::Sessions;
-use warren_raft::transport::{CallTarget, Replies, Transport};
+use warren_raft::transport::Transport;
 
-const IS_ALIVE: &str = "addresses/reply-address";
+const IS_ALIVE: Method<Bytes, bool> = Method::new("addresses/reply-address", Codec::RAW, Codec::JSON);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks the addresses of direct replies.
@@ -48,19 +48,16 @@ impl ReplyAddresses {
         }
     }
 
-    async fn call(&self, method: &str, address: &ReplyAddress) -> Option<bool> {
-        let call =
-            self.transport.call(CallTarget::Node(address.session.node), method, address.encode(), CALL_TIMEOUT).await;
-        serde_json::from_slice(&call.ok()?.one().await.ok()?).ok()
+    async fn call(&self, method: Method<Bytes, bool>, address: &ReplyAddress) -> Option<bool> {
+        method.ask(&self.transport, address.session.node, &address.encode().into(), CALL_TIMEOUT).await.ok()
     }
 
     pub(crate) fn register_reply_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(IS_ALIVE, Callers::Nodes, Arc::downgrade(self), Self::serve);
-        calls.register(legacy::IS_ALIVE, Callers::Nodes, Arc::downgrade(self), Self::serve);
+        IS_ALIVE.serve(calls, self, Self::serve);
+        legacy::IS_ALIVE.serve(calls, self, Self::serve);
     }
 
-    async fn serve(self: Arc<Self>, name: Bytes, replies: Replies) {
-        let alive = ReplyAddress::decode(&name).is_some_and(|address| self.sessions.contains(address.session));
-        reply_json(&alive, &replies).await;
+    async fn serve(self: Arc<Self>, name: Bytes) -> Result<bool, Refusal> {
+        Ok(ReplyAddress::decode(&name).is_some_and(|address| self.sessions.contains(address.session)))
     }
 }

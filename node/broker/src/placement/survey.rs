@@ -4,19 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
-use warren_raft::transport::CallTarget;
 
 use crate::operations::members::Replicas;
 
 /// The peer call that is answered with the pages of a [`Report`]. Needs `warren_0.6.0`.
-const REPORT: &str = "placement/report";
+const REPORT: Method<(), Report> = Method::new("placement/report", Codec::EMPTY, Codec::JSON);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Replicas in one reply, which keeps it below the transport's limit.
 const PAGE: usize = 4_000;
@@ -62,14 +60,15 @@ impl Survey {
 
 impl Replicas {
     pub(crate) fn register_placement_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(REPORT, Callers::Nodes, Arc::downgrade(self), |replicas, _, replies| async move {
+        REPORT.serve_stream(calls, self, |replicas, (), replies| async move {
             let mut page = replicas.local_report().await;
             while let Some(next) = page.replicas.keys().nth(PAGE).copied() {
                 let rest = page.replicas.split_off(&next);
-                reply_json(&page, &replies).await;
+                replies.send(&page).await;
                 page.replicas = rest;
             }
-            reply_json(&page, &replies).await;
+            replies.send(&page).await;
+            Ok(())
         });
     }
 
@@ -90,10 +89,10 @@ impl Replicas {
             return None;
         }
 
-        let mut pages = self.transport.call(CallTarget::Node(node), REPORT, Bytes::new(), REPORT_TIMEOUT).await.ok()?;
-        let mut report: Report = serde_json::from_slice(&pages.next().await?.ok()?).ok()?;
+        let mut pages = REPORT.ask_stream(&self.transport, node, &(), REPORT_TIMEOUT).await.ok()?;
+        let mut report = pages.next().await?.ok()?;
         while let Some(page) = pages.next().await {
-            report.replicas.extend(serde_json::from_slice::<Report>(&page.ok()?).ok()?.replicas);
+            report.replicas.extend(page.ok()?.replicas);
         }
         Some(report)
     }

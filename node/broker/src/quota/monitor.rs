@@ -3,21 +3,19 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
-use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_env::time::Instant;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_raft::transport::CallTarget;
 
 use super::ledger::Shares;
 use super::{Quotas, setting, streams};
 use crate::node::Broker;
 
 /// The peer call that carries a [`Report`]. A quota needs `warren_0.5.0`, so older nodes never get it.
-const REPORT: &str = "broker/quota";
+const REPORT: Method<Report, ()> = Method::new("broker/quota", Codec::JSON, Codec::NULL);
 /// Bounds the calls that wait for a node that does not reply.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between measurements grows with the queues, so that measuring takes a small share of one core.
@@ -28,7 +26,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(5);
 /// for it in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 struct Report {
     node: u64,
     shares: Shares,
@@ -62,7 +60,7 @@ async fn run(broker: Weak<Broker>) {
 
         // Reap finished calls without waiting for the rest, so that a silent node delays no report to the others.
         while calls.try_join_next().is_some() {}
-        send(&broker, &report, &mut calls);
+        send(&broker, report.clone(), &mut calls);
         quotas.ledger.lock().expire(Instant::now(), |node| node == broker.me || broker.transport.is_up(node));
         quotas.apply(report);
 
@@ -114,31 +112,21 @@ async fn measure(broker: &Broker, groups: &[GroupId]) -> Shares {
     shares
 }
 
-fn send(broker: &Broker, report: &Report, calls: &mut JoinSet<()>) {
-    let payload = Bytes::from(serde_json::to_vec(report).unwrap_or_default());
-    let nodes = broker.metadata.nodes();
-    for node in nodes.iter().map(|node| node.id).filter(|id| *id != broker.me && broker.transport.is_up(*id)) {
-        let transport = broker.transport.clone();
-        let payload = payload.clone();
-        calls.spawn(async move {
-            if let Ok(replies) = transport.call(CallTarget::Node(node), REPORT, payload, REPORT_TIMEOUT).await {
-                let _ = replies.one().await;
-            }
-        });
-    }
+fn send(broker: &Broker, report: Report, calls: &mut JoinSet<()>) {
+    let transport = broker.transport.clone();
+    let mut peers: Vec<NodeId> = broker.metadata.nodes().iter().map(|node| node.id).collect();
+    peers.retain(|node| *node != broker.me && transport.is_up(*node));
+    calls.spawn(async move {
+        REPORT.ask_all(&transport, &peers, &report, REPORT_TIMEOUT).await;
+    });
 }
 
 impl Quotas {
     /// Registers the call by which other nodes report.
     pub(crate) fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(REPORT, Callers::Nodes, Arc::downgrade(self), |quotas, payload, replies| async move {
-            match serde_json::from_slice(&payload) {
-                Ok(report) => {
-                    quotas.apply(report);
-                    reply_json(&(), &replies).await;
-                }
-                Err(error) => replies.fail("invalid", error.to_string()).await,
-            }
+        REPORT.serve(calls, self, |quotas, report| async move {
+            quotas.apply(report);
+            Ok(())
         });
     }
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
-use warren_cluster::peer_calls::{Callers, PeerCalls};
+use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_proto::ids::NodeId;
 use warren_raft::repair::{self, Request};
-use warren_raft::transport::{CallTarget, Transport};
+use warren_raft::transport::Transport;
 
 use super::Repairs;
 
-const LOG_REPAIR: &str = "queues/repair";
+const LOG_REPAIR: Method<Bytes, Bytes> = Method::new("queues/repair", Codec::RAW, Codec::RAW);
 
 /// Requests that a node answers at once. Each holds its reply in memory.
 const MAX_ANSWERS: usize = 4;
@@ -25,22 +25,21 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(600);
 impl Repairs {
     pub(crate) fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
         let turns = Arc::new(Semaphore::new(MAX_ANSWERS));
-        calls.register(LOG_REPAIR, Callers::Nodes, Arc::downgrade(self), move |repairs, request, replies| {
+        LOG_REPAIR.serve_stream(calls, self, move |repairs, request, replies| {
             let turns = Arc::clone(&turns);
             async move {
-                let turn = turns.acquire().await;
+                let _turn = turns.acquire().await;
                 let Ok(Some(mut reply)) = repairs.in_store(move |store| Ok(repair::answer(store, &request))).await
                 else {
-                    return replies.fail("unavailable", "no such replica on this node").await;
+                    return Err(Refusal::new("unavailable", "no such replica on this node"));
                 };
                 while !reply.is_empty() {
-                    let piece = replies.send(reply.split_to(reply.len().min(PIECE_BYTES)));
-                    if tokio::time::timeout(PIECE_TIMEOUT, piece).await != Ok(true) {
-                        // Release the permit and the reply first, since sending the error may also block on the caller.
-                        drop((turn, reply));
-                        return replies.fail("timeout", "the caller does not read").await;
+                    let piece = reply.split_to(reply.len().min(PIECE_BYTES));
+                    if tokio::time::timeout(PIECE_TIMEOUT, replies.send(&piece)).await != Ok(true) {
+                        return Err(Refusal::new("timeout", "the caller does not read"));
                     }
                 }
+                Ok(())
             }
         });
     }
@@ -51,7 +50,8 @@ pub(super) async fn ask(transport: &Transport, node: NodeId, request: Request) -
     if !transport.is_up(node) {
         return None;
     }
-    let call = transport.call(CallTarget::Node(node), LOG_REPAIR, request.to_bytes(), CALL_TIMEOUT);
+    let request = Bytes::from(request.to_bytes());
+    let call = LOG_REPAIR.ask_stream(transport, node, &request, CALL_TIMEOUT);
     let mut replies = tokio::time::timeout(PIECE_TIMEOUT, call).await.ok()?.ok()?;
 
     let mut reply = Vec::new();

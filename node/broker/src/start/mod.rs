@@ -274,8 +274,8 @@ impl Boot {
         flags.set_transport(&transport);
 
         let calls = Arc::new(PeerCalls::new(admin));
-        calls.reserve(&[formation::JOIN, removal::MEMBERSHIP_STATUS, orders::ORDER, limits::USED]);
-        calls.reserve(&[visibility::APPLIED.name(), visibility::ANNOUNCE.name()]);
+        calls.reserve(&[formation::JOIN.name(), removal::MEMBERSHIP_STATUS.name(), orders::ORDER.name()]);
+        calls.reserve(&[visibility::APPLIED.name(), visibility::ANNOUNCE.name(), limits::USED.name()]);
         flags.register_calls(&calls);
         let founder = config.discovery.founder(&config.name, &config.peers);
         let hello = HelloService::register(&identity, founder, Arc::clone(&flags), &calls);

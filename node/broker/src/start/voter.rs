@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_cluster::peer_calls::PeerCalls;
 use warren_raft::transport::{CallHandler, Transport};
 
 use super::{Boot, Progress, StartError, membership};
@@ -51,13 +51,13 @@ impl LeavingVoter {
         broker.maintenance.begin_maintenance().await?;
 
         let dismissed = Arc::new(Notify::new());
-        self.calls.register(DISMISS, Callers::Nodes, Arc::downgrade(&dismissed), |dismissed, _, replies| async move {
-            reply_json(&true, &replies).await;
+        DISMISS.serve_stream(&self.calls, &dismissed, |dismissed, (), replies| async move {
+            // Reply first, because the dismissal stops the transport.
+            replies.send(&true).await;
             dismissed.notify_one();
+            Ok(())
         });
-        self.calls.register(VOTING, Callers::Nodes, Arc::downgrade(&dismissed), |_, _, replies| async move {
-            reply_json(&true, &replies).await;
-        });
+        VOTING.serve(&self.calls, &dismissed, |_, ()| async { Ok(true) });
 
         tokio::select! {
             () = dismissed.notified() => Ok(()),

@@ -20,10 +20,10 @@ use warren_raft::transport::{CallError, CallTarget, Transport};
 
 use super::file::Reading;
 use super::{now_ms, skew_ms};
-use crate::peer_calls::{Callers, PeerCalls, reply_json};
+use crate::peer_calls::{Method, PeerCalls};
 
 /// The peer call by which two nodes tell each other their [`Time`].
-const TIME: &str = "cluster.time";
+const TIME: Method<Time, Time> = Method::json("cluster.time");
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Rounds of calls that a boot waits for a reply.
 const BOOT_ATTEMPTS: usize = 3;
@@ -129,12 +129,7 @@ impl ClusterClock {
             saved: Mutex::new(None),
         });
 
-        calls.register(TIME, Callers::Nodes, Arc::downgrade(&clock), |clock, payload, replies| async move {
-            match serde_json::from_slice(&payload) {
-                Ok(theirs) => reply_json(&clock.reply(theirs), &replies).await,
-                Err(error) => replies.fail("invalid", error.to_string()).await,
-            }
-        });
+        TIME.serve(calls, &clock, |clock, theirs| async move { Ok(clock.reply(theirs)) });
         clock
     }
 
@@ -231,10 +226,8 @@ impl ClusterClock {
     async fn ask(&self, peer: CallTarget) -> Result<Option<(Time, Offsets)>, CallError> {
         let own = self.time();
         let sent = local_ms();
-        let payload = bytes::Bytes::from(serde_json::to_vec(&own).unwrap_or_default());
-        let reply = self.transport.call(peer, TIME, payload, CALL_TIMEOUT).await?.one().await?;
-        let time = serde_json::from_slice::<Time>(&reply).ok().filter(|time| time.cluster == own.cluster);
-        Ok(time.map(|time| (time, time.offsets(sent, local_ms()))))
+        let time = TIME.ask(&self.transport, peer, &own, CALL_TIMEOUT).await?;
+        Ok((time.cluster == own.cluster).then(|| (time, time.offsets(sent, local_ms()))))
     }
 
     fn running_peers(&self) -> Vec<CallTarget> {

@@ -8,18 +8,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use warren_metastore::records::Queue;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_raft::transport::{CallTarget, Transport};
+use warren_raft::transport::Transport;
 
 use super::INTERNAL_USER;
 use crate::metadata::Metadata;
-use crate::peer_calls::{Callers, PeerCalls, reply_json};
+use crate::peer_calls::{Method, PeerCalls};
 
-const DELETERS: &str = "queues/deleters";
+const DELETERS: Method<BTreeSet<u64>, Vec<(u64, String)>> = Method::json("queues/deleters");
 /// The most deletions that a node remembers as their proposer, and the most that wait for their user to be identified.
 /// It is enough for a large virtual host.
 const MAX_DELETIONS: usize = 1 << 15;
@@ -95,10 +94,7 @@ impl Deletions {
 
     /// Tells other nodes who deleted their queues.
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(DELETERS, Callers::Nodes, Arc::downgrade(self), |deletions, payload, replies| async move {
-            let users = deletions.users_of(&serde_json::from_slice(&payload).unwrap_or_default());
-            reply_json(&users, &replies).await;
-        });
+        DELETERS.serve(calls, self, |deletions, groups| async move { Ok(deletions.users_of(&groups)) });
     }
 
     fn users_of(&self, groups: &BTreeSet<u64>) -> Vec<(u64, String)> {
@@ -121,13 +117,12 @@ impl Deletions {
                 }
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
 
-                let groups = Bytes::from(serde_json::to_vec(&Vec::from_iter(open.keys())).unwrap_or_default());
+                let groups = open.keys().copied().collect();
                 let peers: Vec<NodeId> = metadata.nodes().iter().map(|node| node.id).filter(|id| *id != me).collect();
-                let replies =
-                    futures_util::future::join_all(peers.into_iter().map(|node| ask(&transport, node, groups.clone())))
-                        .await;
+                // A node of Warren 0.2 refuses the call.
+                let replies = DELETERS.ask_all(&transport, &peers, &groups, REPLY_TIMEOUT).await;
 
-                for (group, user) in replies.into_iter().flatten().flatten() {
+                for (group, user) in replies.into_iter().flatten() {
                     if let Some(deletion) = &mut open.remove(&group) {
                         deletion.user = Some(user);
                     }
@@ -135,10 +130,4 @@ impl Deletions {
             }
         }
     }
-}
-
-/// Asks `node` which users deleted the queues of `groups`. `None` if the call fails, as it does with Warren 0.2.
-async fn ask(transport: &Transport, node: NodeId, groups: Bytes) -> Option<Vec<(u64, String)>> {
-    let reply = transport.call(CallTarget::Node(node), DELETERS, groups, REPLY_TIMEOUT).await.ok()?.one().await.ok()?;
-    serde_json::from_slice(&reply).ok()
 }

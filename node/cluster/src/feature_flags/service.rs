@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use warren_env::random;
 use warren_metastore::records;
 use warren_proto::ids::NodeId;
-use warren_raft::transport::{CallError, CallReplies, CallTarget, Transport};
+use warren_raft::transport::{CallError, CallTarget, Transport};
 
 use super::controller::{Controller, EnableError, Nodes};
 use super::deprecated::{self, Permits, WarningLimiter};
@@ -25,6 +25,7 @@ use super::member::{Description, Host, Member};
 use super::registry::{FlagId, Registry};
 use super::{catalogue, definitions};
 use crate::metadata::Metadata;
+use crate::peer_calls::ReplyStream;
 use peers::Cluster;
 pub(crate) use peers::lock_for_join;
 
@@ -87,7 +88,7 @@ pub struct FeatureFlags {
     /// Flags of a new cluster that wait for their callbacks.
     wanted: Mutex<BTreeSet<String>>,
     /// The open call that keeps the cluster's flags locked while this node joins.
-    joining: Mutex<Option<CallReplies>>,
+    joining: Mutex<Option<ReplyStream<BTreeSet<String>>>>,
     /// The reason that a peer gave for refusing this node as incompatible.
     refused: Mutex<Option<String>>,
     compare: Notify,

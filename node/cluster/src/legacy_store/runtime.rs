@@ -7,16 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::runtime::Handle;
 use warren_env::time::Instant;
 use warren_metastore::legacy::{Committed, Replica, Row};
 use warren_metastore::migration::Command;
 use warren_proto::ids::NodeId;
-use warren_raft::transport::{CallError, CallTarget, Transport};
+use warren_raft::transport::{CallError, Transport};
 
 use super::Environment;
 use super::disk::Disk;
@@ -27,9 +25,10 @@ use crate::feature_flags::catalogue::WARREN_0_6;
 use crate::feature_flags::states::States;
 use crate::metadata::Metadata;
 use crate::metadata::gate::MetaResult;
+use crate::peer_calls::Method;
 
 /// The peer call that carries a [`Request`].
-pub(super) const METHOD: &str = "metadata.legacy";
+pub(super) const METHOD: Method<Request, Response> = Method::protobuf("metadata.legacy");
 
 /// A silent peer still counts as running for this long. The failure detector is tuned for elections, where a false
 /// suspicion is harmless; here it would make the tables diverge.
@@ -64,12 +63,11 @@ impl NodeEnvironment {
         self.down_since.lock().entry(node).or_insert_with(Instant::now).elapsed() < DOWN_GRACE
     }
 
-    async fn call_with_retries(&self, node: NodeId, payload: Bytes) -> Option<Response> {
+    async fn call_with_retries(&self, node: NodeId, request: &Request) -> Option<Response> {
         loop {
-            let call = self.transport.call(CallTarget::Node(node), METHOD, payload.clone(), CALL_TIMEOUT);
-            match async { call.await?.one().await }.await {
-                Ok(reply) => return Response::decode(reply).ok(),
-                Err(CallError::Failed { code, .. }) if code != "busy" => return None,
+            match METHOD.ask(&self.transport, node, request, CALL_TIMEOUT).await {
+                Ok(response) => return Some(response),
+                Err(error @ CallError::Failed { .. }) if !error.is_busy() => return None,
                 Err(_) if !self.transport.is_up(node) => return None,
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
@@ -96,7 +94,7 @@ impl Environment for NodeEnvironment {
                 }
             };
             tokio::select! {
-                response = self.call_with_retries(node, request.encode_to_vec().into()) => response,
+                response = self.call_with_retries(node, &request) => response,
                 () = down => None,
             }
         })

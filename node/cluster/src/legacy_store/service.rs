@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::runtime::Handle;
 use warren_env::random;
 use warren_proto::ids::NodeId;
@@ -15,7 +14,6 @@ use warren_raft::transport::Transport;
 
 use super::disk::Disk;
 use super::lock::WriteLock;
-use super::messages::Request;
 use super::runtime::{METHOD, NodeEnvironment};
 use super::{LegacyStore, MigrationStatus, PartitionHandling, State};
 use crate::alarms::Alarms;
@@ -23,7 +21,7 @@ use crate::feature_flags::catalogue::KHEPRI_DB;
 use crate::feature_flags::member::Member;
 use crate::feature_flags::registry::{Callback, Run, Running};
 use crate::metadata::Metadata;
-use crate::peer_calls::{Callers, PeerCalls};
+use crate::peer_calls::{PeerCalls, Refusal};
 use crate::tasks::Tasks;
 
 /// What the store needs from its node.
@@ -62,18 +60,9 @@ impl LegacyService {
         tasks: &Tasks,
     ) -> Result<Arc<Self>, StoreError> {
         let service = Arc::new(LegacyService::open(context, flags).await?);
-        calls.register(METHOD, Callers::Nodes, Arc::downgrade(&service), |service, payload, replies| async move {
-            let Ok(request) = Request::decode(payload) else {
-                return replies.fail("invalid", "undecodable request").await;
-            };
+        METHOD.serve(calls, &service, |service, request| async move {
             service.env.heard_from(NodeId::of_name(&request.from));
-            tokio::select! {
-                response = service.store.handle(request) => match response {
-                    Some(response) => drop(replies.send(response.encode_to_vec()).await),
-                    None => replies.fail("refused", "refused by the legacy store").await,
-                },
-                () = replies.closed() => {}
-            }
+            service.store.handle(request).await.ok_or_else(|| Refusal::new("refused", "refused by the legacy store"))
         });
 
         flags.set_coordinator_callback(KHEPRI_DB, service.clone());

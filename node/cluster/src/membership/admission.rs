@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use warren_proto::ids::{GroupId, Incarnation, MemberUid, NodeId};
 use warren_raft::driver::{GroupStatus, MemberChange};
 use warren_raft::log_store::Member;
-use warren_raft::transport::{CallError, CallTarget, Replies};
+use warren_raft::transport::CallError;
 
 use super::formation::{AdmissionError, JOIN, JoinRequest, REMOVED};
 use super::{LocalMember, voters};
+use crate::peer_calls::Refusal;
 
 /// Timeout of the consistent read that tells whether a returning node was removed.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -17,16 +17,11 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl LocalMember {
-    pub(super) async fn handle_join(&self, payload: &[u8], replies: &Replies) {
-        let request: JoinRequest = match serde_json::from_slice(payload) {
-            Ok(request) => request,
-            Err(error) => return replies.fail("invalid", error.to_string()).await,
-        };
-        match self.admit(&request).await {
-            Ok(()) => drop(replies.send("{}").await),
-            Err(AdmissionError::Removed) => replies.fail(REMOVED, AdmissionError::Removed.to_string()).await,
-            Err(AdmissionError::Retry(reason)) => replies.fail("not_admitted", reason).await,
-        }
+    pub(super) async fn handle_join(&self, request: &JoinRequest) -> Result<(), Refusal> {
+        self.admit(request).await.map_err(|error| match error {
+            AdmissionError::Removed => Refusal::new(REMOVED, error),
+            AdmissionError::Retry(reason) => Refusal::new("not_admitted", reason),
+        })
     }
 
     /// Makes a node a member of the metadata group, in place of whatever member it had before.
@@ -37,12 +32,7 @@ impl LocalMember {
         // Only the leader can change the membership.
         if self.metadata.leader() != Some(self.me) {
             let leader = self.metadata.leader().ok_or_else(|| retry("the metadata group has no leader"))?;
-            let payload = serde_json::to_vec(request).map_err(|e| retry(&e.to_string()))?;
-            let asked = async {
-                let target = CallTarget::Node(leader);
-                self.transport.call(target, JOIN, Bytes::from(payload), FORWARD_TIMEOUT).await?.one().await
-            };
-            return asked.await.map(|_| ()).map_err(|error| match error {
+            return JOIN.ask(&self.transport, leader, request, FORWARD_TIMEOUT).await.map_err(|error| match error {
                 CallError::Failed { code, .. } if code == REMOVED => AdmissionError::Removed,
                 error => retry(&error.to_string()),
             });

@@ -89,12 +89,11 @@ impl Callers {
         let Some(cluster) = hello.cluster else { return false };
         let question =
             MembershipQuery { cluster: cluster.id, member: warren_env::random::id(), from: self.own.clone() };
-        let payload = Bytes::from(serde_json::to_vec(&question).unwrap_or_default());
-        match removal::ask(caller, payload, transport).await {
-            Ok(Some(status)) => status.nodes.iter().any(|node| node.name == self.own.name),
+        match removal::ask(caller, &question, transport).await {
+ Ok(status) => status.nodes.iter().any(|node| node.name == self.own.name),
             // Without a majority the caller cannot be sure. Its last known list of nodes is used, so that this node
             // does not form a second cluster.
-            Ok(None) | Err(_) => hello.nodes.contains(&self.own.name),
+            Err(_) => hello.nodes.contains(&self.own.name),
         }
     }
 }

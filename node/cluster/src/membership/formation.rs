@@ -16,7 +16,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
@@ -25,11 +24,12 @@ use super::identity_file::{Cluster, InitialMember, NodeIdentity, not_zero};
 use crate::feature_flags::first_start::Forced;
 use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION};
 use crate::feature_flags::{FeatureFlags, FlagsError};
+use crate::peer_calls::{Codec, Method, UNREADABLE};
 
 /// Method of the transport's calls that [`Hello`] replies to.
-pub const HELLO: &str = "cluster.hello";
+pub const HELLO: Method<(), Hello> = Method::new("cluster.hello", Codec::EMPTY, Codec::JSON).open_to_tools();
 /// Method by which a node asks to become a member.
-pub const JOIN: &str = "cluster.join";
+pub const JOIN: Method<JoinRequest, ()> = Method::new("cluster.join", Codec::JSON, Codec::EMPTY_OBJECT).open_to_tools();
 /// The code with which [`JOIN`] is refused to a node that the cluster has removed.
 pub const REMOVED: &str = "removed";
 
@@ -317,26 +317,20 @@ fn warn_of_unexpected(peer: &Peer, hello: &Hello) {
 #[warren_env::boxed]
 pub async fn identify(peer: &Peer, transport: &Transport) -> Result<Hello, NoHello> {
     let target = CallTarget::Address(peer.address.clone());
-    let reply = async {
-        let replies = transport.call(target, HELLO, Bytes::new(), HELLO_TIMEOUT).await?;
-        replies.one().await
-    };
-    let bytes = match reply.await {
-        Ok(bytes) => bytes,
-        Err(CallError::Failed { code, message }) if code.starts_with(INCOMPATIBLE) => {
+    HELLO.ask(transport, target, &(), HELLO_TIMEOUT).await.map_err(|error| match error {
+        CallError::Failed { code, message } if code.starts_with(INCOMPATIBLE) => {
             tracing::debug!(peer = peer.name, message, "incompatible peer");
-            return Err(NoHello::Incompatible(message));
+            NoHello::Incompatible(message)
         }
-        Err(CallError::AuthenticationFailed(reason)) => return Err(NoHello::AuthenticationFailed(reason)),
-        Err(error) => {
+        CallError::Failed { code, message } if code == UNREADABLE => {
+            tracing::warn!(peer = peer.name, error = %message, "failed to decode peer reply");
+            NoHello::Unknown
+        }
+        CallError::AuthenticationFailed(reason) => NoHello::AuthenticationFailed(reason),
+        error => {
             tracing::debug!(peer = peer.name, %error, "peer unreachable");
-            return Err(NoHello::Unknown);
+            NoHello::Unknown
         }
-    };
-
-    serde_json::from_slice(&bytes).map_err(|error| {
-        tracing::warn!(peer = peer.name, %error, "failed to decode peer reply");
-        NoHello::Unknown
     })
 }
 
@@ -378,17 +372,12 @@ pub(super) async fn join(
     let name = me.name.clone();
     let address = me.address.clone();
     let request = JoinRequest { name, incarnation: identity.incarnation, uid, address, returns };
-    let payload = serde_json::to_vec(&request).map_err(|e| AdmissionError::Retry(e.to_string()))?;
 
     let mut reason = "no member of the cluster is reachable".to_owned();
     for peer in others {
         let target = CallTarget::Address(peer.address.clone());
-        let reply = async {
-            let replies = transport.call(target, JOIN, Bytes::from(payload.clone()), JOIN_TIMEOUT).await?;
-            replies.one().await
-        };
-        match reply.await {
-            Ok(_) => return Ok(()),
+        match JOIN.ask(transport, target, &request, JOIN_TIMEOUT).await {
+            Ok(()) => return Ok(()),
             Err(CallError::Failed { code, .. }) if code == REMOVED => return Err(AdmissionError::Removed),
             Err(error) => reason = format!("{}: {error}", peer.name),
         }

@@ -9,7 +9,7 @@ use super::formation::{HELLO, Hello};
 use super::identity_file::{Cluster, NodeIdentity};
 use crate::feature_flags::FeatureFlags;
 use crate::metadata::Metadata;
-use crate::peer_calls::{Callers, PeerCalls, reply_json};
+use crate::peer_calls::PeerCalls;
 
 /// What this node advertises about itself.
 pub struct HelloService {
@@ -37,9 +37,7 @@ impl HelloService {
             founder,
         };
         let service = Arc::new(HelloService { hello: Mutex::new(hello), flags, metadata: OnceLock::new() });
-        calls.register(HELLO, Callers::Any, Arc::downgrade(&service), |service, _, replies| async move {
-            reply_json(&service.current(), &replies).await;
-        });
+        HELLO.serve(calls, &service, |service, ()| async move { Ok(service.current()) });
         service
     }
 

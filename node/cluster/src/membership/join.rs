@@ -10,7 +10,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use warren_metastore::machine::Machine;
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
@@ -20,6 +19,7 @@ use super::removal::{self, MembershipQuery};
 use super::reset_or_join::PendingResetOrJoin;
 use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION};
 use crate::feature_flags::{Inventory, lock_for_join};
+use crate::peer_calls::UNREADABLE;
 
 /// Pause before the cluster is asked again to take the node in.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -105,11 +105,12 @@ pub async fn join(
     let known = identity.cluster.as_ref().filter(|own| own.id == cluster.id).map(|own| own.uid);
     let uid = warren_env::random::id();
     let question = MembershipQuery { cluster: cluster.id, member: known.unwrap_or(uid), from: me.clone() };
-    let payload = serde_json::to_vec(&question).map_err(|error| no_majority(error.to_string()))?;
     // The member replies only after a consistent read, so a reply also proves that its cluster has a majority.
-    let status = match removal::ask(member, Bytes::from(payload), transport).await {
-        Ok(Some(status)) => status,
-        Ok(None) => return Err(JoinError::Incompatible(format!("failed to decode the reply from {}", member.name))),
+    let status = match removal::ask(member, &question, transport).await {
+        Ok(status) => status,
+        Err(CallError::Failed { code, .. }) if code == UNREADABLE => {
+            return Err(JoinError::Incompatible(format!("failed to decode the reply from {}", member.name)));
+        }
         Err(_) if known.is_some() && !has_forgotten(member, me, transport).await => return Ok(Joined::Already),
         Err(CallError::Failed { message, .. }) => return Err(no_majority(message)),
         Err(error) => return Err(no_majority(error.to_string())),

@@ -10,7 +10,7 @@ use super::hello::HelloService;
 use super::identity_file::Cluster;
 use super::removal::MEMBERSHIP_STATUS;
 use crate::metadata::Metadata;
-use crate::peer_calls::{Callers, PeerCalls, reply_json};
+use crate::peer_calls::{PeerCalls, Refusal};
 
 /// Admits joining nodes, lists peers and detects this node's own removal.
 pub struct LocalMember {
@@ -36,14 +36,9 @@ impl LocalMember {
     /// Advertises the cluster, and registers [`JOIN`] and [`MEMBERSHIP_STATUS`].
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
         self.hello.joined(self.cluster.clone(), self.metadata.clone());
-        calls.register(JOIN, Callers::Any, Arc::downgrade(self), |member, payload, replies| async move {
-            member.handle_join(&payload, &replies).await;
-        });
-        calls.register(MEMBERSHIP_STATUS, Callers::Any, Arc::downgrade(self), |member, payload, replies| async move {
-            match member.membership_status(&payload).await {
-                Ok(status) => reply_json(&status, &replies).await,
-                Err(reason) => replies.fail("unknown", reason.to_string()).await,
-            }
+        JOIN.serve(calls, self, |member, request| async move { member.handle_join(&request).await });
+        MEMBERSHIP_STATUS.serve(calls, self, |member, question| async move {
+            member.membership_status(question).await.map_err(|reason| Refusal::new("unknown", reason))
         });
     }
 

@@ -10,18 +10,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
 use super::LocalMember;
 use super::formation::Peer;
 use crate::abandon::{EXIT_NEEDS_OPERATOR, abandon};
+use crate::peer_calls::Method;
 
 /// Method of the transport's calls that [`MembershipStatus`] replies to.
-pub const MEMBERSHIP_STATUS: &str = "cluster.standing";
+pub const MEMBERSHIP_STATUS: Method<MembershipQuery, MembershipStatus> =
+    Method::json("cluster.standing").open_to_tools().with_malformed_code("unknown");
 
 /// The interval between checks for a leader. The peers are asked after two checks in a row without one.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -55,19 +57,15 @@ pub const ADVICE: &str = "this node was removed from the cluster and cannot run 
 
 pub(super) async fn ask(
     peer: &Peer,
-    payload: Bytes,
+    question: &MembershipQuery,
     transport: &Transport,
-) -> Result<Option<MembershipStatus>, CallError> {
-    let target = CallTarget::Address(peer.address.clone());
-    let reply = transport.call(target, MEMBERSHIP_STATUS, payload, CALL_TIMEOUT).await?.one().await?;
-    Ok(serde_json::from_slice(&reply).ok())
+) -> Result<MembershipStatus, CallError> {
+    MEMBERSHIP_STATUS.ask(transport, CallTarget::Address(peer.address.clone()), question, CALL_TIMEOUT).await
 }
 
 /// Why this node cannot say whether another is a member.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unsure {
-    #[error(transparent)]
-    Unreadable(#[from] serde_json::Error),
     #[error("this node belongs to another cluster")]
     OtherCluster,
     #[error(transparent)]
@@ -84,20 +82,13 @@ impl LocalMember {
         let Some(status) = status else { return false };
         let from = self.own.clone();
         let question = MembershipQuery { cluster: self.cluster.id, member: status.me.0, from };
-        let Ok(payload) = serde_json::to_vec(&question) else { return false };
-        let payload = Bytes::from(payload);
-
-        let mut asking = JoinSet::new();
-        for peer in self.peers_to_ask() {
-            let transport = self.transport.clone();
-            let payload = payload.clone();
-            asking.spawn(async move { ask(&peer, payload, &transport).await });
-        }
+        let peers = self.peers_to_ask();
+        let mut asking: FuturesUnordered<_> = peers.iter().map(|peer| ask(peer, &question, &self.transport)).collect();
 
         let mut removed = false;
         let mut belongs = false;
-        while let Some(reply) = asking.join_next().await {
-            let Ok(Ok(Some(status))) = reply else { continue };
+        while let Some(reply) = asking.next().await {
+            let Ok(status) = reply else { continue };
             removed |= !status.belongs;
             if status.belongs {
                 belongs = true;
@@ -119,8 +110,7 @@ impl LocalMember {
     }
 
     /// Replies to another node's question; an error where this node cannot be sure.
-    pub(crate) async fn membership_status(&self, payload: &[u8]) -> Result<MembershipStatus, Unsure> {
-        let question: MembershipQuery = serde_json::from_slice(payload)?;
+    pub(crate) async fn membership_status(&self, question: MembershipQuery) -> Result<MembershipStatus, Unsure> {
         if question.cluster != self.cluster.id {
             return Err(Unsure::OtherCluster);
         }

@@ -7,21 +7,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use prost::Message as _;
 use tokio::task::JoinHandle;
 use warren_cluster::feature_flags::FeatureFlags;
-use warren_cluster::peer_calls::{Callers, PeerCalls};
+use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_raft::transport::{CallTarget, Transport};
+use warren_raft::transport::Transport;
 
 use super::group::GroupRequest;
 use super::hosts::QueueHosts;
 use crate::key_budget::Eviction;
 
 /// The peer call that asks a leader to evict keys. It needs `warren_0.4.0`.
-const EVICT: &str = "deduplication/evict";
+const EVICT: Method<Request, ()> = Method::new("deduplication/evict", Codec::PROTOBUF, Codec::EMPTY);
 /// Time for an eviction to be committed. A request that is repeated too early does no harm.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The delay before repeating a request that had no effect, as happens for a queue without a leader.
@@ -75,9 +73,7 @@ pub async fn run(hosts: Arc<QueueHosts>, transport: Transport, flags: Arc<Featur
 /// Asks `leader` to evict keys. Failures are ignored, because [`run`] asks again while the budget is exceeded.
 async fn ask(transport: Transport, leader: NodeId, requests: Vec<Request>) {
     for request in requests {
-        let payload = Bytes::from(request.encode_to_vec());
-        let Ok(replies) = transport.call(CallTarget::Node(leader), EVICT, payload, RETRY).await else { return };
-        if replies.one().await.is_err() {
+        if EVICT.ask(&transport, leader, &request, RETRY).await.is_err() {
             return;
         }
     }
@@ -85,11 +81,9 @@ async fn ask(transport: Transport, leader: NodeId, requests: Vec<Request>) {
 
 /// Serves the requests of followers.
 pub fn register_calls(hosts: &Arc<QueueHosts>, calls: &PeerCalls) {
-    calls.register(EVICT, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| async move {
-        match Request::decode(request).map(|request| hosts.evict_keys(&request)) {
-            Ok(()) => _ = replies.send(Bytes::new()).await,
-            Err(error) => replies.fail("invalid", error.to_string()).await,
-        }
+    EVICT.serve(calls, hosts, |hosts, request| async move {
+        hosts.evict_keys(&request);
+        Ok(())
     });
 }
 

@@ -7,14 +7,12 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
-use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{NodeId, SessionRef};
-use warren_raft::transport::CallTarget;
 
 use super::protocol::{QueueReply, QueueRequest};
 use super::restarts::RESTARTING;
@@ -26,7 +24,7 @@ const CRASH_WAIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 /// The peer call with which a node announces a clean shutdown. An older node refuses the call, which is harmless
 /// because it never waits for a crashed node.
-const STOPPING: &str = "queues/stopping";
+const STOPPING: Method<u64, ()> = Method::new("queues/stopping", Codec::JSON, Codec::NULL);
 /// How long a stopping node waits for each peer's reply. A peer that misses the call treats the stop as a crash, so its
 /// clients merely wait longer for their error.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,18 +41,14 @@ pub(super) fn home_is_down(target: &QueueTarget) -> BrokerError {
 impl QueueRouter {
     /// Registers the call by which peers announce their stop.
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(STOPPING, Callers::Nodes, Arc::downgrade(self), |router, payload, replies| async move {
-            if let Ok(node) = serde_json::from_slice(&payload) {
-                router.stopped.0.lock().insert(NodeId(node));
-                router.queue_transport.transport.peer_stops(NodeId(node));
-            }
-            reply_json(&(), &replies).await;
+        STOPPING.serve(calls, self, |router, node| async move {
+            router.stopped.0.lock().insert(NodeId(node));
+            router.queue_transport.transport.peer_stops(NodeId(node));
+            Ok(())
         });
-        calls.register(RESTARTING, Callers::Nodes, Arc::downgrade(self), |router, payload, replies| async move {
-            if let Ok(node) = serde_json::from_slice(&payload) {
-                router.prepare_for_restart(NodeId(node)).await;
-            }
-            reply_json(&(), &replies).await;
+        RESTARTING.serve(calls, self, |router, node| async move {
+            router.prepare_for_restart(NodeId(node)).await;
+            Ok(())
         });
     }
 
@@ -65,16 +59,10 @@ impl QueueRouter {
     }
 
     /// Calls `method` with this node's id on all reachable peers, and waits up to `timeout` for their replies.
-    pub(super) async fn tell_peers(&self, method: &'static str, timeout: Duration) {
-        let transport = &self.queue_transport.transport;
-        let nodes = self.metadata.nodes().into_iter().map(|node| node.id);
-        let tell = |node| async move {
-            let call = transport.call(CallTarget::Node(node), method, self.me.0.to_string(), timeout);
-            if let Ok(mut replies) = call.await {
-                replies.next().await;
-            }
-        };
-        join_all(nodes.filter(|node| *node != self.me && self.queue_transport.is_up(*node)).map(tell)).await;
+    pub(super) async fn tell_peers(&self, method: Method<u64, ()>, timeout: Duration) {
+        let mut peers: Vec<NodeId> = self.metadata.nodes().iter().map(|node| node.id).collect();
+        peers.retain(|node| *node != self.me && self.queue_transport.is_up(*node));
+        method.ask_all(&self.queue_transport.transport, &peers, &self.me.0, timeout).await;
     }
 
     /// A peer became reachable.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use warren_cluster::peer_calls::{Codec, Method};
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::NodeId;
@@ -22,7 +23,7 @@ use warren_proto::ids::NodeId;
 use super::router::QueueRouter;
 
 /// The call by which a node announces its restart. It needs `warren_0.7.0`.
-pub(super) const RESTARTING: &str = "queues/restarting";
+pub(super) const RESTARTING: Method<u64, ()> = Method::new("queues/restarting", Codec::JSON, Codec::NULL);
 /// How long the handshake may delay a restart. Publishes that never get their reply are refused, as after a crash.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

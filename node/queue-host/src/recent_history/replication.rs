@@ -9,21 +9,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use warren_cluster::peer_calls::{Callers, PeerCalls};
+use warren_cluster::peer_calls::{Codec, Method, PeerCalls, ReplySender};
 use warren_proto::ids::NodeId;
-use warren_raft::transport::{CallError, CallTarget, PeerEvent, Replies};
+use warren_raft::transport::{CallError, PeerEvent};
 
 use super::RecentHistory;
 use super::store::{Entry, EntryId, Key};
 
-const PUSH: &str = "recent-history/push";
-const FETCH: &str = "recent-history/fetch";
+const PUSH: Method<Batch, ()> = Method::new("recent-history/push", BATCH, Codec::EMPTY);
+const FETCH: Method<Fetch, Batch> = Method::new("recent-history/fetch", Codec::PROTOBUF, BATCH);
+/// Decoding from a slice copies each message, so that none keeps the whole batch in memory.
+const BATCH: Codec<Batch> = Codec { decode: |payload| Ok(Batch::decode(&payload[..])?), ..Codec::PROTOBUF };
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a push. Messages that enter and leave a busy exchange's history during the pause are never sent.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
@@ -79,17 +80,13 @@ impl State {
 impl RecentHistory {
     /// Serves the other nodes.
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(PUSH, Callers::Nodes, Arc::downgrade(self), |history, batch, replies| async move {
-            match history.merge(&batch) {
-                Ok(()) => _ = replies.send(Bytes::new()).await,
-                Err(error) => replies.fail("invalid", error.to_string()).await,
-            }
+        PUSH.serve(calls, self, |history, batch| async move {
+            history.merge(batch);
+            Ok(())
         });
-        calls.register(FETCH, Callers::Nodes, Arc::downgrade(self), |history, request, replies| async move {
-            match Fetch::decode(request) {
-                Ok(request) => history.serve(&request, &replies).await,
-                Err(error) => replies.fail("invalid", error.to_string()).await,
-            }
+        FETCH.serve_stream(calls, self, |history, request, replies| async move {
+            history.serve(&request, &replies).await;
+            Ok(())
         });
     }
 
@@ -163,7 +160,7 @@ impl RecentHistory {
             while next.time_us < until
                 && let Some(batch) = self.next_batch(&key, &mut next, wanted)
             {
-                self.transport.call(CallTarget::Node(peer), PUSH, batch, CALL_TIMEOUT).await?.one().await?;
+                PUSH.ask(&self.transport, peer, &batch, CALL_TIMEOUT).await?;
             }
         }
         Ok(until)
@@ -191,9 +188,9 @@ impl RecentHistory {
 
     async fn fetch_from_all(&self, key: &Key) {
         let known = self.store.lock().entries(key).map(|entry| entry.id).collect();
-        let request = &Bytes::from(Fetch { key: key.clone(), known }.encode_to_vec());
+        let request = &Fetch { key: key.clone(), known };
         let ask = |peer| async move {
-            if let Err(error) = self.fetch_from(peer, request.clone()).await {
+            if let Err(error) = self.fetch_from(peer, request).await {
                 let peer = self.transport.name_of(peer);
                 tracing::warn!(%peer, vhost = key.vhost, exchange = key.name, %error, "failed to fetch recent history");
             }
@@ -201,41 +198,38 @@ impl RecentHistory {
         join_all(self.running_peers().into_iter().map(ask)).await;
     }
 
-    async fn fetch_from(&self, peer: NodeId, request: Bytes) -> Result<(), CallError> {
-        let mut replies = self.transport.call(CallTarget::Node(peer), FETCH, request, CALL_TIMEOUT).await?;
+    async fn fetch_from(&self, peer: NodeId, request: &Fetch) -> Result<(), CallError> {
+        let mut replies = FETCH.ask_stream(&self.transport, peer, request, CALL_TIMEOUT).await?;
         while let Some(batch) = replies.next().await {
-            self.merge(&batch?).map_err(|error| CallError::failed("invalid", error.to_string()))?;
+            self.merge(batch?);
         }
         Ok(())
     }
 
-    async fn serve(&self, request: &Fetch, replies: &Replies) {
+    async fn serve(&self, request: &Fetch, replies: &ReplySender<Batch>) {
         let mut next = EntryId::default();
         let until = self.store.lock().next_time(0);
         let wanted = |id: EntryId| request.known.binary_search(&id).is_err();
         while next.time_us < until
             && let Some(batch) = self.next_batch(&request.key, &mut next, wanted)
         {
-            if !replies.send(batch).await {
+            if !replies.send(&batch).await {
                 break;
             }
         }
     }
 
-    /// Encodes wanted entries from `next` on, and advances it.
-    fn next_batch(&self, key: &Key, next: &mut EntryId, wanted: impl Fn(EntryId) -> bool) -> Option<Vec<u8>> {
+    /// Collects wanted entries from `next` on, and advances it.
+    fn next_batch(&self, key: &Key, next: &mut EntryId, wanted: impl Fn(EntryId) -> bool) -> Option<Batch> {
         let entries = self.store.lock().batch(key, next, |entry| wanted(entry.id));
-        (!entries.is_empty()).then(|| Batch { key: key.clone(), entries }.encode_to_vec())
+        (!entries.is_empty()).then(|| Batch { key: key.clone(), entries })
     }
 
-    /// Adds a peer's batch to the store. Decoding from a slice copies each message, so that none keeps the whole batch
-    /// in memory.
-    fn merge(&self, batch: &[u8]) -> Result<(), prost::DecodeError> {
-        let Batch { key, entries } = Batch::decode(batch)?;
+    /// Adds a peer's batch to the store.
+    fn merge(&self, Batch { key, entries }: Batch) {
         let mut store = self.store.lock();
         entries.into_iter().for_each(|entry| store.insert(&key, entry));
         self.changed.send_replace(());
-        Ok(())
     }
 
     fn running_peers(&self) -> Vec<NodeId> {

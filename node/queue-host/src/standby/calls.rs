@@ -4,20 +4,39 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::join_all;
-use prost::{DecodeError, Message};
-use warren_cluster::peer_calls::{Callers, PeerCalls};
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
+use prost::Message;
+use warren_cluster::peer_calls::{Method, PeerCalls};
 use warren_proto::ids::{GroupId, NodeId};
-use warren_raft::transport::{CallTarget, Replies};
 
+use super::drains::{Drains, KnownGroups};
+use super::outflows::{DeletedGroups, Reports};
+use super::sink::Appends;
+use super::source::NodeUpdates;
+use super::wire::{Fetch, Statuses};
 use crate::queue::hosts::QueueHosts;
 
-pub(super) const READ_UPDATES: &str = "standby/read";
-pub(super) const APPEND_STEPS: &str = "standby/append";
-pub(super) const LIST_DRAINS: &str = "standby/drains";
-pub(super) const LIST_OUTFLOWS: &str = "standby/outflows";
-const COUNT_OUTBOXES: &str = "standby/outboxes";
+pub(super) const READ_UPDATES: Call<Fetch, NodeUpdates> = Call {
+    method: Method::protobuf("standby/read"),
+    handle: |hosts, request| Box::pin(async move { hosts.read_updates(request).await }),
+};
+pub(super) const APPEND_STEPS: Call<Appends, Statuses> = Call {
+    method: Method::protobuf("standby/append"),
+    handle: |hosts, request| Box::pin(async move { hosts.append_steps(request).await }),
+};
+pub(super) const LIST_DRAINS: Call<KnownGroups, Drains> = Call {
+    method: Method::protobuf("standby/drains"),
+    handle: |hosts, request| Box::pin(async move { hosts.list_drains(request).await }),
+};
+pub(super) const LIST_OUTFLOWS: Call<DeletedGroups, Reports> = Call {
+    method: Method::protobuf("standby/outflows"),
+    handle: |hosts, request| Box::pin(async move { hosts.list_outflows(request).await }),
+};
+const COUNT_OUTBOXES: Call<(), Outboxes> = Call {
+    method: Method::protobuf("standby/outboxes"),
+    handle: |hosts, ()| Box::pin(async move { hosts.count_outboxes() }),
+};
 
 /// The timeout of a call, which is long enough to transfer the largest message.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,86 +54,76 @@ struct Outboxes {
 
 /// Serves the calls of other nodes.
 pub fn register_calls(hosts: &Arc<QueueHosts>, calls: &PeerCalls) {
-    calls.register(READ_UPDATES, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| {
-        reply(hosts, READ_UPDATES, request, replies)
-    });
-    calls.register(APPEND_STEPS, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| {
-        reply(hosts, APPEND_STEPS, request, replies)
-    });
-    calls.register(LIST_DRAINS, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| {
-        reply(hosts, LIST_DRAINS, request, replies)
-    });
-    calls.register(LIST_OUTFLOWS, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| {
-        reply(hosts, LIST_OUTFLOWS, request, replies)
-    });
-    calls.register(COUNT_OUTBOXES, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| {
-        reply(hosts, COUNT_OUTBOXES, request, replies)
-    });
+    READ_UPDATES.serve(hosts, calls);
+    APPEND_STEPS.serve(hosts, calls);
+    LIST_DRAINS.serve(hosts, calls);
+    LIST_OUTFLOWS.serve(hosts, calls);
+    COUNT_OUTBOXES.serve(hosts, calls);
 }
 
-async fn reply(hosts: Arc<QueueHosts>, method: &'static str, request: Bytes, replies: Replies) {
-    match serve(&hosts, method, request).await {
-        Ok(reply) => _ = replies.send(reply).await,
-        Err(error) => replies.fail("invalid", error.to_string()).await,
+/// A method together with its handler, which a node runs directly when it calls itself.
+pub(super) struct Call<Request, Reply> {
+    method: Method<Request, Reply>,
+    handle: fn(Arc<QueueHosts>, Request) -> BoxFuture<'static, Reply>,
+}
+
+impl<Request: 'static, Reply: Send + Sync + 'static> Call<Request, Reply> {
+    fn serve(self, hosts: &Arc<QueueHosts>, calls: &PeerCalls) {
+        let Call { method, handle } = self;
+        method.serve(calls, hosts, move |hosts, request| handle(hosts, request).map(Ok));
     }
-}
 
-async fn serve(hosts: &Arc<QueueHosts>, method: &str, request: Bytes) -> Result<Bytes, DecodeError> {
-    let reply = match method {
-        READ_UPDATES => hosts.read_updates(Message::decode(request)?).await.encode_to_vec(),
-        LIST_DRAINS => hosts.list_drains(Message::decode(request)?).await.encode_to_vec(),
-        LIST_OUTFLOWS => hosts.list_outflows(Message::decode(request)?).await.encode_to_vec(),
-        COUNT_OUTBOXES => {
-            let backlogs = hosts.groups.dead_letters.backlogs().into_iter();
-            Outboxes { messages: backlogs.map(|(group, messages)| (group.0, messages)).collect() }.encode_to_vec()
-        }
-        _ => hosts.append_steps(Message::decode(request)?).await.encode_to_vec(),
-    };
-    Ok(reply.into())
-}
-
-async fn call(hosts: &Arc<QueueHosts>, node: NodeId, method: &str, request: Bytes) -> Option<Bytes> {
-    if node == hosts.me {
-        return serve(hosts, method, request).await.ok();
+    /// Sends the same request to all nodes of the cluster, this one included. Leaves out those that do not reply.
+    pub async fn ask_all(&self, hosts: &Arc<QueueHosts>, request: Request) -> BTreeMap<NodeId, Reply>
+    where
+        Request: Clone,
+    {
+        let requests = hosts.cluster_nodes().into_iter().map(|node| (node, request.clone())).collect();
+        self.ask_each(hosts, requests).await
     }
-    let transport = &hosts.streams.transport;
-    let replied = async { transport.call(CallTarget::Node(node), method, request, CALL_TIMEOUT).await?.one().await };
-    let silent = async {
-        while transport.is_up(node) {
-            tokio::time::sleep(LIVENESS_POLL).await;
+
+    /// Calls nodes at the same time. Leaves out those that do not reply.
+    pub async fn ask_each(
+        &self,
+        hosts: &Arc<QueueHosts>,
+        requests: BTreeMap<NodeId, Request>,
+    ) -> BTreeMap<NodeId, Reply> {
+        let ask = |(node, request)| async move { Some((node, self.ask(hosts, node, request).await?)) };
+        join_all(requests.into_iter().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    async fn ask(&self, hosts: &Arc<QueueHosts>, node: NodeId, request: Request) -> Option<Reply> {
+        if node == hosts.me {
+            return Some((self.handle)(Arc::clone(hosts), request).await);
         }
-    };
-    tokio::select! {
-        biased;
-        () = silent => None,
-        reply = replied => reply.ok(),
+        let transport = &hosts.streams.transport;
+        let silent = async {
+            while transport.is_up(node) {
+                tokio::time::sleep(LIVENESS_POLL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = silent => None,
+            reply = self.method.ask(transport, node, &request, CALL_TIMEOUT) => reply.ok(),
+        }
     }
 }
 
 impl QueueHosts {
+    fn count_outboxes(&self) -> Outboxes {
+        let backlogs = self.groups.dead_letters.backlogs().into_iter();
+        Outboxes { messages: backlogs.map(|(group, messages)| (group.0, messages)).collect() }
+    }
+
     /// The outboxes that have messages, on all running nodes, and how many. Their queues may be deleted.
     #[warren_env::boxed]
     pub async fn outbox_backlogs(self: &Arc<Self>) -> Vec<(GroupId, u64)> {
-        let requests = self.cluster_nodes().into_iter().map(|node| (node, Bytes::new())).collect();
-        let replies = self.call_nodes::<Outboxes>(COUNT_OUTBOXES, requests).await;
+        let replies = COUNT_OUTBOXES.ask_all(self, ()).await;
         replies.into_values().flat_map(|reply| reply.messages).map(|(group, count)| (GroupId(group), count)).collect()
     }
 
     pub(super) fn cluster_nodes(&self) -> Vec<NodeId> {
         self.metadata.projections().peek().nodes().map(|node| node.id).collect()
-    }
-
-    /// Calls nodes at the same time. Leaves out those that do not reply.
-    pub(super) async fn call_nodes<R: Message + Default>(
-        self: &Arc<Self>,
-        method: &'static str,
-        requests: BTreeMap<NodeId, Bytes>,
-    ) -> BTreeMap<NodeId, R> {
-        let mut calls = Vec::new();
-        for (node, request) in &requests {
-            calls.push(call(self, *node, method, request.clone()));
-        }
-        let replies = join_all(calls).await;
-        requests.keys().zip(replies).filter_map(|(node, reply)| Some((*node, R::decode(reply?).ok()?))).collect()
     }
 }

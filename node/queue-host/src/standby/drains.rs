@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use prost::Message;
 use warren_metastore::projections::View;
 use warren_metastore::records::{Queue, QueueKind};
@@ -52,7 +51,7 @@ impl DrainState {
 }
 
 /// The replicated queues that exist. The caller names them, since the metadata of the other node may be older.
-#[derive(Message)]
+#[derive(Clone, Message)]
 pub(super) struct KnownGroups {
     #[prost(fixed64, repeated, tag = "1")]
     groups: Vec<u64>,
@@ -181,11 +180,11 @@ impl QueueHosts {
     async fn survey_drains(self: &Arc<Self>, view: &View) -> Survey {
         let groups = replicated_groups(view).into_iter().collect();
         let Undrained { drained_revision, homes, .. } = self.groups.standby.placements.undrained();
-        let request = Bytes::from(KnownGroups { groups, drained_revision, homes }.encode_to_vec());
+        let request = KnownGroups { groups, drained_revision, homes };
 
         let nodes = self.cluster_nodes();
         let requests = nodes.iter().map(|node| (*node, request.clone())).collect();
-        let replies: BTreeMap<NodeId, Drains> = self.call_nodes(LIST_DRAINS, requests).await;
+        let replies = LIST_DRAINS.ask_each(self, requests).await;
         let silent = nodes.into_iter().filter(|node| !replies.contains_key(node)).collect();
         Survey { replies, silent }
     }

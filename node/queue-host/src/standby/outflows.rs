@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use warren_metastore::projections::View;
@@ -58,7 +57,7 @@ struct Report {
     voters: u64,
 }
 
-#[derive(Message)]
+#[derive(Clone, Message)]
 pub(super) struct DeletedGroups {
     #[prost(fixed64, repeated, tag = "1")]
     groups: Vec<u64>,
@@ -85,9 +84,7 @@ impl QueueHosts {
             return BTreeMap::new();
         }
 
-        let request = Bytes::from(DeletedGroups { groups }.encode_to_vec());
-        let requests = self.cluster_nodes().into_iter().map(|node| (node, request.clone())).collect();
-        let replies = self.call_nodes::<Reports>(LIST_OUTFLOWS, requests).await;
+        let replies = LIST_OUTFLOWS.ask_all(self, DeletedGroups { groups }).await;
         let mut by_group: BTreeMap<u64, Vec<Report>> = BTreeMap::new();
         for report in replies.into_values().flat_map(|reply| reply.members) {
             by_group.entry(report.group).or_default().push(report);

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot;
 use warren_cluster::clock::now_ms;
@@ -23,7 +22,7 @@ use crate::queue::machine::{GroupMachine, MemberRequest};
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node replies with the [`Statuses`] of those groups that it leads, after their steps.
-#[derive(Message)]
+#[derive(Clone, Message)]
 pub(super) struct Appends {
     #[prost(message, required, tag = "1")]
     round: Round,
@@ -32,7 +31,7 @@ pub(super) struct Appends {
 }
 
 /// What one copy is to append.
-#[derive(Message)]
+#[derive(Clone, Message)]
 pub(super) struct GroupSteps {
     #[prost(fixed64, tag = "1")]
     pub group: u64,
@@ -72,7 +71,7 @@ impl QueueHosts {
     /// afterwards.
     pub(super) async fn set_role(self: &Arc<Self>, groups: &[GroupId], round: Round, is_copy: bool) -> Leaders {
         let all = groups.iter().map(|group| GroupSteps { group: group.0, ..GroupSteps::default() }).collect();
-        let request = Bytes::from(Appends { round, groups: all }.encode_to_vec());
+        let request = Appends { round, groups: all };
         let requests = self.cluster_nodes().into_iter().map(|node| (node, request.clone())).collect();
         let mut leaders = self.call_leaders(requests).await;
 
@@ -104,14 +103,13 @@ impl QueueHosts {
                 by_node.entry(node).or_default().push(copy);
             }
         }
-        let encode = |(node, groups)| (node, Bytes::from(Appends { round, groups }.encode_to_vec()));
-        let requests = by_node.into_iter().map(encode).collect();
+        let requests = by_node.into_iter().map(|(node, groups)| (node, Appends { round, groups })).collect();
         leaders.extend(self.call_leaders(requests).await);
     }
 
-    async fn call_leaders(self: &Arc<Self>, requests: BTreeMap<NodeId, Bytes>) -> Leaders {
+    async fn call_leaders(self: &Arc<Self>, requests: BTreeMap<NodeId, Appends>) -> Leaders {
         let mut leaders = Leaders::new();
-        for (node, reply) in self.call_nodes::<Statuses>(APPEND_STEPS, requests).await {
+        for (node, reply) in APPEND_STEPS.ask_each(self, requests).await {
             for status in reply.copies {
                 // Keep the newest status, because a deposed leader may reply too, with an older one.
                 let age = |status: &Status| (status.epoch, !status.is_copy, status.fetched_ms);

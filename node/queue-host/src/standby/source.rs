@@ -133,10 +133,8 @@ impl QueueHosts {
     pub async fn serve_standby(self: &Arc<Self>, request: Bytes, may_rest: bool) -> Result<Bytes, StandbyError> {
         let mut fetch = Fetch::decode(request)?;
         fetch.session = fetch.session.filter(|_| may_rest);
-        let request = Bytes::from(fetch.encode_to_vec());
 
-        let requests = self.cluster_nodes().into_iter().map(|node| (node, request.clone())).collect();
-        let mut replies: BTreeMap<NodeId, NodeUpdates> = self.call_nodes(READ_UPDATES, requests).await;
+        let mut replies = READ_UPDATES.ask_all(self, fetch.clone()).await;
         let led: Vec<LeaderUpdate> = replies.values_mut().flat_map(|reply| std::mem::take(&mut reply.led)).collect();
 
         // Ignore deposed leaders, which could wrongly tell a copy that it lacks nothing. A leader is current if a

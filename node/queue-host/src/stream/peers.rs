@@ -3,22 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use prost::Message as _;
-use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal, UNREADABLE};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{StreamChunks, StreamCursor, StreamRead, StreamReplicaStatus};
-use warren_raft::transport::{CallTarget, Replies};
+use warren_raft::transport::CallError;
 use warren_stream_store::Chunks;
 
 use super::loss::{Hole, Miss};
 use super::{ClientInfo, Endpoint, Streams};
 
-const READ: &str = "streams/read";
-const STATUS: &str = "streams/status";
-const HOLES: &str = "streams/holes";
-const ENDPOINTS: &str = "streams/endpoints";
-const CLIENTS: &str = "streams/clients";
+const READ: Method<StreamRead, StreamChunks> = Method::protobuf("streams/read").with_malformed_code("unavailable");
+const STATUS: Method<u64, StreamReplicaStatus> = Method::protobuf("streams/status").with_malformed_code("unavailable");
+const HOLES: Method<u64, Vec<Hole>> = Method::new("streams/holes", Codec::PROTOBUF, Codec::JSON);
+const ENDPOINTS: Method<(), Vec<Endpoint>> = Method::new("streams/endpoints", Codec::EMPTY, Codec::JSON);
+const CLIENTS: Method<(), Vec<ClientInfo>> = Method::new("streams/clients", Codec::EMPTY, Codec::JSON);
 
 /// How long a read waits at the end of a stream.
 const LONG_POLL: Duration = Duration::from_secs(2);
@@ -28,26 +26,17 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 impl Streams {
     /// Registers the calls by which peers read this node's replicas.
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(READ, Callers::Nodes, Arc::downgrade(self), |streams, payload, replies| async move {
-            reply(streams.serve_read(payload).await, &replies).await;
+        READ.serve(calls, self, |streams, read| async move { streams.serve_read(read).await.ok_or_else(no_replica) });
+        STATUS.serve(calls, self, |streams, group| async move {
+            streams.local_status(GroupId(group)).ok_or_else(no_replica)
         });
-        calls.register(STATUS, Callers::Nodes, Arc::downgrade(self), |streams, payload, replies| async move {
-            reply(u64::decode(payload).ok().and_then(|group| streams.local_status(GroupId(group))), &replies).await;
-        });
-        calls.register(HOLES, Callers::Nodes, Arc::downgrade(self), |streams, payload, replies| async move {
-            let holes = u64::decode(payload).map(|group| streams.local_holes(GroupId(group))).unwrap_or_default();
-            reply_json(&holes, &replies).await;
-        });
-        calls.register(ENDPOINTS, Callers::Nodes, Arc::downgrade(self), |streams, _, replies| async move {
-            reply_json(&streams.clients.endpoints(), &replies).await;
-        });
-        calls.register(CLIENTS, Callers::Nodes, Arc::downgrade(self), |streams, _, replies| async move {
-            reply_json(&streams.clients.list(), &replies).await;
-        });
+        HOLES.serve(calls, self, |streams, group| async move { Ok(streams.local_holes(GroupId(group))) });
+        ENDPOINTS.serve(calls, self, |streams, ()| async move { Ok(streams.clients.endpoints()) });
+        CLIENTS.serve(calls, self, |streams, ()| async move { Ok(streams.clients.list()) });
     }
 
-    async fn serve_read(self: &Arc<Self>, payload: Bytes) -> Option<StreamChunks> {
-        let StreamRead { group, cursor, wait, max_bytes } = StreamRead::decode(payload).ok()?;
+    async fn serve_read(self: &Arc<Self>, request: StreamRead) -> Option<StreamChunks> {
+        let StreamRead { group, cursor, wait, max_bytes } = request;
         let replica = self.replica(GroupId(group))?;
         let cursor = cursor?;
         if wait {
@@ -59,11 +48,16 @@ impl Streams {
         })
     }
 
-    async fn call(&self, node: NodeId, method: &str, payload: Vec<u8>, timeout: Duration) -> Option<Bytes> {
+    async fn query<Request: 'static, Reply: Send + Sync + 'static>(
+        &self,
+        node: NodeId,
+        method: Method<Request, Reply>,
+        request: Request,
+    ) -> Option<Reply> {
         if !self.transport.is_up(node) {
             return None;
         }
-        self.transport.call(CallTarget::Node(node), method, payload, timeout).await.ok()?.one().await.ok()
+        method.ask(&self.transport, node, &request, QUERY_TIMEOUT).await.ok()
     }
 
     /// Reads from the first other replica that has chunks at the cursor, beginning with the last known leader.
@@ -91,8 +85,13 @@ impl Streams {
     }
 
     async fn fetch_from(&self, node: NodeId, request: StreamRead) -> Result<Chunks, Miss> {
-        let reply = self.call(node, READ, request.encode_to_vec(), READ_TIMEOUT).await.ok_or(Miss::Unreachable)?;
-        let reply = StreamChunks::decode(reply).map_err(|_| Miss::Pending)?;
+        if !self.transport.is_up(node) {
+            return Err(Miss::Unreachable);
+        }
+        let reply = READ.ask(&self.transport, node, &request, READ_TIMEOUT).await.map_err(|error| match error {
+            CallError::Failed { code, .. } if code == UNREADABLE => Miss::Pending,
+            _ => Miss::Unreachable,
+        })?;
         if reply.lost { Err(Miss::Lost) } else { Chunks::decode(reply).ok_or(Miss::Pending) }
     }
 
@@ -101,7 +100,7 @@ impl Streams {
         if node == self.transport.me() {
             return Some(self.local_holes(group));
         }
-        serde_json::from_slice(&self.call(node, HOLES, group.0.encode_to_vec(), QUERY_TIMEOUT).await?).ok()
+        self.query(node, HOLES, group.0).await
     }
 
     /// The status of a node's replica; `None` if it has none or does not reply.
@@ -110,7 +109,7 @@ impl Streams {
         if node == self.transport.me() {
             return self.local_status(group);
         }
-        StreamReplicaStatus::decode(self.call(node, STATUS, group.0.encode_to_vec(), QUERY_TIMEOUT).await?).ok()
+        self.query(node, STATUS, group.0).await
     }
 
     /// Where a node takes clients of the stream protocol.
@@ -118,7 +117,7 @@ impl Streams {
     pub async fn endpoint(&self, node: NodeId, tls: bool) -> Option<Endpoint> {
         let endpoints = match node == self.transport.me() {
             true => self.clients.endpoints(),
-            false => serde_json::from_slice(&self.call(node, ENDPOINTS, Vec::new(), QUERY_TIMEOUT).await?).ok()?,
+            false => self.query(node, ENDPOINTS, ()).await?,
         };
         endpoints.into_iter().find(|endpoint| endpoint.tls == tls)
     }
@@ -129,13 +128,10 @@ impl Streams {
         if node == self.transport.me() {
             return Some(self.clients.list());
         }
-        serde_json::from_slice(&self.call(node, CLIENTS, Vec::new(), QUERY_TIMEOUT).await?).ok()
+        self.query(node, CLIENTS, ()).await
     }
 }
 
-async fn reply(message: Option<impl prost::Message>, replies: &Replies) {
-    match message {
-        Some(message) => drop(replies.send(message.encode_to_vec()).await),
-        None => replies.fail("unavailable", "no readable replica on this node").await,
-    }
+fn no_replica() -> Refusal {
+    Refusal::new("unavailable", "no readable replica on this node")
 }

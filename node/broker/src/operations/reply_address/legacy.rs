@@ -1,11 +1,13 @@
 //! Direct reply-to while a node of Warren 0.2 may be in the cluster.
 
+use bytes::Bytes;
+use warren_cluster::peer_calls::{Codec, Method};
 use warren_queue_host::direct_reply::ReplyAddress;
 
 use super::ReplyAddresses;
 
 /// That release's name for [`super::IS_ALIVE`].
-pub(super) const IS_ALIVE: &str = "broker/reply-address";
+pub(super) const IS_ALIVE: Method<Bytes, bool> = Method::new("broker/reply-address", Codec::RAW, Codec::JSON);
 
 impl ReplyAddresses {
     /// Whether the address may come from such a node, whose addresses do not tell their virtual host.

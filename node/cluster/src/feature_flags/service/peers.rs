@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use warren_proto::ids::NodeId;
-use warren_raft::transport::{CallError, CallReplies, CallTarget, Incompatibility, Introduction, Replies, Transport};
+use warren_raft::transport::{CallError, CallTarget, Incompatibility, Introduction, Transport};
 
 use super::FeatureFlags;
 use crate::feature_flags::advertised::AdvertisedFlags;
@@ -16,12 +16,13 @@ use crate::feature_flags::controller::Nodes;
 use crate::feature_flags::inventory::{Incompatible, Inventory, check_compatible};
 use crate::feature_flags::member::{Ask, AskError, AskReply, Member};
 use crate::metadata::Metadata;
-use crate::peer_calls::{Callers, PeerCalls};
+use crate::peer_calls::{Method, PeerCalls, Refusal, ReplySender, ReplyStream, UNREADABLE};
 
 /// Method by which a controller asks a node.
-pub const ASK: &str = "feature_flags.ask";
+pub const ASK: Method<Ask, AskReply> = Method::json("feature_flags.ask").with_malformed_code(UNREADABLE);
 /// The call that keeps a cluster's flags locked while a node joins.
-pub const JOIN_TURN: &str = "feature_flags.join_turn";
+pub const JOIN_TURN: Method<Inventory, BTreeSet<String>> =
+    Method::json("feature_flags.join_turn").with_malformed_code(UNREADABLE);
 
 /// How long a node may take to join, including the wait for the lease.
 const JOIN_TIME: Duration = Duration::from_secs(300);
@@ -33,75 +34,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 impl FeatureFlags {
     /// Registers the calls by which other nodes read and change this node's flags.
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(ASK, Callers::Nodes, Arc::downgrade(self), |flags, payload, replies| async move {
-            flags.reply_to_ask(&payload, &replies).await;
+        ASK.serve(calls, self, |flags, ask| async move { flags.member.reply(ask).await.map_err(to_refusal) });
+        JOIN_TURN.serve_stream(calls, self, |flags, guest, replies| async move {
+            flags.reply_to_join(&guest, &replies).await
         });
-        calls.register(JOIN_TURN, Callers::Nodes, Arc::downgrade(self), |flags, payload, replies| async move {
-            flags.reply_to_join(&payload, &replies).await;
-        });
-    }
-
-    /// Replies to a controller.
-    async fn reply_to_ask(&self, payload: &[u8], replies: &Replies) {
-        let ask: Ask = match serde_json::from_slice(payload) {
-            Ok(ask) => ask,
-            Err(error) => return replies.fail("unreadable", error.to_string()).await,
-        };
-        match self.member.reply(ask).await {
-            Ok(reply) => match serde_json::to_vec(&reply) {
-                Ok(bytes) => drop(replies.send(bytes).await),
-                Err(error) => replies.fail("internal", error.to_string()).await,
-            },
-            Err(error) => {
-                let word = match &error {
-                    AskError::Busy(_) => "busy_turn",
-                    AskError::LeaseLost => "lease_lost",
-                    AskError::Unknown => "unknown_flag",
-                    AskError::Failed(_) | AskError::Unreachable(_) => "failed",
-                };
-                let text = match error {
-                    AskError::Busy(owner) => owner,
-                    error => error.to_string(),
-                };
-                replies.fail(word, text).await;
-            }
-        }
     }
 
     /// Holds the lease for a joining node, until it has joined or gives up.
-    async fn reply_to_join(&self, payload: &[u8], replies: &Replies) {
-        let guest: Inventory = match serde_json::from_slice(payload) {
-            Ok(guest) => guest,
-            Err(error) => return replies.fail("unreadable", error.to_string()).await,
-        };
-
+    async fn reply_to_join(&self, guest: &Inventory, replies: &ReplySender<BTreeSet<String>>) -> Result<(), Refusal> {
         // Flags are never disabled, so an incompatibility can be reported without waiting for the lease.
-        if let Err(why) = check_compatible(&guest, &self.inventories().await) {
-            return replies.fail(why.word(), why.to_string()).await;
-        }
+        check_compatible(guest, &self.inventories().await).map_err(|why| Refusal::new(why.word(), why))?;
 
         let refused: Mutex<Option<Incompatible>> = Mutex::default();
-        let guest = &guest;
         let refused_here = &refused;
         let held = self.controller.hold(|inventories: Vec<Inventory>| async move {
             if let Err(why) = check_compatible(guest, &inventories) {
                 *refused_here.lock() = Some(why);
                 return;
             }
-            let Ok(bytes) = serde_json::to_vec(&self.enabled()) else { return };
-            if replies.send(bytes).await {
+            if replies.send(&self.enabled()).await {
                 tracing::info!(node = guest.node, "feature flags locked while a node joins");
                 let _ = tokio::time::timeout(JOIN_HOLD, replies.closed()).await;
             }
         });
 
-        if let Err(error) = held.await {
-            replies.fail("not_admitted", error.to_string()).await;
-        }
-        let why = refused.lock().take();
-        if let Some(why) = why {
-            replies.fail(why.word(), why.to_string()).await;
-        }
+        held.await.map_err(|error| Refusal::new("not_admitted", error))?;
+        refused.lock().take().map_or(Ok(()), |why| Err(Refusal::new(why.word(), why)))
     }
 }
 
@@ -111,12 +69,10 @@ pub(crate) async fn lock_for_join(
     guest: Inventory,
     transport: &Transport,
     target: CallTarget,
-) -> Result<(BTreeSet<String>, CallReplies), CallError> {
-    let payload = serde_json::to_vec(&guest.brief()).map_err(|e| CallError::failed("internal", e.to_string()))?;
-    let mut turn = transport.call(target, JOIN_TURN, payload, JOIN_TIME).await?;
+) -> Result<(BTreeSet<String>, ReplyStream<BTreeSet<String>>), CallError> {
+    let mut turn = JOIN_TURN.ask_stream(transport, target, &guest.brief(), JOIN_TIME).await?;
     let none = || CallError::failed("no_reply", "the node did not reply with its feature flags");
-    let bytes = turn.next().await.ok_or_else(none)??;
-    let enabled = serde_json::from_slice(&bytes).map_err(|error| CallError::failed("unreadable", error.to_string()))?;
+    let enabled = turn.next().await.ok_or_else(none)??;
     Ok((enabled, turn))
 }
 
@@ -179,33 +135,35 @@ impl Nodes for Cluster {
         let transport = self.transport.get().cloned();
         Box::pin(async move {
             let transport = transport.ok_or_else(|| AskError::Unreachable("this node is starting".to_owned()))?;
-            let payload = serde_json::to_vec(&ask).map_err(|error| AskError::Failed(error.to_string()))?;
             let down = async {
                 while transport.is_up(id) {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
-            let asked = async {
-                let replies = transport.call(CallTarget::Node(id), ASK, payload, time).await.map_err(refusal)?;
-                replies.one().await.map_err(refusal)
-            };
-
-            let bytes = tokio::select! {
-                bytes = asked => bytes?,
-                () = down => return Err(AskError::Unreachable("the node is down".to_owned())),
-            };
-            serde_json::from_slice(&bytes).map_err(|error| AskError::Failed(error.to_string()))
+            tokio::select! {
+                reply = ASK.ask(&transport, id, &ask, time) => reply.map_err(from_call_error),
+                () = down => Err(AskError::Unreachable("the node is down".to_owned())),
+            }
         })
     }
 }
 
-fn refusal(error: CallError) -> AskError {
+fn to_refusal(error: AskError) -> Refusal {
+    match error {
+        AskError::Busy(owner) => Refusal::new("busy_turn", owner),
+        AskError::LeaseLost => Refusal::new("lease_lost", error),
+        AskError::Unknown => Refusal::new("unknown_flag", error),
+        AskError::Failed(_) | AskError::Unreachable(_) => Refusal::new("failed", error),
+    }
+}
+
+fn from_call_error(error: CallError) -> AskError {
     match error {
         CallError::Failed { code, message } => match code.as_str() {
             "busy_turn" => AskError::Busy(message),
             "lease_lost" => AskError::LeaseLost,
             "unknown_flag" => AskError::Unknown,
-            "failed" | "internal" | "unreadable" => AskError::Failed(message),
+            "failed" | "internal" | UNREADABLE => AskError::Failed(message),
             // The peer is starting, or is incompatible with this node.
             _ => AskError::Unreachable(message),
         },
