@@ -87,3 +87,13 @@ impl LeavingVoter {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_serves_the_names_that_released_nodes_call() {
+        assert_eq!([DISMISS.name(), VOTING.name()], ["cluster.dismiss", "cluster.voting"]);
+    }
+}

@@ -101,6 +101,7 @@ impl<Request: 'static, Reply: Send + Sync + 'static> Method<Request, Reply> {
             Ok(handle(owner, request, ReplySender { replies, encode }).boxed())
         };
         calls.insert(self.name, self.callers, Arc::new(start));
+        tracing::debug!(method = self.name, "peer call registered");
     }
 
     /// Calls `target` and returns its one reply. `timeout` includes the time to connect.

@@ -10,7 +10,7 @@ use warren_broker::Broker;
 use warren_proto::ids::NodeId;
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
-use crate::wire::{AREA, PROGRESS, Reply, Request};
+use crate::wire::{AREA, PROGRESS, Reply, Request, peer_commands};
 use crate::{Code, Error, Progress, Result};
 
 /// Default timeout of a call to a peer.
@@ -41,6 +41,8 @@ pub(crate) async fn call(
     timeout: Duration,
     progress: &Progress,
 ) -> Result<Option<Value>, CallError> {
+    debug_assert!(peer_commands().any(|known| known == command), "`{command}` is missing from `PEER_COMMANDS`");
+
     request.timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
     let payload = Bytes::from(serde_json::to_vec(&request).unwrap_or_default());
     let mut replies = transport.call(target, &format!("{AREA}{command}"), payload, timeout).await?;

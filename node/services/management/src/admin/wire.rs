@@ -146,6 +146,19 @@ pub const PLAN_CONVERSION: &str = "plan_conversion";
 /// The command that tells what `forget_cluster_node` would delete.
 pub const PLAN_FORGET: &str = "plan_forget";
 
+/// The commands that nodes send to each other. Nodes of different releases share a cluster, so a released name stays.
+/// The names are spelled out, so that a change to one of the constants fails a test.
+pub fn peer_commands() -> impl Iterator<Item = &'static str> {
+    PEER_COMMANDS.split_whitespace()
+}
+
+const PEER_COMMANDS: &str = "
+    close_connection drain forget_cluster_node list_vhosts local_channels local_checkpoint local_close
+    local_connections local_facts local_groups local_history local_login_sources local_member local_message_sizes
+    local_peek local_purge_legacy_store local_queue_jobs local_reset_history local_reset_logins local_restart_check
+    local_sees local_shovels local_stats local_vote memory_breakdown rebalance restart_step revive
+";
+
 /// A node's connections.
 pub const LOCAL_CONNECTIONS: &str = "local_connections";
 /// A node's statistics.
