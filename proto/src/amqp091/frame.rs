@@ -176,7 +176,7 @@ fn parse(bytes: &Bytes, at: usize, len: usize) -> Result<Frame, ProtocolError> {
 }
 
 /// The frames of one read, in order. After an error there are no more.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Frames {
     limits: FrameLimits,
     bytes: Bytes,

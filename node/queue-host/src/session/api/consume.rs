@@ -134,6 +134,30 @@ impl Session {
         self.consuming.remove_consumer(&mut self.driver, &mut self.reporting, tag);
     }
 
+    /// Whether the session has a consumer or an unsettled delivery.
+    pub fn is_consuming(&self) -> bool {
+        self.consumer_count() > 0 || self.unacknowledged() > 0
+    }
+
+    /// Cancels all consumers and requeues their deliveries, for a client that has left while its publishes still wait.
+    /// Deliveries up to the tag `last_kept` stay, so that the settlements behind those publishes can take effect.
+    pub fn release_consumers(&mut self, last_kept: u64) {
+        // Cancel first, or a queue would give the requeued messages to the same consumers.
+        let tags: Vec<Bytes> = self.consumed().map(|(tag, _)| tag.clone()).collect();
+        for tag in &tags {
+            self.cancel(tag);
+        }
+        self.flush();
+
+        // Requeue what the client has seen before what was still on its way, which keeps the order.
+        self.consuming.requeue_after(&mut self.driver, &mut self.reporting, last_kept);
+        self.flush();
+        for tag in &tags {
+            self.cancelled(tag);
+        }
+        self.flush();
+    }
+
     /// Takes one message (`basic.get`), and returns it with the number of messages that are still ready.
     #[warren_env::boxed]
     pub async fn get(

@@ -34,6 +34,17 @@ impl Consuming {
         settled
     }
 
+    /// Requeues the unsettled deliveries whose tags are above `last_kept`, each as a failed delivery.
+    pub fn requeue_after(&mut self, driver: &mut Driver, reporting: &mut Reporting, last_kept: u64) {
+        let requeue = Settlement::Requeue { failed: true };
+        self.unacked.retain(|tag, delivery| {
+            if tag > last_kept {
+                settle_one(&mut driver.streams, &mut self.consumers, &mut self.window, reporting, *delivery, requeue);
+            }
+            tag <= last_kept
+        });
+    }
+
     /// Like [`Self::settle`], but leaves the settlements with a transaction. The deliveries count as unsettled until
     /// the commit.
     pub fn defer_settlement(
