@@ -1,11 +1,13 @@
 //! The client connections of this node.
 
 mod counts;
+mod hold;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,6 +19,8 @@ use warren_proto::table::{FieldTable, TableRef, ValueRef};
 use warren_queue_host::stats::{Metric, Stats};
 
 pub(crate) use self::counts::Counts;
+pub use self::hold::HoldReason;
+use self::hold::{HeldTime, Hold};
 use crate::session_state::SessionState;
 
 /// The counters of a connection's socket. The frontend updates them at each read and write.
@@ -143,17 +147,6 @@ pub trait ProtocolState: std::any::Any + std::fmt::Debug + Send + Sync {
     fn columns(&self) -> serde_json::Map<String, serde_json::Value>;
 }
 
-/// What keeps a connection's publishes waiting.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BackPressure {
-    /// Publishes flow freely.
-    Nothing = 0,
-    /// A queue applies back-pressure.
-    Queues = 1,
-    /// An alarm, or the quota of its virtual host: nothing is read from the client.
-    Alarm = 2,
-}
-
 /// A connection of this node.
 #[derive(Debug)]
 pub struct Connection {
@@ -167,7 +160,8 @@ pub struct Connection {
     channels: Mutex<BTreeMap<u16, Arc<Channel>>>,
     /// The node's counts, until the connection is removed from them. Locked while `channels` is.
     counts: Mutex<Option<Arc<Mutex<Counts>>>>,
-    hold: AtomicU8,
+    hold: Mutex<Option<Hold>>,
+    held_time: Arc<HeldTime>,
     stats: Arc<Stats>,
     events: Arc<Events>,
 }
@@ -236,21 +230,27 @@ impl Connection {
         }
     }
 
-    /// Called by the frontend when it starts or stops holding publishes back.
-    pub fn set_hold(&self, hold: BackPressure) {
-        self.hold.store(hold as u8, Ordering::Relaxed);
+    /// Records why publishes wait from now on. It takes a lock and reads the clock, so call it only for a change.
+    pub fn set_hold_reason(&self, reason: Option<HoldReason>) {
+        let mut hold = self.hold.lock();
+        self.held_time.count(&mut hold);
+        *hold = reason.map(Hold::begin);
+    }
+
+    /// Why the connection's publishes wait, if they do.
+    pub fn hold_reason(&self) -> Option<HoldReason> {
+        self.hold.lock().as_ref().map(|hold| hold.reason)
     }
 
     /// Its state in RabbitMQ's words. Under an alarm or at a quota, a connection is `blocking` until it
     /// publishes, and then `blocked`.
     pub fn state(&self, blockers: crate::quota::Blockers) -> &'static str {
-        const QUEUES: u8 = BackPressure::Queues as u8;
-        const ALARM: u8 = BackPressure::Alarm as u8;
-        match (self.hold.load(Ordering::Relaxed), blockers.is_empty()) {
-            (ALARM, _) => "blocked",
-            (_, false) => "blocking",
-            (QUEUES, true) => "flow",
-            (_, true) => "running",
+        match self.hold_reason() {
+            // An AMQP 1.0 connection is never `blocked`: its session windows close, and its socket is still read.
+            Some(reason) if reason.blocks() && self.info.container_id.is_none() => "blocked",
+            _ if !blockers.is_empty() => "blocking",
+            Some(reason) if !reason.blocks() => "flow",
+            Some(_) | None => "running",
         }
     }
 
@@ -298,6 +298,7 @@ impl Connection {
 #[derive(Debug, Default)]
 pub struct Connections {
     next: AtomicU64,
+    held_time: Arc<HeldTime>,
     stats: Arc<Stats>,
     internal: Mutex<std::collections::HashSet<u64>>,
     events: Arc<Events>,
@@ -323,7 +324,8 @@ impl Connections {
             counts: Mutex::new(Some(Arc::clone(&self.counts))),
             stats: Arc::clone(&self.stats),
             events: Arc::clone(&self.events),
-            hold: AtomicU8::new(BackPressure::Nothing as u8),
+            hold: Mutex::default(),
+            held_time: Arc::clone(&self.held_time),
         });
 
         self.stats.node().add(Metric::ConnectionCreated, 1);
@@ -336,6 +338,7 @@ impl Connections {
     /// Forgets a connection.
     pub fn remove(&self, id: u64) {
         let Some(connection) = self.open.lock().remove(&id) else { return };
+        connection.set_hold_reason(None);
         let channels = connection.change_channels(|channels| {
             // Stop counting this connection's channels. A channel that is opened from now on would never be subtracted
             // again.
@@ -363,6 +366,14 @@ impl Connections {
     /// All connections, oldest first.
     pub fn list(&self) -> Vec<Arc<Connection>> {
         self.open.lock().values().cloned().collect()
+    }
+
+    /// How long connections have waited for each reason since the node started, including the waits that go on.
+    pub fn held_time(&self) -> [(HoldReason, Duration); HoldReason::ALL.len()] {
+        for connection in self.list() {
+            self.held_time.count(&mut connection.hold.lock());
+        }
+        HoldReason::ALL.map(|reason| (reason, self.held_time.total(reason)))
     }
 
     /// The number of open connections.

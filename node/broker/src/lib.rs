@@ -41,7 +41,7 @@ pub mod uri_cipher;
 pub use announce::log_exchange;
 pub use config::passwords::{PasswordPolicy, WeakPassword};
 pub use config::{Defaults, Limits, MetadataSettings, NodeConfig, QueueSettings};
-pub use connections::{BackPressure, Channel, ChannelStats, Connection, ConnectionInfo, ProtocolState, Traffic};
+pub use connections::{Channel, ChannelStats, Connection, ConnectionInfo, HoldReason, ProtocolState, Traffic};
 pub use interceptors::Interceptors;
 pub use node::Broker;
 pub use publisher::Publisher;

@@ -9,6 +9,7 @@
 //! | log in | [`LoginAttempt`] | finds the credentials, and has the broker check them |
 //! | admit | [`admit`], [`Slots`] | reports a [`Refusal`] |
 //! | register | [`Admitted::register`] | describes the client |
+//! | publish | [`Gate::check`], [`Gate::changed`] | states its [`Demand`], and holds publishes back |
 //! | watch permissions | [`Registration::check_access`] | cancels what is no longer permitted |
 //! | drain | [`close_text`], [`Registration::unlist`], [`Registration::release_drain`] | ends its sessions, and tells the client |
 //! | close | [`Transport::close`], dropping the [`Registration`] | |
@@ -21,6 +22,7 @@
 
 mod admission;
 mod deferred_close;
+mod gate;
 mod lifecycle;
 mod login;
 mod registration;
@@ -29,6 +31,7 @@ pub mod websocket;
 
 pub use admission::{Admitted, Refusal, Slots, admit, reserve};
 pub use deferred_close::DeferredClose;
+pub use gate::{Blocking, Demand, Gate};
 pub use lifecycle::{OpenConnection, serve};
 pub use login::{LoginAttempt, PlainResponse};
 pub use registration::{Registration, close_text};

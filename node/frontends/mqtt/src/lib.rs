@@ -18,6 +18,7 @@ mod login;
 mod majority;
 mod metrics;
 mod overtaking;
+mod read_ahead;
 mod retained;
 mod sent;
 mod service;

@@ -11,8 +11,8 @@ use tokio::task::JoinSet;
 use warren_broker::access::{Permission, Revoked};
 use warren_broker::intake::Held;
 use warren_broker::stats::{Protocol, Recorder};
-use warren_broker::{BackPressure, Broker, CloseReason, EventReceiver, Session, SessionEvent, operations};
-use warren_connection::{OpenConnection, Registration, Slots, close_text};
+use warren_broker::{Broker, CloseReason, EventReceiver, HoldReason, Session, SessionEvent, operations};
+use warren_connection::{Blocking, Demand, Gate, OpenConnection, Registration, Slots, close_text};
 use warren_env::time::Instant;
 use warren_net::{Handler, Socket};
 use warren_proto::stream::{Call, Code, FrameWriter, Request, key};
@@ -87,6 +87,7 @@ impl OpenConnection for Connection {
 pub struct Connection {
     pub cx: Arc<Context>,
     pub wire: Wire,
+    pub gate: Gate,
     pub session: Session,
     pub recorder: Recorder,
     pub publishers: Publishers,
@@ -109,11 +110,11 @@ impl Connection {
         let connection = Arc::clone(registration.connection());
         let caller =
             operations::Context { user, vhost: connection.info.vhost.as_str().into(), connection: connection.id };
-        let gate = broker.publish_gate(&caller.vhost);
-        let cx = Arc::new(Context { broker, settings, caller, connection, gate });
+        let cx = Arc::new(Context { broker, settings, caller, connection });
         let (notify, notices) = mpsc::channel(NOTICES);
         Connection {
             wire,
+            gate: Gate::new(&registration),
             session: Session::open(cx.broker.router(), sender),
             recorder: Recorder::new(cx.broker.stats(), Protocol::Stream, &cx.caller.vhost, None),
             publishers: Publishers::default(),
@@ -149,20 +150,25 @@ impl Connection {
                 .transport
                 .check_progress(admitted && parsing)
                 .map_err(|why| End::Refused(Code::InternalError, why.to_string()))?;
+            if parsing {
+                self.gate.check(&self.wire.transport, Demand::default());
+            }
+            let blocking = if parsing { Blocking::Exempt } else { Blocking::StorageOnly };
 
             self.subscriptions.release_written(self.wire.transport.output.len());
             let delivers = self.wire.transport.output.len() < DELIVERY_BACKLOG;
             let tick = ticked + if self.session.needs_tick() { BUSY_TICK } else { IDLE_TICK };
             tokio::select! {
-                result = self.wire.transport.exchange(admitted && self.held.is_none()) => result?,
-                Some(event) = self.events.recv() => self.event(event)?,
-                Some(notice) = self.notices.recv(), if delivers => self.notice(notice),
-                Some(response) = self.calls.join_next() => self.wire.send(response.map_err(io::Error::from)?),
-                () = tokio::time::sleep_until(tick) => {
-                    ticked = Instant::now();
-                    self.tick()?;
-                }
-            }
+                            result = self.wire.transport.exchange(admitted && self.held.is_none()) => result?,
+                            Some(event) = self.events.recv() => self.event(event)?,
+                            Some(notice) = self.notices.recv(), if delivers => self.notice(notice),
+                            Some(response) = self.calls.join_next() => self.wire.send(response.map_err(io::Error::from)?),
+            () = self.gate.changed(blocking) => {}
+                            () = tokio::time::sleep_until(tick) => {
+                                ticked = Instant::now();
+                                self.tick()?;
+                            }
+                        }
             while self.wire.transport.output.len() < DELIVERY_BACKLOG
                 && let Ok(notice) = self.notices.try_recv()
             {
@@ -173,17 +179,16 @@ impl Connection {
 
     async fn take_requests(&mut self) -> Result<(), End> {
         while let Some(request) = self.held.take().map_or_else(|| self.wire.buffered(), |held| Ok(Some(held)))? {
-            let hold = match request {
-                _ if self.wire.transport.output.len() > RESPONSE_BACKLOG => BackPressure::Queues,
-                Request::Publish { .. } => self.publish_hold(),
-                Request::Call { .. } if self.calls.len() >= MAX_CALLS => BackPressure::Queues,
-                Request::StoreOffset { .. } if self.session.pending_commands() >= MAX_PENDING_OFFSETS => {
-                    BackPressure::Queues
-                }
-                _ => BackPressure::Nothing,
+            let queues = |awaits_queues| Demand { awaits_queues, ..Demand::default() };
+            let mut demand = match request {
+                Request::Publish { .. } => self.publish_demand(),
+                Request::Call { .. } => queues(self.calls.len() >= MAX_CALLS),
+                Request::StoreOffset { .. } => queues(self.session.pending_commands() >= MAX_PENDING_OFFSETS),
+                _ => Demand::default(),
             };
-            self.cx.connection.set_hold(hold);
-            if hold != BackPressure::Nothing {
+            demand.awaits_client = self.wire.transport.output.len() > RESPONSE_BACKLOG;
+            // The intake only stops reading. Handling a request frees its memory.
+            if self.gate.check(&self.wire.transport, demand).is_some_and(|reason| reason != HoldReason::Intake) {
                 self.held = Some(request);
                 break;
             }
@@ -252,6 +257,11 @@ impl Connection {
 
     fn tick(&mut self) -> Result<(), End> {
         self.session.tick(&mut Vec::new());
+        // A client that has left keeps its connection until its held requests are handled. End its subscriptions now, so
+        // that another member of their groups becomes active.
+        if self.gate.reason().is_some() && self.wire.transport.has_hung_up() {
+            self.subscriptions.by_id.clear();
+        }
         self.recorder.set_consumers(self.subscriptions.by_id.len());
         let heartbeat = Duration::from_secs(self.cx.connection.info.heartbeat.into());
         self.wire.transport.shrink();

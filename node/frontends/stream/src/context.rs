@@ -18,7 +18,6 @@ pub struct Context {
     pub settings: Arc<Settings>,
     pub caller: operations::Context,
     pub connection: Arc<warren_broker::Connection>,
-    pub gate: warren_broker::quota::PublishGate,
 }
 
 impl Context {

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_broker::QueuedMessage;
 use warren_broker::access::Permission;
 use warren_broker::alarms::Resource;
 use warren_broker::stats::Metric;
 use warren_broker::stream::{ClientRole, ListedClient};
-use warren_broker::{BackPressure, QueuedMessage};
+use warren_connection::{Blocking, Demand};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::stream::{Code, FrameWriter, PublishedEntries, key};
 use warren_queues::stream::frame_head;
@@ -62,7 +63,7 @@ fn split_duplicates(ids: &mut Vec<u64>) -> Vec<u64> {
 
 impl Connection {
     fn has_disk_alarm(&self) -> bool {
-        self.cx.gate.now().alarms.contains(Resource::Disk)
+        self.gate.blockers().alarms.contains(Resource::Disk)
     }
 
     pub async fn declare_publisher(&mut self, id: u8, reference: String, stream: &str) -> Result<(), Code> {
@@ -87,20 +88,15 @@ impl Connection {
         Ok(())
     }
 
-    /// What keeps the next `Publish` waiting.
-    pub fn publish_hold(&mut self) -> BackPressure {
+    /// What the next `Publish` asks of the gate. It needs no routes, since a publisher is bound to its stream.
+    pub fn publish_demand(&mut self) -> Demand {
         let tuning = &self.cx.settings.tuning;
         let publishers = &mut self.publishers;
         let needed = if publishers.out_of_credit { tuning.credits_required_for_unblocking } else { 0 };
         publishers.out_of_credit =
             publishers.unconfirmed > 0 && publishers.unconfirmed + needed >= tuning.initial_credits;
-        if self.has_disk_alarm() || self.cx.gate.now().quota {
-            BackPressure::Alarm
-        } else if self.publishers.out_of_credit || self.session.is_blocked() {
-            BackPressure::Queues
-        } else {
-            BackPressure::Nothing
-        }
+        let awaits_queues = publishers.out_of_credit || self.session.is_blocked();
+        Demand { blocking: Blocking::StorageOnly, awaits_queues, ..Demand::default() }
     }
 
     /// An invalid entry fails together with those behind it, which keeps the order.

@@ -97,6 +97,16 @@ impl Channel {
         Ok(())
     }
 
+    /// Whether the channel has a consumer or an unsettled delivery.
+    pub fn is_consuming(&self) -> bool {
+        self.session.is_consuming()
+    }
+
+    /// Cancels all consumers, and requeues the deliveries whose tags are above `last_kept`.
+    pub fn release_consumers(&mut self, last_kept: u64) {
+        self.session.release_consumers(last_kept);
+    }
+
     /// Runs `basic.get`.
     pub(super) async fn get(&mut self, get: BasicGet, context: &Context) -> Result<MethodReply, ProtocolError> {
         let queue = self.queue_name(&get.queue)?;

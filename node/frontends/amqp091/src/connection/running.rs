@@ -4,6 +4,7 @@ mod access;
 mod busy;
 mod close;
 mod events;
+mod hangup;
 mod input;
 mod intake;
 mod parked;
@@ -19,10 +20,9 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::Sleep;
-use warren_broker::metadata::RouteBarrier;
-use warren_broker::quota::{Blockers, PublishGate};
-use warren_broker::{BackPressure, Broker, ConnectionInfo, EventReceiver, EventSender, Output, operations};
-use warren_connection::{DeferredClose, OpenConnection, Registration};
+use warren_broker::quota::Blockers;
+use warren_broker::{Broker, ConnectionInfo, EventReceiver, EventSender, Output, operations};
+use warren_connection::{DeferredClose, Gate, OpenConnection, Registration};
 use warren_env::time::Instant;
 use warren_proto::amqp091::{
     BasicPublish, ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, Frame, FrameKind, FrameSink, Frames,
@@ -94,6 +94,8 @@ pub struct Running {
     bodies: usize,
     /// Set if the socket has ended while methods that the client sent before are unfinished.
     left: Option<FramedError>,
+    /// The client has hung up while a publish was held, and its consumers have been released.
+    has_released: bool,
     deferred_close: Option<Box<DeferredClose>>,
     /// Frames that waited for a channel which is ready again. They come before [`held`](Self::held).
     late: VecDeque<Late>,
@@ -112,14 +114,11 @@ pub struct Running {
     /// Channels to which a queue applies back-pressure.
     blocking: FxHashSet<u16>,
     /// Armed for the frames that were last taken from the socket.
-    routes: RouteBarrier,
-    gate: PublishGate,
+    gate: Gate,
     /// What the gate said when the socket was last read. Unless it is empty, the client may not publish.
     blockers: Blockers,
     /// Whether publishes are held back, by the gate or by back-pressure.
     holding: bool,
-    /// Why publishes are held back, as last reported to the listings.
-    hold: BackPressure,
     /// Set while the socket is not read because the client has published while the gate was shut.
     blocked: bool,
     /// The client understands `connection.blocked`.
@@ -166,8 +165,7 @@ impl Running {
         let (registration, sender, events) = admission.register(&broker, info);
         framed.transport.charge_to(&registration);
         let connection = registration.connection().id;
-        let routes = broker.metadata().route_barrier(&vhost);
-        let gate = broker.publish_gate(&vhost.as_str().into());
+        let gate = Gate::new(&registration);
         Running {
             framed,
             context: Arc::new(Context {
@@ -188,6 +186,7 @@ impl Running {
             backlog: 0,
             bodies: 0,
             left: None,
+            has_released: false,
             deferred_close: None,
             late: VecDeque::new(),
             sessions: FxHashMap::default(),
@@ -198,11 +197,9 @@ impl Running {
             assembling: Vec::new(),
             touched: Vec::new(),
             blocking: FxHashSet::default(),
-            routes,
             gate,
             blockers: Blockers::default(),
             holding: false,
-            hold: BackPressure::Nothing,
             blocked: false,
             blocked_notify: client.connection_blocked,
             active: false,
@@ -243,8 +240,9 @@ impl Running {
 
             // A connection whose socket has ended lasts until its last method has finished, and its last publish
             // can be routed.
+            let awaits_routes = self.gate.is_behind() && self.has_held_frames();
             if !self.has_unfinished_methods()
-                && !self.routes.is_closed()
+                && !awaits_routes
                 && let Some(error) = self.left.take()
             {
                 return Err(error.into());
@@ -252,8 +250,13 @@ impl Running {
 
             // Back-pressure in both directions: stop reading for lack of memory, and stop producing for a slow reader.
             self.throttle()?;
+            if !self.active && self.awaits_hangup() {
+                self.active = true;
+                armed = self.arm(timer.as_mut(), armed);
+            }
             self.events.pause_for_output(self.framed.transport.output.len(), HIGH_WATER);
             let may_reply = !self.framed.is_full();
+            let blocking = self.blocking();
             tokio::select! {
                 wake = self.framed.wait() => match wake {
                     Ok(Wake::Received) => {
@@ -264,7 +267,7 @@ impl Running {
                     Ok(Wake::Wrote | Wake::Budget) => self.resume()?,
                     // The socket has ended, but earlier frames still wait for a busy channel or a queue. Keep the
                     // connection until they have taken effect.
-                    Err(error) if self.has_unfinished_methods() || self.held.is_some() || !self.late.is_empty() => {
+                    Err(error) if self.has_unfinished_methods() || self.has_held_frames() => {
                         self.framed.end();
                         self.left = Some(error);
                         self.context.departure.announce();
@@ -288,8 +291,7 @@ impl Running {
                     self.end_batch()?;
                     self.resume()?;
                 }
-                () = self.routes.pass(), if self.routes.is_closed() => self.resume()?,
-                () = self.gate.opened(), if self.blocked => self.resume()?,
+                () = self.gate.changed(blocking) => self.resume()?,
                 () = timer.as_mut() => {
                     self.tick()?;
                     self.end_faulty()?;
@@ -554,6 +556,8 @@ impl Running {
                 self.touched.push(*number);
             }
         }
+
+        self.check_hangup()?;
 
         // A quiet connection wakes less and less often, and gives its buffers back.
         self.pause = match quiet {

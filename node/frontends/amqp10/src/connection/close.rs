@@ -26,6 +26,8 @@ impl Running {
         if matches!(end, End::Lost(_)) && self.unhandled.is_some() {
             // The socket is lost, but frames that were already read must still take effect, so handle them now.
             self.has_hung_up = true;
+            self.check_hangup();
+            self.gate.catch_up().await;
             let _ = self.handle_frames().await;
         }
 

@@ -18,9 +18,9 @@ const HANGUP_DELAY: Duration = Duration::from_secs(2);
 /// Frames that wait until a session has sent its publishes on, or the node has current routes. Nothing is read
 /// meanwhile.
 pub struct Unhandled {
-    buffer: Bytes,
+    pub buffer: Bytes,
     /// What is wrong with the input behind them.
-    framing: Result<(), FrameError>,
+    pub framing: Result<(), FrameError>,
     channel: u16,
     since: Instant,
 }
@@ -49,7 +49,7 @@ impl Running {
         let (buffer, framing) = match self.unhandled.take() {
             Some(unhandled) => (unhandled.buffer, unhandled.framing),
             None => {
-                self.routes.arm();
+                self.gate.arm();
                 let (buffer, framing) = take_frames(&mut self.io.transport.input, self.cx.settings.max_frame_size);
                 self.io.transport.took(buffer.len());
                 (buffer, framing)
@@ -66,7 +66,6 @@ impl Running {
                 }
                 Stop::Yield => self.io.transport.cooperate().await,
                 Stop::Saturated(_) if self.has_hung_up => {}
-                Stop::Behind(_) if self.has_hung_up => self.routes.pass().await,
                 Stop::Saturated(channel) | Stop::Behind(channel) => {
                     self.unhandled = Some(Box::new(Unhandled {
                         buffer: buffer.slice_ref(rest),
@@ -82,9 +81,12 @@ impl Running {
 
     /// Whether frames wait for a session that can take them now.
     pub(super) fn can_resume(&self) -> bool {
-        self.unhandled
-            .as_ref()
-            .is_some_and(|unhandled| !self.routes.is_closed() && !self.is_saturated(unhandled.channel))
+        self.unhandled.as_ref().is_some_and(|unhandled| !self.gate.is_behind() && !self.is_saturated(unhandled.channel))
+    }
+
+    /// Whether a transfer waits until the node has current routes.
+    pub(super) fn awaits_routes(&self) -> bool {
+        self.unhandled.is_some() && self.gate.is_behind()
     }
 
     /// Whether frames have begun to wait a moment ago. A client that has published and left keeps its pace meanwhile.
@@ -121,7 +123,7 @@ impl Running {
                     self.end_session(channel, None);
                     self.sessions.remove(&channel);
                 }
-                Performative::Transfer(_) if self.routes.is_closed() => {
+                Performative::Transfer(_) if self.gate.is_behind() => {
                     *rest = unread;
                     return Ok(Stop::Behind(channel));
                 }

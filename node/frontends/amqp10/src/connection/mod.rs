@@ -2,6 +2,7 @@
 
 mod close;
 mod frames;
+mod hangup;
 mod open;
 mod running;
 mod sasl;

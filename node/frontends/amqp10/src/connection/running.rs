@@ -11,9 +11,8 @@ use tokio::time::Instant;
 use warren_broker::access::Revoked;
 use warren_broker::intake::Held;
 use warren_broker::limits::ClientClaim;
-use warren_broker::metadata::RouteBarrier;
-use warren_broker::{BackPressure, Broker, EventReceiver, SessionEvent, operations};
-use warren_connection::{Registration, Transport};
+use warren_broker::{Broker, EventReceiver, SessionEvent, operations};
+use warren_connection::{Blocking, Demand, Gate, Registration, Transport};
 use warren_proto::amqp10::{EMPTY_FRAME, condition};
 use warren_proto::egress::FrameSink as _;
 use warren_proto::ids::SessionRef;
@@ -56,8 +55,12 @@ pub struct Running {
     touched: Vec<u16>,
     pub(super) unhandled: Option<Box<Unhandled>>,
     /// Armed for the frames that were last taken from the socket.
-    pub(super) routes: RouteBarrier,
-    /// The client left while frames waited, so they wait no more.
+    pub(super) gate: Gate,
+    /// At the last tick, a link had used up its credit and its queues had not earned it more.
+    lacks_credit: bool,
+    /// The client has hung up while a transfer waited for routes, and its consumers have been released.
+    pub(super) has_released: bool,
+    /// The client left while frames waited, so they no longer wait for queues.
     pub(super) has_hung_up: bool,
     pub(super) alarm: bool,
     events: EventReceiver,
@@ -88,10 +91,12 @@ impl Running {
         };
 
         Running {
+            gate: Gate::new(&registration),
+            lacks_credit: false,
+            has_released: false,
             registration,
             claim,
             io: Io::new(transport, cx.connection.info.frame_max),
-            routes: cx.broker.metadata().route_barrier(&cx.caller.vhost),
             cx: Arc::new(cx),
             sessions: FxHashMap::default(),
             touched: Vec::new(),
@@ -106,8 +111,7 @@ impl Running {
 
     pub(super) async fn work(&mut self) -> Result<Infallible, End> {
         let mut timer = std::pin::pin!(tokio::time::sleep(TICK));
-        let mut gate = self.cx.broker.publish_gate(&self.cx.caller.vhost);
-        self.alarm = !gate.now().is_empty();
+        self.alarm = !self.gate.blockers().is_empty();
 
         // The client may have sent frames behind its `open`.
         self.handle_frames().await?;
@@ -131,35 +135,34 @@ impl Running {
             self.io.transport.cooperate().await;
             let transport = &self.io.transport;
             tokio::select! {
-                () = std::future::ready(()), if resumes => self.handle_frames().await?,
-                ready = transport.readable(reading), if !self.has_just_paused() => {
-                    ready.map_err(End::Lost)?;
-                    if self.unhandled.is_some() {
-                        self.has_hung_up = true;
-                    } else {
-                        self.io.transport.try_read().map_err(End::Lost)?;
-                    }
-                    self.handle_frames().await?;
-                }
-                ready = transport.writable(), if transport.has_output() => ready.map_err(End::Lost)?,
-                Some(event) = self.events.recv() => self.handle_events(event)?,
-                Some((session, completion)) = self.io.operations.next() => {
-                    self.with_owner(session, |session, io| session.complete(completion, io));
-                }
-                () = self.routes.pass(), if self.routes.is_closed() => {}
-                () = gate.changed() => self.set_alarm(!gate.now().is_empty()),
-                () = transport.intake_retry() => {}
-                () = &mut timer => {
-                    if is_due(self.deadlines()[1]) && self.unhandled.is_none() {
-                        // Read the socket before checking for an idle timeout. After a stall of this process, the timer
-                        // can fire although frames are waiting in the socket.
-                        self.io.transport.try_read().map_err(End::Lost)?;
-                        self.handle_frames().await?;
-                    }
-                    self.tick()?;
-                    timer.as_mut().reset(self.next_tick());
-                }
-            }
+                            () = std::future::ready(()), if resumes => self.handle_frames().await?,
+                            ready = transport.readable(reading), if !self.has_just_paused() && !self.awaits_routes() => {
+                                ready.map_err(End::Lost)?;
+                                if self.unhandled.is_some() {
+                                    self.has_hung_up = true;
+                                } else {
+                                    self.io.transport.try_read().map_err(End::Lost)?;
+                                }
+                                self.handle_frames().await?;
+                            }
+                            ready = transport.writable(), if transport.has_output() => ready.map_err(End::Lost)?,
+                            Some(event) = self.events.recv() => self.handle_events(event)?,
+                            Some((session, completion)) = self.io.operations.next() => {
+                                self.with_owner(session, |session, io| session.complete(completion, io));
+                            }
+            () = self.gate.changed(Blocking::All) => self.refresh_alarm(),
+                            () = transport.intake_retry() => {}
+                            () = &mut timer => {
+                                if is_due(self.deadlines()[1]) && self.unhandled.is_none() {
+                                    // Read the socket before checking for an idle timeout. After a stall of this process, the timer
+                                    // can fire although frames are waiting in the socket.
+                                    self.io.transport.try_read().map_err(End::Lost)?;
+                                    self.handle_frames().await?;
+                                }
+                                self.tick()?;
+                                timer.as_mut().reset(self.next_tick());
+                            }
+                        }
         }
     }
 
@@ -202,8 +205,11 @@ impl Running {
         self.pause = Duration::ZERO;
     }
 
-    fn set_alarm(&mut self, alarm: bool) {
-        self.alarm = alarm;
+    fn refresh_alarm(&mut self) {
+        let alarm = !self.gate.blockers().is_empty();
+        if std::mem::replace(&mut self.alarm, alarm) == alarm {
+            return;
+        }
         self.sessions.values_mut().flatten().for_each(|session| session.set_alarm(alarm, &mut self.io));
         self.note_activity();
     }
@@ -239,7 +245,11 @@ impl Running {
         if let Some(fault) = self.io.oversized.take() {
             return Err(fault.into());
         }
-        self.io.transport.try_write().map(drop).map_err(End::Lost)
+        match self.io.transport.try_write() {
+            // The failure has muted the transport. The transfers that were read must still be routed.
+            Err(_) if self.awaits_routes() => Ok(()),
+            written => written.map(drop).map_err(End::Lost),
+        }
     }
 
     /// Returns whether to read from the client.
@@ -251,17 +261,26 @@ impl Running {
         let admitted = self.io.transport.admit_input(Held { buffers, incomplete }, true);
         // Also limit the unconfirmed bytes. Link credit counts messages, so it does not bound memory.
         let max_unconfirmed = self.cx.broker.sessions().budget().publishes.limit();
-        let held = !admitted
-            || self.unhandled.is_some()
+        let is_saturated = self.unhandled.is_some()
             || self.live().any(|(_, session)| session.is_saturated())
             || self.live().map(|(_, session)| session.unconfirmed_bytes()).sum::<usize>() >= max_unconfirmed
             || self.io.operations.len() >= MAX_OPERATIONS;
-        self.cx.connection.set_hold(if held { BackPressure::Queues } else { BackPressure::Nothing });
+        let is_blocked = self.alarm && self.live().any(|(_, session)| session.publishers() > 0);
+        let demand = Demand {
+            blocking: if is_blocked { Blocking::All } else { Blocking::Exempt },
+            needs_routes: self.unhandled.is_some(),
+            awaits_queues: is_saturated || self.lacks_credit,
+            awaits_client: unsent >= MAX_UNSENT + self.cx.settings.max_message_size,
+        };
+        self.gate.check(&self.io.transport, demand);
+
+        // Reading goes on during an alarm and without link credit, since the client then holds its transfers itself.
+        let held = is_saturated || !admitted;
         if held {
             // Restart the idle timeout while reading is paused, since the client's frames cannot be seen.
             self.io.transport.last_read = Instant::now();
         }
-        !held && unsent < MAX_UNSENT + self.cx.settings.max_message_size
+        !held && !demand.awaits_client
     }
 
     /// Applies changes of the token, the user, the virtual host and the permissions.
@@ -286,7 +305,7 @@ impl Running {
         let silence = Duration::from_secs(self.cx.settings.heartbeat.into());
         [
             self.idle_timeout
-                .filter(|_| self.io.transport.output.is_empty())
+                .filter(|_| self.io.transport.output.is_empty() && !self.io.transport.is_muted())
                 .map(|idle| self.io.transport.last_write() + idle / 2),
             (!silence.is_zero()).then(|| self.io.transport.last_read + silence),
         ]
@@ -306,9 +325,11 @@ impl Running {
         if beat {
             self.io.transport.output.buffer().extend_from_slice(&EMPTY_FRAME);
         }
+        self.check_hangup();
         self.with_all(Session::tick);
         self.flush()?;
-        if self.pause.is_zero() || self.live().any(|(_, session)| session.is_waiting()) {
+        self.lacks_credit = self.sessions.values().flatten().any(|session| session.lacks_credit());
+        if self.pause.is_zero() || self.awaits_routes() || self.live().any(|(_, session)| session.is_waiting()) {
             self.pause = TICK;
             return Ok(());
         }

@@ -268,7 +268,14 @@ impl Session {
         self.windows.set_closed(alarm && (self.pairs.is_empty() || self.publishers() > 0), io);
     }
 
-    fn publishers(&self) -> usize {
+    /// Whether a link for messages has no credit left, which returns when its queues confirm.
+    pub fn lacks_credit(&self) -> bool {
+        self.queues.is_waiting()
+            && self.links.values().any(|link| matches!(link, Link::Incoming(link) if link.credit == 0))
+    }
+
+    /// The number of links on which the client sends messages.
+    pub fn publishers(&self) -> usize {
         let publishes =
             |link: &&Link| matches!(link, Link::Incoming(link) if !matches!(link.destination, Destination::Management));
         self.links.values().filter(publishes).count()

@@ -59,6 +59,29 @@ impl Session {
         Ok(())
     }
 
+    /// The highest delivery tag that a disposition would settle, or 0.
+    pub fn last_settled_tag(&mut self, disposition: &Disposition<'_>) -> u64 {
+        let unsettled = &mut self.windows.unsettled;
+        let numbers =
+            numbers(disposition.first, disposition.last.unwrap_or(disposition.first), unsettled.next_number());
+        let mut last = 0;
+        unsettled.retain(numbers, |_, delivery| {
+            last = delivery.tag.max(last);
+            true
+        });
+        last
+    }
+
+    /// Whether the session has a consumer or an unsettled delivery.
+    pub fn is_consuming(&self) -> bool {
+        self.queues.is_consuming()
+    }
+
+    /// Cancels all consumers, and requeues the deliveries whose tags are above `last_kept`.
+    pub fn release_consumers(&mut self, last_kept: u64) {
+        self.queues.release_consumers(last_kept);
+    }
+
     /// Tells the client of deliveries that their queue took back after the consumer timeout. `tags` ascend.
     pub(super) fn report_released(&mut self, tags: &[u64], io: &mut Io) {
         let mut ids = Vec::new();

@@ -73,7 +73,7 @@ impl Transport {
     /// Whether `blockers` stop the publish at the start of the input. A quota lets a large one finish, which would
     /// otherwise keep its room in the intake.
     #[inline]
-    pub fn is_blocked_by(&self, blockers: Blockers, budget: &Budget) -> bool {
+    pub(crate) fn is_blocked_by(&self, blockers: Blockers, budget: &Budget) -> bool {
         match blockers.alarms.is_empty() {
             true => blockers.quota && self.input.len() <= LARGE,
             false => !self.may_finish(blockers, budget),

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::FutureExt as _;
 use tokio::time::timeout;
 use warren_broker::intake::{Inflow, SMALL_READ};
 use warren_broker::{ConnectionInfo, Traffic};
@@ -33,6 +34,8 @@ const READ_SIZE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Bytes of unsent replies at which a handshake waits for the client to read. Anyone can send requests before login,
 /// and a reply can be many times the size of its request.
 const MAX_UNSENT_BEFORE_LOGIN: usize = 16 << 10;
+/// The input up to which [`Transport::read_rest`] reads, whatever the intake says.
+const MAX_REST: usize = 1 << 20;
 
 /// How a protocol's bytes are wrapped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -220,6 +223,24 @@ impl Transport {
             // read the remaining input, which may inflate a thousandfold.
             (false, true) => std::future::pending().await,
         }
+    }
+
+    /// Whether the client has closed its end or the socket has failed. Input may still be unread.
+    pub fn has_hung_up(&self) -> bool {
+        self.muted || self.readable(false).now_or_never().is_some()
+    }
+
+    /// Reads what a client sent before it [hung up](Self::has_hung_up), so that its last acknowledgements can be found.
+    /// Returns whether the input now holds all of it.
+    pub fn read_rest(&mut self) -> bool {
+        while self.input.len() < MAX_REST {
+            match self.try_read() {
+                Ok(true) => {}
+                Ok(false) => return false,
+                Err(_) => return true,
+            }
+        }
+        false
     }
 
     /// Waits until a write may make progress. Cancel safe.

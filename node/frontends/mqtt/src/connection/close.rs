@@ -76,6 +76,12 @@ impl Connection {
             stored.record.will_due_ms = Some(now_ms() + u64::from(delay) * 1000);
             return Ok(());
         }
+        // The will waits for current routes like any publish, but the other members of a group need not.
+        self.gate.arm();
+        if self.gate.is_behind() {
+            self.release_shares(false);
+        }
+
         let mqtt = Arc::clone(&self.mqtt);
         let retained = message.mqtt_attributes().retain;
         if retained && mqtt.closing.is_busy() {

@@ -7,6 +7,7 @@ mod commit;
 mod delayed;
 mod deliver;
 mod fencing;
+mod held;
 mod open;
 mod oversized;
 mod pacing;
@@ -30,7 +31,7 @@ use std::time::Duration;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::ClientIdGuard;
 use warren_broker::{Delivered, EventReceiver, Publisher, Session};
-use warren_connection::{Framing, OpenConnection, Transport};
+use warren_connection::{Framing, Gate, OpenConnection, Transport};
 use warren_metastore::machine::Write;
 use warren_metastore::records::{MqttSession, Stored};
 use warren_proto::message::Message;
@@ -42,6 +43,7 @@ use crate::encoder::Encoder;
 use crate::fault::End;
 use crate::flows::Flows;
 use crate::overtaking::QueuedReplays;
+use crate::read_ahead::ReadAhead;
 use crate::service::Mqtt;
 use crate::sessions::Queues;
 use crate::stats::{MqttState, MqttStats};
@@ -77,6 +79,9 @@ struct Connection {
     events: EventReceiver,
 
     publisher: Publisher,
+    gate: Gate,
+    /// Set if the input was read or searched while publishes were held.
+    read_ahead: Option<Box<ReadAhead>>,
     has_published: bool,
     /// The client has left at its quota, so the publishes that are still in its input are skipped.
     skips_publishes: bool,

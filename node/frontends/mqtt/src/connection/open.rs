@@ -11,7 +11,7 @@ use warren_broker::clock::now_ms;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::{ClientIdGuard, Takeover};
 use warren_broker::{ConnectionInfo, Publisher, Session};
-use warren_connection::{Framing, Transport};
+use warren_connection::{Framing, Gate, Transport};
 use warren_metastore::records::MqttTakeover;
 use warren_proto::amqp091::ShortStr;
 use warren_proto::egress::FrameSink;
@@ -226,6 +226,8 @@ impl Connection {
             client_id: login.client_id,
             publisher: Publisher::new(Arc::clone(broker), Arc::clone(&login.user), Arc::clone(&login.vhost)),
             caller: Context { user: login.user, vhost: login.vhost, connection: connection.id },
+            gate: Gate::new(&registration),
+            read_ahead: None,
             registration: Registration::new(registration),
             claim,
             keep_alive,

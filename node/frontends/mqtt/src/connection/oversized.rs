@@ -23,7 +23,7 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An unsettled delivery. The consumer's prefetch bounds their number.
 pub struct Oversized {
-    consumer_tag: Bytes,
+    pub consumer_tag: Bytes,
     delivery_tag: u64,
     packet_size: usize,
     /// A QoS 0 message is enqueued anew, since no member sends one that is marked as redelivered.

@@ -23,6 +23,8 @@ pub struct Waiting {
     since: Instant,
     /// How the input ends behind the packets.
     error: Option<io::Error>,
+    /// The wait has lasted for so long that the input behind the packets is searched for pings.
+    reads_ahead: bool,
 }
 
 impl Pacing {
@@ -38,9 +40,21 @@ impl Pacing {
     /// Returns whether the remaining packets are to wait.
     pub fn pause(&mut self) -> bool {
         if matches!(self, Pacing::Flowing) {
-            *self = Pacing::Waiting(Box::new(Waiting { since: Instant::now(), error: None }));
+            *self = Pacing::Waiting(Box::new(Waiting { since: Instant::now(), error: None, reads_ahead: false }));
         }
         self.is_waiting()
+    }
+
+    /// Makes the remaining packets wait, and lets the connection read behind them until the wait ends.
+    pub fn start_reading_ahead(&mut self) {
+        self.pause();
+        if let Pacing::Waiting(waiting) = self {
+            waiting.reads_ahead = true;
+        }
+    }
+
+    pub fn reads_ahead(&self) -> bool {
+        matches!(self, Pacing::Waiting(waiting) if waiting.reads_ahead && waiting.error.is_none())
     }
 
     /// Ends the wait, and returns how the input ends.

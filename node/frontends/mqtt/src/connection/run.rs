@@ -9,8 +9,8 @@ use warren_broker::access::{Permission, Revoked};
 use warren_broker::events::Attributed;
 use warren_broker::intake::{Held, LARGE};
 use warren_broker::queue_rpc::client_ids::Takeover;
-use warren_broker::{BackPressure, CloseReason, Output, SessionEvent};
-use warren_connection::close_text;
+use warren_broker::{CloseReason, Output, SessionEvent};
+use warren_connection::{Blocking, Demand, close_text};
 use warren_proto::egress::FrameSink;
 use warren_proto::mqtt::{Frame, Packet, Qos, Reason, Violation, kind, write};
 
@@ -33,6 +33,7 @@ const MAX_UNSENT: usize = 1 << 20;
 /// What the loop does after it has woken.
 enum Wake {
     Read,
+    ReadAhead,
     Tick,
     Flush,
 }
@@ -40,15 +41,14 @@ enum Wake {
 impl Connection {
     pub(super) async fn work(&mut self) -> Result<Infallible, End> {
         let mut timer = std::pin::pin!(tokio::time::sleep_until(self.next_tick()));
-        let mut gate = self.mqtt.broker.publish_gate(&self.caller.vhost);
 
         // The client may have sent packets behind its CONNECT.
         self.handle_input().await?;
 
         loop {
             let throttled = self.flush().await?;
-            let is_blocked = self.transport.is_blocked_by(gate.now(), self.mqtt.broker.sessions().budget());
-            let reading = self.apply_back_pressure(is_blocked);
+            let blocking = if self.has_published { Blocking::BetweenMessages } else { Blocking::Exempt };
+            let reading = self.apply_back_pressure(blocking);
             self.transport.check_progress(reading).map_err(|why| Fault::new(Reason::QUOTA_EXCEEDED, why))?;
             let due = self.next_tick();
             if due < timer.deadline() {
@@ -59,18 +59,24 @@ impl Connection {
             self.transport.cooperate().await;
             let writing = throttled || self.transport.has_output();
             let stalled = !self.has_room() || self.replay.is_some();
+            let reads_ahead = !reading && self.may_read_ahead();
+            // A hangup does not end the wait for routes, so the timer looks for it then.
+            let ignores_socket =
+                !reads_ahead && (self.awaits_routes() || (self.pacing.has_just_paused() && self.is_saturated()));
             let transport = &self.transport;
             let mailbox = &self.mailbox;
             let wake = tokio::select! {
                 () = std::future::ready(()), if self.pacing.is_waiting() && reading => Wake::Read,
-                ready = transport.readable(reading), if !(self.pacing.has_just_paused() && self.is_saturated()) => ready.map(|()| Wake::Read).map_err(End::Lost)?,
+                ready = transport.readable(reading || reads_ahead), if !ignores_socket => {
+                    ready.map(|()| if reads_ahead { Wake::ReadAhead } else { Wake::Read }).map_err(End::Lost)?
+                }
                 ready = transport.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
                 Some(event) = self.events.recv() => self.handle_events(event).map(|()| Wake::Flush)?,
                 exists = poll_fn(|cx| mailbox.as_ref().map_or(Poll::Pending, |open| open.messages.poll(cx, stalled))) => {
                     exists.then_some(Wake::Flush).ok_or_else(queue_deleted)?
                 }
                 order = &mut self.claim.takeover => return Err(Box::pin(self.taken_over(order.ok())).await),
-                () = gate.changed(), if self.has_published => Wake::Flush,
+                () = self.gate.changed(blocking) => Wake::Flush,
                 () = transport.intake_retry() => Wake::Flush,
                 () = &mut timer => Wake::Tick,
             };
@@ -87,6 +93,7 @@ impl Connection {
                     if self.deferred.is_some() && self.mqtt.outage().is_none() {
                         Box::pin(self.try_write_deferred()).await?;
                     }
+                    self.tick_held()?;
                     self.tick()?;
                     timer.as_mut().reset(self.next_tick());
                 }
@@ -96,6 +103,10 @@ impl Connection {
                 // Read before declaring a keep-alive timeout. After a stall of this process, the timer can fire
                 // although input is waiting in the socket.
                 Wake::Read | Wake::Tick => self.read().await?,
+                Wake::ReadAhead => {
+                    self.pause = Duration::ZERO;
+                    self.read_ahead()?;
+                }
                 Wake::Flush => self.pause = Duration::ZERO,
             }
         }
@@ -112,7 +123,10 @@ impl Connection {
             }
             result
         } else {
-            self.transport.try_read().map(drop)
+            let result = self.transport.try_read().map(drop);
+            self.read_ahead = None;
+            self.gate.arm();
+            result
         };
         Violation { reason: Reason::KEEP_ALIVE_TIMEOUT, text: "keep alive timeout" }.unless(!self.is_silent())?;
         self.handle_input().await?;
@@ -122,7 +136,7 @@ impl Connection {
     /// Reads from a client that has left. At the quota, only its acknowledgements and its DISCONNECT matter: storing its
     /// publishes would let clients that never wait exceed the quota without bound. None of them was acknowledged.
     async fn read_remains(&mut self) -> Result<(), End> {
-        self.skips_publishes |= self.mqtt.broker.quotas().is_reached(&self.caller.vhost);
+        self.skips_publishes |= self.gate.blockers().quota;
         self.read().await
     }
 
@@ -139,20 +153,30 @@ impl Connection {
     /// Makes the connection's first publish wait at the quota, and returns whether it does. Clients that connect for
     /// each message would otherwise never be blocked.
     fn hold_first_publish(&mut self) -> bool {
-        if self.has_published || !matches!(self.transport.input.first(), Some(kind::PUBLISH..kind::PUBACK)) {
+        if self.has_published || !self.is_at_publish() {
             return false;
         }
-        self.has_published =
-            self.transport.input.len() <= LARGE && self.mqtt.broker.quotas().is_reached(&self.caller.vhost);
+        self.has_published = self.transport.input.len() <= LARGE && self.gate.blockers().quota;
         self.has_published && self.pacing.pause()
     }
 
     /// Handles the packets that were read, until the session can take no more publishes.
     async fn handle_input(&mut self) -> Result<(), End> {
-        let mut routes = self.mqtt.broker.metadata().route_barrier(&self.caller.vhost);
-        while !self.hold_first_publish()
-            && let Some(frame) = Frame::split(&mut self.transport.input, self.mqtt.settings.max_packet_size)?
-        {
+        while !self.hold_first_publish() {
+            self.arm_for_read_ahead();
+            if self.awaits_routes() && !self.skips_publishes {
+                if self.pacing.pause() {
+                    break;
+                }
+                // The client is gone or replaced, so the connection has nobody to serve meanwhile.
+                self.check_hangup()?;
+                Box::pin(self.gate.catch_up()).await;
+                continue;
+            }
+
+            let Some(frame) = Frame::split(&mut self.transport.input, self.mqtt.settings.max_packet_size)? else {
+                break;
+            };
             self.transport.took(frame.body.len());
             self.transport.count_frame();
             if self.transport.must_yield() {
@@ -166,7 +190,6 @@ impl Connection {
                     self.mqtt.broker.sessions().count_dropped_publishes(u64::from(publish.qos == Qos::Zero));
                 }
                 Packet::Publish(publish) => {
-                    routes.pass().await;
                     if publish.topic.starts_with(super::delayed::PREFIX) {
                         Box::pin(self.ensure_holding_queue()).await?;
                     }
@@ -287,17 +310,23 @@ impl Connection {
     }
 
     /// Returns whether to read from the client.
-    fn apply_back_pressure(&mut self, alarm: bool) -> bool {
+    fn apply_back_pressure(&mut self, blocking: Blocking) -> bool {
         self.events.pause_deliveries(!self.backlog.is_empty() || !self.has_room());
-        let admitted = self.transport.admit_input(Held::default(), !self.pacing.is_waiting());
-        let hold = match self.has_published {
-            true if alarm => BackPressure::Alarm,
-            true if self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED => BackPressure::Queues,
-            _ if !admitted || self.is_resend_window_full() => BackPressure::Queues,
-            _ => BackPressure::Nothing,
-        };
-        self.registration.shared.connection().set_hold(hold);
-        hold == BackPressure::Nothing && self.transport.output.len() < MAX_UNSENT + self.mqtt.settings.max_packet_size
+
+        // A large publish that waits for routes stays charged as an incomplete one. Otherwise every connection could
+        // hold one beyond the budget.
+        let needs_routes = self.awaits_routes();
+        let parsing = !self.pacing.is_waiting() || (needs_routes && self.transport.input.len() > LARGE);
+        self.transport.admit_input(Held::default(), parsing);
+
+        let awaits_queues = self.is_resend_window_full()
+            || (self.has_published && (self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED));
+        let demand = Demand { blocking, needs_routes, awaits_queues, awaits_client: self.is_output_full() };
+        self.gate.check(&self.transport, demand).is_none()
+    }
+
+    pub(super) fn is_output_full(&self) -> bool {
+        self.transport.output.len() >= MAX_UNSENT + self.mqtt.settings.max_packet_size
     }
 
     fn check_access(&mut self) -> Result<(), Fault> {

@@ -91,6 +91,27 @@ impl Connection {
         Ok(share.map(|share| share.leave(&self.caller.vhost, &self.client_id)))
     }
 
+    /// The queues of the shared subscriptions that have a consumer.
+    pub(super) fn consumed_shares(&self) -> impl Iterator<Item = &str> {
+        self.shares().iter().map(|share| &*share.queue).filter(|queue| self.session.has_consumer(queue.as_bytes()))
+    }
+
+    /// Leaves the shared subscriptions to their other members, once the client is gone. The session's own queues have no
+    /// other consumer. Unsettled messages stay if `expects_acks`, or if some are assigned to this session for QoS 2.
+    pub(super) fn release_shares(&mut self, expects_acks: bool) {
+        for queue in self.consumed_shares().map(str::to_owned).collect::<Vec<_>>() {
+            if expects_acks || self.assignments.is_some() || self.needs_commit() {
+                self.detach(&queue);
+            } else {
+                self.backlog.retain(|delivery| delivery.tag != queue);
+                self.oversized.retain(|message| message.consumer_tag != queue);
+                self.session.flush();
+                self.session.remove_consumer(queue.as_bytes());
+            }
+        }
+        self.session.flush();
+    }
+
     fn detach(&mut self, queue: &str) {
         self.session.cancel(queue.as_bytes());
         self.session.cancelled(queue.as_bytes());

@@ -69,7 +69,7 @@ impl Connection {
         self.detached |= self.has_lost_transient_share();
         self.tick_assignments();
         self.registration.report_qos2_flows(self.flows.unfinished_qos2() as u64);
-        if self.pause.is_zero() || self.session.is_waiting() {
+        if self.pause.is_zero() || self.session.is_waiting() || self.awaits_routes() {
             self.pause = TICK;
             return Ok(());
         }

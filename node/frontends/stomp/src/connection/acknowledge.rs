@@ -62,8 +62,17 @@ impl Connection {
         self.acknowledge(headers, settlement)
     }
 
+    fn id_header(&self) -> &'static str {
+        if self.state.version == Version::V12 { "id" } else { "message-id" }
+    }
+
+    /// The delivery tag that an ACK or a NACK names.
+    pub(super) fn settled_tag(&self, headers: &Headers<'_>) -> Option<u64> {
+        parse_id(required(headers, self.id_header()).ok()?).map(|(_, _, delivery_tag)| delivery_tag)
+    }
+
     fn acknowledge(&mut self, headers: &Headers<'_>, settlement: Settlement) -> Result<(), Fault> {
-        let name = if self.state.version == Version::V12 { "id" } else { "message-id" };
+        let name = self.id_header();
         let id = required(headers, name)?;
         let (consumer, session, delivery_tag) =
             parse_id(id).ok_or(InvalidHeader { name, expected: "the id of a MESSAGE" })?;

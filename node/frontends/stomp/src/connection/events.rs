@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use warren_broker::queue::protocol::QueueEvent;
-use warren_broker::{BackPressure, SessionEvent};
-use warren_connection::DeferredClose;
+use warren_broker::{HoldReason, SessionEvent};
+use warren_connection::{Blocking, DeferredClose, Demand};
 use warren_env::time::Instant;
 
 use super::{Connection, Scratch};
@@ -43,16 +43,20 @@ impl Connection {
     pub(super) async fn wait(&mut self, reading: Reading) -> Result<(), Fault> {
         self.socket.admit_input(reading)?;
         if reading == Reading::Frames {
-            let hold = if self.socket.transport.is_throttled() { BackPressure::Queues } else { BackPressure::Nothing };
-            self.registration.connection().set_hold(hold);
+            self.gate.check(&self.socket.transport, Demand::default());
         }
+        if self.must_release_consumers() {
+            self.note_activity();
+        }
+        let blocking =
+            if self.gate.reason().is_some_and(HoldReason::blocks) { Blocking::All } else { Blocking::Exempt };
         self.pace_deliveries();
         self.socket.transport.cooperate().await;
         let latest = self.registration.access_expiry().map_or(self.next_tick, |expiry| expiry.min(self.next_tick));
         let event = tokio::select! {
             () = self.socket.wait(reading, latest) => None,
             Some(event) = self.events.recv() => Some(event),
-            () = self.routes.pass(), if self.routes.is_closed() => None,
+            () = self.gate.changed(blocking) => None,
         };
         self.catch_up(event)
     }
@@ -128,6 +132,10 @@ impl Connection {
     }
 
     fn tick(&mut self) -> Result<(), Fault> {
+        if self.must_release_consumers() {
+            self.release_consumers();
+        }
+
         let mut outputs = Vec::new();
         self.session.tick(&mut outputs);
         if self.pause.is_zero() || self.session.is_waiting() {

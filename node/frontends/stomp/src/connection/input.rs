@@ -3,7 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use warren_broker::BackPressure;
+use warren_broker::HoldReason;
+use warren_connection::{Blocking, Demand};
 use warren_env::time::Instant;
 use warren_proto::stomp::{Frame, Headers};
 
@@ -19,28 +20,28 @@ impl Connection {
         let mut armed_for = 0_usize;
         loop {
             self.check_deferred_close()?;
-            if self.reply_hold() != BackPressure::Nothing {
-                self.wait_out(Self::reply_hold).await?;
+            if self.receipts.is_full() || self.socket.is_full() {
+                self.wait_out(Self::reply_demand).await?;
             }
             // Apply back-pressure as soon as a SEND begins, so that the rest of a large frame stays in the socket.
             if self.socket.is_at_send()
                 && (allowance == 0 || self.session.is_saturated() || self.transactions.is_blocked())
             {
-                self.wait_out(Self::message_hold).await?;
+                self.wait_out(Self::message_demand).await?;
                 // If this frame was let through despite an alarm or a quota, grant no allowance, so that the next SEND
                 // is checked again.
-                allowance = if self.gate.now().is_empty() { BATCH_BYTES } else { 0 };
+                allowance = if self.gate.blockers().is_empty() { BATCH_BYTES } else { 0 };
             }
 
             let buffered = self.socket.transport.input.len();
             let Some(frame) = self.socket.next_frame()? else { return Ok(()) };
             let left = self.socket.transport.input.len();
             armed_for = armed_for.checked_sub(buffered - left).unwrap_or_else(|| {
-                self.routes.arm();
+                self.gate.arm();
                 left
             });
-            if self.routes.is_closed() && matches!(frame.command(), b"SEND" | b"COMMIT") {
-                Box::pin(self.wait_until(Duration::MAX, |this| !this.routes.is_closed())).await?;
+            if self.gate.is_behind() && matches!(frame.command(), b"SEND" | b"COMMIT") {
+                self.wait_out(|_| Demand { needs_routes: true, ..Demand::default() }).await?;
             }
 
             self.socket.transport.count_frame();
@@ -96,16 +97,13 @@ impl Connection {
         }
     }
 
-    fn message_hold(&self) -> BackPressure {
-        match self.socket.transport.is_blocked_by(self.gate.now(), self.stomp.broker.sessions().budget()) {
-            true => BackPressure::Alarm,
-            false if self.session.is_blocked() || self.transactions.is_blocked() => BackPressure::Queues,
-            false => BackPressure::Nothing,
-        }
+    fn message_demand(&self) -> Demand {
+        let awaits_queues = self.session.is_blocked() || self.transactions.is_blocked();
+        Demand { blocking: Blocking::BetweenMessages, awaits_queues, ..Demand::default() }
     }
 
-    fn reply_hold(&self) -> BackPressure {
-        if self.receipts.is_full() || self.socket.is_full() { BackPressure::Queues } else { BackPressure::Nothing }
+    fn reply_demand(&self) -> Demand {
+        Demand { awaits_queues: self.receipts.is_full(), awaits_client: self.socket.is_full(), ..Demand::default() }
     }
 
     /// Whether slow queues no longer hold frames back. A client that has left cannot be slowed down, and its
@@ -114,26 +112,31 @@ impl Connection {
         self.socket.has_been_gone(GRACE) && self.socket.has_bounded_rest()
     }
 
-    async fn wait_out(&mut self, hold: fn(&Self) -> BackPressure) -> Result<(), End> {
+    async fn wait_out(&mut self, demand: fn(&Self) -> Demand) -> Result<(), End> {
         self.session.flush();
         let since = Instant::now();
         loop {
-            let reason = hold(self);
-            self.registration.connection().set_hold(reason);
+            let current = demand(self);
+            let reason = self.gate.check(&self.socket.transport, current);
+            let is_paced = matches!(reason, Some(HoldReason::Queues | HoldReason::Client));
             // Limit the wait once the client has left. Its remaining frames should still take effect, but an alarm can
             // last for hours.
             let patience = match reason {
-                BackPressure::Nothing => return Ok(()),
-                BackPressure::Queues if self.is_abandoned() => return Ok(()),
-                BackPressure::Queues => CONFIRM_TIMEOUT,
-                BackPressure::Alarm => GRACE,
+                // The intake only stops reading. Handling what was read frees memory.
+                None | Some(HoldReason::Intake) => return Ok(()),
+                _ if is_paced && self.is_abandoned() => return Ok(()),
+                Some(HoldReason::Queues | HoldReason::Client) => CONFIRM_TIMEOUT,
+                Some(HoldReason::Metadata) => Duration::MAX,
+                Some(HoldReason::MemoryAlarm | HoldReason::DiskAlarm | HoldReason::Quota) => GRACE,
             };
             let is_overdue = |this: &Self| this.socket.has_been_gone(patience) && since.elapsed() >= patience;
             if is_overdue(self) {
                 return Err(End::Lost(io::Error::other("the client left while it was blocked")));
             }
             let has_changed = |this: &Self| {
-                hold(this) != reason || is_overdue(this) || (reason == BackPressure::Queues && this.is_abandoned())
+                this.gate.verdict(&this.socket.transport, demand(this)) != reason
+                    || is_overdue(this)
+                    || (is_paced && this.is_abandoned())
             };
             Box::pin(self.wait_until(Duration::MAX, has_changed)).await?;
         }

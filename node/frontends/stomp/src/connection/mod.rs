@@ -4,6 +4,7 @@ mod acknowledge;
 mod close;
 mod deliver;
 mod events;
+mod hangup;
 mod input;
 mod send;
 mod subscribe;
@@ -16,12 +17,10 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashSet;
-use warren_broker::metadata::RouteBarrier;
 use warren_broker::operations::Context;
-use warren_broker::quota::PublishGate;
 use warren_broker::stats::Protocol;
 use warren_broker::{EventReceiver, Publisher, Session, SessionEvent};
-use warren_connection::{DeferredClose, OpenConnection, Registration};
+use warren_connection::{DeferredClose, Gate, OpenConnection, Registration};
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
@@ -50,8 +49,9 @@ pub struct Connection {
     events: EventReceiver,
     /// Events that came while the session was busy.
     postponed: Vec<SessionEvent>,
-    gate: PublishGate,
-    routes: RouteBarrier,
+    gate: Gate,
+    /// The client has hung up while a SEND was held, and its consumers have been released.
+    has_released: bool,
     next_tick: Instant,
     /// The time between ticks; zero if something has happened since the last.
     pause: Duration,
@@ -104,8 +104,8 @@ impl Connection {
             socket,
             state,
             publisher: Publisher::new(Arc::clone(broker), Arc::clone(&user), Arc::clone(&vhost)),
-            gate: broker.publish_gate(&vhost),
-            routes: broker.metadata().route_barrier(&vhost),
+            gate: Gate::new(&registration),
+            has_released: false,
             caller: Context { user, vhost, connection: listed.id },
             registration,
             session,

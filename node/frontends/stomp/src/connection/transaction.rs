@@ -32,6 +32,11 @@ impl Transactions {
         self.blocked.is_some()
     }
 
+    /// The delivery tags that the open transactions will settle at their commits.
+    pub fn settled_tags(&self) -> impl Iterator<Item = u64> {
+        self.open.values().flat_map(|transaction| &transaction.acknowledgements).map(|ack| ack.delivery_tag)
+    }
+
     /// Notices when the blocked transaction has room again, or has ended.
     pub fn flush(&mut self) {
         self.blocked.take_if(|name| {

@@ -1,6 +1,6 @@
 //! Takes frames from the socket, and holds them back under back-pressure and alarms.
 
-use warren_broker::BackPressure;
+use warren_connection::Blocking;
 use warren_proto::amqp091::{BasicPublish, ConnectionClose, ConnectionUnblocked, Frame, Frames, TxCommit};
 
 use super::{End, FLUSH_AT, Running, method_of};
@@ -9,7 +9,7 @@ use crate::connection::blocked;
 impl Running {
     /// Handles what was read, unless earlier frames are still held.
     pub(super) fn received(&mut self) -> Result<(), End> {
-        if self.held.is_some() || !self.late.is_empty() {
+        if self.has_held_frames() {
             return Ok(());
         }
         self.refresh_blockers();
@@ -17,7 +17,7 @@ impl Running {
             && self.late.is_empty()
             && let Some(bytes) = self.framed.take_frames()
         {
-            self.routes.arm();
+            self.gate.arm();
             self.batch_bytes = bytes.len();
             let frames = self.framed.limits().frames(bytes);
             self.frames(frames)?;
@@ -67,7 +67,7 @@ impl Running {
         self.framed.is_full()
             || self.framed.transport.must_yield()
             || self.holding
-            || self.routes.is_closed()
+            || self.gate.is_behind()
             || self.has_unfinished_methods()
     }
 
@@ -75,7 +75,7 @@ impl Running {
         self.framed.is_full()
             || self.framed.transport.must_yield()
             || (self.holding && is_publish(frame))
-            || (self.routes.is_closed() && is_publish(frame))
+            || (self.gate.is_behind() && is_publish(frame))
             || (self.has_unfinished_methods() && self.must_wait(frame))
             || (self.deferred_close.is_some() && method_of(frame) == Some(TxCommit::IDS))
     }
@@ -97,13 +97,12 @@ impl Running {
             if self.blocked_notify {
                 self.framed.send(0, &blocked::notice(self.blockers, &self.context.caller.vhost).into());
             }
-            self.update_holding();
         }
     }
 
     /// Asks the gate, and unblocks the connection once it is open.
     fn refresh_blockers(&mut self) {
-        let blockers = self.gate.now();
+        let blockers = self.gate.blockers();
         if blockers == self.blockers {
             return;
         }
@@ -152,21 +151,21 @@ impl Running {
         Ok(())
     }
 
-    /// Works out whether publishes are held back, and tells the listings why.
+    /// Works out whether publishes are held back by an alarm, a quota or a queue.
     pub(super) fn update_holding(&mut self) {
         // Ignore the queues' back-pressure once the client has left: it sends nothing more, and the rest of its input
         // is in memory already.
         self.holding = !self.blockers.is_empty() || (!self.blocking.is_empty() && self.left.is_none());
+    }
 
-        let hold = match (self.blocked, self.blocking.is_empty() && !self.framed.throttled) {
-            (true, _) => BackPressure::Alarm,
-            (false, false) => BackPressure::Queues,
-            (false, true) => BackPressure::Nothing,
-        };
-        if hold != self.hold {
-            self.hold = hold;
-            self.registration.connection().set_hold(hold);
-        }
+    /// Whether frames have been taken from the input and cannot be handled yet.
+    pub(super) fn has_held_frames(&self) -> bool {
+        self.held.is_some() || !self.late.is_empty()
+    }
+
+    /// Alarms and quotas concern the connection once they have stopped one of its publishes.
+    pub(super) fn blocking(&self) -> Blocking {
+        if self.blocked { Blocking::All } else { Blocking::Exempt }
     }
 }
 

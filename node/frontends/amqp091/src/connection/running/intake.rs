@@ -1,6 +1,7 @@
 //! Reports what the connection holds to the node's intake, and stops reading while there is no room for more.
 
 use warren_broker::intake::{Held, LARGE};
+use warren_connection::Demand;
 use warren_proto::amqp091::{BasicPublish, ProtocolError, ReplyCode};
 
 use super::{End, Running, Slot};
@@ -12,7 +13,7 @@ impl Running {
 
         // While frames are held, the unparsed input counts as read-ahead. Otherwise it is the start of one incomplete
         // frame.
-        let parsing = self.held.is_none() && self.late.is_empty();
+        let parsing = !self.has_held_frames();
         self.framed.parsing = parsing;
         let budget = self.context.broker.sessions().budget();
         // Reads are large only while nothing is likely to be held.
@@ -36,9 +37,14 @@ impl Running {
         progress.map_err(|stalled| ProtocolError::new(ReplyCode::ResourceError, stalled.to_string()))?;
         self.limit_interleaving(held)?;
 
-        if std::mem::replace(&mut self.framed.throttled, throttled) != throttled {
-            self.update_holding();
-        }
+        self.framed.throttled = throttled;
+        let demand = Demand {
+            blocking: self.blocking(),
+            needs_routes: !parsing,
+            awaits_queues: is_for_paused_queue || !self.blocking.is_empty(),
+            awaits_client: self.framed.is_full(),
+        };
+        self.gate.check(&self.framed.transport, demand);
         Ok(())
     }
 

@@ -1,0 +1,73 @@
+//! Releases the consumers of a client that hangs up while its publishes are held.
+//!
+//! The connection lives on until the publishes are routed. Acknowledgements behind them keep their place, since a worker
+//! acknowledges a job only after it has published the result. So the deliveries that they settle are not requeued.
+
+use bytes::Bytes;
+use rustc_hash::FxHashMap;
+use warren_proto::amqp091::{Frame, FrameKind, Method};
+
+use super::{End, Running, Slot};
+
+impl Running {
+    /// Whether the timer has to look for a hangup. A blocked connection notices one by itself, and ends at once.
+    pub(super) fn awaits_hangup(&self) -> bool {
+        self.gate.reason().is_some_and(|reason| !reason.blocks() || self.left.is_some())
+            && !self.has_released
+            && self.channels.values().any(|slot| matches!(slot, Slot::Open(channel) if channel.is_consuming()))
+    }
+
+    pub(super) fn check_hangup(&mut self) -> Result<(), End> {
+        if !self.awaits_hangup() || !self.framed.transport.has_hung_up() {
+            return Ok(());
+        }
+        self.context.departure.announce();
+
+        // Input that is still unread could settle any delivery.
+        let is_complete = self.left.is_some() || self.framed.transport.read_rest();
+        let settled = self.last_settled_tags();
+        for (number, slot) in &mut self.channels {
+            if let Slot::Open(channel) = slot {
+                channel.release_consumers(if is_complete {
+                    settled.get(number).copied().unwrap_or(0)
+                } else {
+                    u64::MAX
+                });
+            }
+        }
+
+        // A busy channel gets its turn at a later tick.
+        self.has_released = self.operations.is_empty();
+        self.received()
+    }
+
+    /// For each open channel, the highest delivery tag that an unhandled frame settles.
+    fn last_settled_tags(&self) -> FxHashMap<u16, u64> {
+        let waiting = self.parked.values().chain(self.late.iter().map(|late| &late.frames)).flatten().cloned();
+        let held = self.held.clone().into_iter().flat_map(|(first, rest)| std::iter::once(first).chain(rest.flatten()));
+        let unparsed = self.framed.limits().frames(Bytes::copy_from_slice(self.framed.unread())).flatten();
+
+        let mut tags = FxHashMap::default();
+        for frame in waiting.chain(held).chain(unparsed) {
+            if let Some(tag) = last_settled_tag(&frame) {
+                let last = tags.entry(frame.channel).or_default();
+                *last = tag.max(*last);
+            }
+        }
+        tags
+    }
+}
+
+fn last_settled_tag(frame: &Frame) -> Option<u64> {
+    if frame.kind != FrameKind::Method {
+        return None;
+    }
+    let tag = match Method::decode(&frame.payload).ok()? {
+        Method::BasicAck(ack) => ack.delivery_tag,
+        Method::BasicNack(nack) => nack.delivery_tag,
+        Method::BasicReject(reject) => reject.delivery_tag,
+        _ => return None,
+    };
+    // Tag 0 stands for all deliveries.
+    Some(if tag == 0 { u64::MAX } else { tag })
+}
