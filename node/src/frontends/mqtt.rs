@@ -156,6 +156,7 @@ const LISTING: ConnectionListing = ConnectionListing {
         "prefetch",
         "messages_unconfirmed",
         "messages_unacknowledged",
+        "hold_reason",
     ],
     default_columns: &["client_id", "conn_name"],
     row: connection_row,

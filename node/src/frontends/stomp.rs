@@ -150,6 +150,7 @@ const LISTING: ConnectionListing = ConnectionListing {
         "ssl_key_exchange",
         "ssl_cipher",
         "ssl_hash",
+        "hold_reason",
     ],
     default_columns: &["session_id", "conn_name"],
     row: connection_row,

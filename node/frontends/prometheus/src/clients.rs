@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use warren_broker::{Broker, ChannelStats, Connection};
 use warren_management::Pid;
-use warren_management::metrics::page::{Column, Page};
+use warren_management::metrics::page::{Column, Page, labels};
 
 use crate::selection::Selection;
 
@@ -34,6 +34,18 @@ const PROCESSES: &[Column<ChannelStats>] =
 /// The label of a connection or channel of this node.
 pub fn pid(broker: &Broker, id: u64) -> String {
     Pid::new(broker.name(), broker.sessions().incarnation(), id).to_string()
+}
+
+/// The time for which the node's connections could not publish, by reason.
+pub fn write_held_time(page: &mut Page, broker: &Broker) {
+    const NAME: &str = "publishers_held_seconds_total";
+    let prefix = std::mem::replace(&mut page.prefix, "warren_");
+    if page.header(NAME, "counter", "Time for which publishes were held, summed over connections.") {
+        for (reason, time) in broker.connections().held_time() {
+            page.sample(NAME, labels(&[("reason", reason.name())]), time.as_secs_f64());
+        }
+    }
+    page.prefix = prefix;
 }
 
 pub fn write(page: &mut Page, selection: &Selection, broker: &Broker) {

@@ -123,6 +123,7 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
     if selection.registry != Registry::Detailed {
         node::write_totals(&mut page, &broker, led.len());
         traffic::write(&mut page, broker.stats());
+        clients::write_held_time(&mut page, &broker);
         topology_requests::write(&mut page, broker.stats());
         streams::write_errors(&mut page, &broker);
         page.prefix = "";

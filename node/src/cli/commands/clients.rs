@@ -62,6 +62,7 @@ const LISTINGS: &[Command] = &[
                 "send_cnt",
                 "send_pend",
                 "connected_at",
+                "hold_reason",
             ],
             default: &["user", "peer_host", "peer_port", "state"],
         },

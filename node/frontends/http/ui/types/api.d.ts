@@ -487,6 +487,7 @@ declare namespace Api {
   interface Connection extends Named, Client {
     node: string;
     state?: string;
+    hold_reason?: string;
     ssl?: boolean;
     ssl_protocol?: string;
     peer_cert_subject?: string;

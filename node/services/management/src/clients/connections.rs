@@ -43,6 +43,9 @@ pub struct ConnectionInfo {
     pub peer_cert_validity: Option<String>,
     /// `running`, `flow`, `blocking` or `blocked`.
     pub state: String,
+    /// Why the connection's publishes wait. It is absent if they do not, and on nodes before 0.7.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold_reason: Option<String>,
     pub channels: usize,
     pub protocol: String,
     pub auth_mechanism: String,
@@ -164,6 +167,7 @@ pub(crate) fn connection_info(broker: &Broker, connection: &Connection) -> Conne
         peer_cert_serial_number: certificate.map(Certificate::serial_number),
         peer_cert_validity: certificate.map(Certificate::validity),
         state: connection.state(broker.blockers(&connection.info.vhost)).to_owned(),
+        hold_reason: connection.hold_reason().map(|reason| reason.name().to_owned()),
         channels: connection.channel_count(),
         protocol: info.protocol.to_owned(),
         auth_mechanism: info.auth_mechanism.clone(),

@@ -28,6 +28,20 @@ import { CHANNEL_COLUMNS } from "./channels.js";
 /** @param {unknown} seconds */
 const heartbeat = (seconds) => (seconds ? `${seconds}s` : "off");
 
+/** Why publishes wait, by the API's `hold_reason`. @type {Record<string, string>} */
+const HOLD_REASONS = {
+  memory_alarm: "A node is low on memory",
+  disk_alarm: "A node is low on disk space",
+  quota: "The virtual host is at its quota",
+  metadata: "The node is catching up with new routes",
+  queues: "Queues have yet to take earlier messages",
+  client: "The client does not read its replies",
+  intake: "Large messages are taking turns",
+};
+
+/** @param {Api.Connection} connection */
+const holdReason = ({ hold_reason }) => hold_reason && (HOLD_REASONS[hold_reason] ?? hold_reason);
+
 /** @type {Column<Api.Connection>[]} */
 export const CONNECTION_COLUMNS = [
   {
@@ -46,7 +60,11 @@ export const CONNECTION_COLUMNS = [
     needs: ["ssl"],
     cell: ({ protocol, ssl }) => [protocol, " ", when(ssl, badge("TLS", "good"))],
   },
-  stateColumn(),
+  {
+    ...stateColumn(),
+    needs: ["hold_reason"],
+    cell: (connection) => [stateBadge(connection.state), note(holdReason(connection))],
+  },
   optional(numberColumn("Connected", "connected_at", dateTime)),
   wide(numberColumn("From client", "recv_oct_details.rate", byteRate)),
   wide(numberColumn("To client", "send_oct_details.rate", byteRate)),
@@ -134,6 +152,7 @@ export const connectionPage = async (name) => {
   const connection = await get(path`connections/${name}`, charts.query);
   const mayClose = hasRole("administrator") || connection.user === session.user?.name;
   const details = facts({
+    "Publishes held": holdReason(connection),
     Address: name,
     Node: connection.node,
     User: connection.user,
