@@ -3,6 +3,7 @@
 mod alarms;
 mod backlog;
 mod growth;
+mod held_publishes;
 mod idle;
 mod limits;
 mod many_bindings;

@@ -1,0 +1,1 @@
+"""Connections whose publishes are held."""

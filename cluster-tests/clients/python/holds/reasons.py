@@ -1,0 +1,262 @@
+"""Holds a worker's publishes for each reason on each protocol.
+
+The node must name the reason, go on delivering and sending heartbeats, and release the consumers of a worker that dies.
+"""
+
+import argparse
+import base64
+import json
+import re
+import socket
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import pika
+import scenario
+import wire
+
+from holds.workers import Amqp10, Amqp091, Mqtt, Stomp, Stream, Worker
+
+ROUTED = (Amqp091, Amqp10, Mqtt, Stomp)
+ALL = (*ROUTED, Stream)
+# A message above 256 KiB needs room in the intake.
+LARGE = bytes(280_000)
+
+
+class Node:
+    def __init__(self, run: scenario.Scenario) -> None:
+        self.run = run
+        self.ports = {"amqp": run.ports[0], **run.options.listeners}
+        self.channel = run.connect(heartbeat=0).channel()
+        self.channel.confirm_delivery()
+
+    def until(self, what: str, condition: Callable[[], object]) -> None:
+        self.run.check(what, scenario.eventually(condition, 60, every=0.01))
+
+    def command(self, line: str) -> str:
+        directory = self.run.options.directory
+        (directory / "draft").write_text("\n".join(line.split()))
+        command = (directory / "draft").rename(directory / "command")
+        self.until(line, lambda: not command.exists())
+        return (directory / "output").read_text()
+
+    def get(self, listener: str, path: str) -> str:
+        headers = {"Authorization": "Basic " + base64.b64encode(b"guest:guest").decode()}
+        request = urllib.request.Request(f"http://127.0.0.1:{self.ports[listener]}/{path}", headers=headers)
+        with urllib.request.urlopen(request, timeout=30) as response:
+            return response.read().decode()
+
+    def reasons(self) -> dict[int, str | None]:
+        """The reason of each connection, by the client's port."""
+        return {row["peer_port"]: row.get("hold_reason") for row in json.loads(self.get("http", "api/connections"))}
+
+    def held_seconds(self, reason: str) -> float:
+        sample = rf'warren_publishers_held_seconds_total{{reason="{reason}"}} (\S+)'
+        return float(re.findall(sample, self.get("metrics", "metrics"))[0])
+
+    def declare(self, name: str, protocol: type[Worker]) -> None:
+        for queue in (f"{name}-jobs", f"{name}-results"):
+            kind = "stream" if protocol is Stream else "quorum"
+            self.channel.queue_declare(queue, durable=True, arguments={"x-queue-type": kind})
+            self.channel.queue_bind(queue, "amq.topic", queue)
+
+
+Cause = Callable[[Node], AbstractContextManager[None]]
+
+
+def setting(command: str, during: str, after: str) -> Cause:
+    @contextmanager
+    def cause(node: Node) -> Iterator[None]:
+        node.command(f"{command} {during}")
+        yield
+        node.command(f"{command} {after}")
+
+    return cause
+
+
+@contextmanager
+def full_intake(node: Node) -> Iterator[None]:
+    """Two incomplete messages take more than twice the intake's 12 MiB, so only the larger one may grow."""
+    with ExitStack() as clients:
+        for size in (13 << 20, 15 << 20):
+            client = clients.enter_context(wire.Wire(node.ports["amqp"]))
+            client.handshake()
+            client.open_channel()
+            client.send(wire.publish(1, "", "nowhere") + wire.content(1, bytes(size))[:-1])
+        yield
+
+
+class Hold(NamedTuple):
+    reason: str
+    cause: Cause
+    protocols: tuple[type[Worker], ...]
+    # An alarm or a quota may drop the last frames of a client that leaves. The other holds must apply them.
+    blocks: bool = False
+
+
+HOLDS = [
+    Hold("memory_alarm", setting("set_vm_memory_high_watermark absolute", "1MB", "2GB"), ROUTED, blocks=True),
+    Hold("disk_alarm", setting("set_disk_free_limit", "1000000GB", "1MB"), ALL, blocks=True),
+    Hold("quota", setting("set_vhost_limits", '{"max-bytes":0}', '{"max-bytes":-1}'), ALL, blocks=True),
+    Hold("metadata", setting("failpoint metadata.behind", "return", "off"), ROUTED),
+    Hold("queues", setting("failpoint queue.confirm", "return", "off"), ALL),
+    Hold("intake", full_intake, ALL),
+]
+
+
+def hang_up(worker: Worker) -> None:
+    worker.socket.shutdown(socket.SHUT_RDWR)
+
+
+class Case:
+    """Jobs pass from a first worker to the held one and on to a spare, so that no publish is needed during the hold."""
+
+    def __init__(self, node: Node, hold: Hold, protocol: type[Worker]) -> None:
+        self.node = node
+        self.hold = hold
+        self.protocol = protocol
+        self.name = f"{hold.reason}-{protocol.__name__}"
+        self.jobs = [b"active"] if protocol is Stream else [b"done", b"unfinished"]
+        self.published = 0
+        self.unsent = b""
+
+        node.declare(self.name, protocol)
+        self.first = protocol(node.ports, self.name)
+        for job in self.jobs:
+            self.add_job(job)
+        self.take_jobs(self.first, self.jobs)
+        self.worker = protocol(node.ports, self.name)
+        self.worker.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.port = self.worker.socket.getsockname()[1]
+        self.publish()
+        self.await_results()
+
+    def add_job(self, body: bytes) -> None:
+        self.node.channel.basic_publish("amq.topic", f"{self.name}-jobs", body, pika.BasicProperties(delivery_mode=2))
+
+    def take_jobs(self, worker: Worker, expected: list[bytes]) -> list[bytes]:
+        taken = [worker.take_job() for _ in expected]
+        self.node.run.equal(f"{self.name}: the jobs", [body for body, _ in taken], expected)
+        return [acknowledgement for _, acknowledgement in taken]
+
+    def publish(self) -> None:
+        encoded = self.worker.result(b"result")
+        self.worker.socket.sendall(encoded)
+        self.published += bool(encoded)
+
+    def await_results(self) -> None:
+        def count() -> int:
+            return self.node.channel.queue_declare(f"{self.name}-results", passive=True).method.message_count
+
+        self.node.until(f"{self.name}: all results arrive", lambda: count() == self.published)
+
+    def push(self) -> None:
+        """Publishes more, as far as the protocol allows it and the hold needs it."""
+        if self.hold.reason == "intake":
+            if not self.unsent:
+                encoded = self.worker.result(LARGE)
+                self.worker.socket.sendall(encoded[:-1])
+                self.unsent = encoded[-1:]
+                self.published += 1
+        elif self.protocol is not Amqp10:
+            self.publish()
+        elif not self.hold.blocks:
+            for _ in range(5):
+                self.publish()
+
+    def deliver(self) -> None:
+        self.push()
+        hang_up(self.first)
+        self.acknowledgements = self.take_jobs(self.worker, self.jobs)
+
+    def await_heartbeat(self) -> None:
+        # No ping can be sent in the middle of a packet.
+        if not (self.protocol is Mqtt and self.unsent):
+            self.worker.await_heartbeat()
+        self.node.run.equal(f"{self.name}: the reason", self.node.reasons()[self.port], self.hold.reason)
+
+    def die(self) -> None:
+        if not self.hold.blocks:
+            self.worker.socket.sendall(self.unsent + self.acknowledgements[0])
+        hang_up(self.worker)
+
+    def take_over(self) -> None:
+        self.spare = self.protocol(self.node.ports, self.name)
+        self.take_jobs(self.spare, self.jobs if self.hold.blocks else self.jobs[-1:])
+
+    def finish(self) -> None:
+        self.node.until(f"{self.name}: the connection ends", lambda: self.port not in self.node.reasons())
+        if not self.hold.blocks:
+            self.await_results()
+        if self.protocol is not Stream:
+            # The acknowledged job would come before this one if it had been requeued.
+            self.add_job(b"last")
+            self.take_jobs(self.spare, [b"last"])
+        hang_up(self.spare)
+
+
+def check_hold(node: Node, hold: Hold) -> None:
+    cases = [Case(node, hold, protocol) for protocol in hold.protocols]
+
+    def are_all_held() -> bool:
+        reasons = node.reasons()
+        flowing = [case for case in cases if reasons[case.port] != hold.reason]
+        for case in flowing:
+            case.push()
+        return not flowing
+
+    with hold.cause(node):
+        node.until(f"{hold.reason}: the API names the reason", are_all_held)
+        before = node.held_seconds(hold.reason)
+        listing = node.command("list_connections peer_port state hold_reason").splitlines()
+        for case in cases:
+            state = "flow" if not hold.blocks else "blocking" if case.protocol is Amqp10 else "blocked"
+            node.run.check(f"{case.name}: the listing", f"{case.port}\t{state}\t{hold.reason}" in listing, listing)
+        node.run.check(f"{hold.reason}: the metric grows", node.held_seconds(hold.reason) > before)
+
+        for step in (Case.deliver, Case.await_heartbeat, Case.die, Case.take_over):
+            for case in cases:
+                step(case)
+    for case in cases:
+        case.finish()
+
+
+def check_unread_replies(node: Node, protocol: type[Worker]) -> None:
+    """A client that does not read can get neither deliveries nor heartbeats, so only the reason and its end count."""
+    name = f"client-{protocol.__name__}"
+    node.declare(name, protocol)
+    worker = protocol(node.ports, name)
+    port = worker.socket.getsockname()[1]
+    worker.socket.settimeout(0.05)
+    unsent = bytearray()
+
+    def is_held() -> bool:
+        with suppress(TimeoutError):
+            for _ in range(100):
+                unsent.extend(b"" if unsent else worker.request())
+                del unsent[:worker.socket.send(unsent)]
+        return node.reasons()[port] == "client"
+
+    node.until(f"{name}: the API names the reason", is_held)
+    socket.close(worker.socket.detach())
+    node.until(f"{name}: the connection ends", lambda: port not in node.reasons())
+
+
+def main(run: scenario.Scenario) -> None:
+    node = Node(run)
+    for hold in HOLDS:
+        check_hold(node, hold)
+    for protocol in ALL:
+        check_unread_replies(node, protocol)
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--listeners", type=json.loads, help="the node's other ports by name, as JSON")
+    parser.add_argument("--directory", type=Path, help="where the test takes commands for the node")
+
+
+if __name__ == "__main__":
+    scenario.run("held_publishes", main, arguments)
