@@ -152,7 +152,10 @@ pub const COMMANDS: &[Command] = &[
         "list_stream_connections",
         &[],
         "Listing stream connections ...",
-        listing(&["conn_name", "user", "vhost", "state", "ssl"]),
+        Kind::Listing {
+            columns: &["conn_name", "user", "vhost", "state", "ssl", "hold_reason"],
+            default: &["conn_name", "user", "vhost", "state", "ssl"],
+        },
     )
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
