@@ -149,7 +149,7 @@ case $case in
   idle) memory ;;
   limit) "$warren" perf limit --json --duration "$seconds" --directory "${TMPDIR:-/tmp}" ;;
   amqp091-idle)
-    "$python" -B "$here/clients/python/idle_connections.py" \
+    PYTHONPATH=$here/clients/python "$python" -B -m memory.idle_connections \
       --ports "$(port 0)" --pid "$pids" --connections "$(scaled 5000)" ;;
   amqp10-idle)
     "$warren" perf amqp10-idle --uri "$first" --pids "$pids" --connections "$(scaled 5000)" |

@@ -24,5 +24,5 @@ until grep -qs Ctrl-C "$run/out"; do
   sleep 0.1
 done
 
-"$python" -B "$here/../clients/python/online_migration.py" --ports "${ports// /,}" --limit 1800 \
+PYTHONPATH=$here/../clients/python "$python" -B -m operations.online_migration --ports "${ports// /,}" --limit 1800 \
   --warren "$1" --data-dir "$run/data" --queues "$2" --bindings "$3" --clients "$4"

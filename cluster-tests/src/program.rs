@@ -38,17 +38,20 @@ pub struct Program {
 impl Program {
     /// A program of `clients/python`, with the libraries that `make setup` installed.
     pub fn python(file: &str) -> Program {
-        let python = environment_directory().join("python/bin/python");
-        let directory = clients_directory().join("python");
-        Program::new(file, &python, &directory).env("PYTHONDONTWRITEBYTECODE", "1")
+        // Run the file as a module, so that a program in a subdirectory can import from `clients/python`.
+        let module = file.trim_end_matches(".py").replace('/', ".");
+        let mut command = python();
+        command.current_dir(clients_directory().join("python")).args(["-m", &module]);
+        Program { name: file.to_owned(), command }
     }
 
     /// A program of `clients/node`, with the libraries that `make setup` installed.
     pub fn node(file: &str) -> Program {
-        let modules = environment_directory().join("node/node_modules");
         let directory = clients_directory().join("node");
-        let program = Program::new(file, Path::new("node"), &directory);
-        program.env("NODE_PATH", &modules.to_string_lossy())
+        let mut command = Command::new("node");
+        command.current_dir(&directory).arg(directory.join(file));
+        command.env("NODE_PATH", environment_directory().join("node/node_modules"));
+        Program { name: file.to_owned(), command }
     }
 
     /// Runs Python text as if it were pasted at a prompt; returns what it printed.
@@ -58,17 +61,6 @@ impl Program {
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{text}\n{printed}{errors}");
         printed
-    }
-
-    fn new(file: &str, interpreter: &Path, directory: &Path) -> Program {
-        let mut command = Command::new(interpreter);
-        command.current_dir(directory).arg(directory.join(file));
-        Program { name: file.to_owned(), command }
-    }
-
-    fn env(mut self, name: &str, value: &str) -> Program {
-        self.command.env(name, value);
-        self
     }
 
     /// Adds an option and its value.

@@ -70,7 +70,7 @@ fn the_broker_model_holds_on_three_nodes() {
         a_policy_with_an_unsupported_key_is_skipped(Vhost::new(node, "keys", "classic").await).await;
         deleting_a_vhost_closes_its_connections(Vhost::new(node, "deleted", "classic").await).await;
     });
-    Program::python("exchanges.py").arg("--ports", cluster.ports()).pass();
+    Program::python("routing/exchanges.py").arg("--ports", cluster.ports()).pass();
 }
 
 async fn the_lowest_length_limit_counts(v: Vhost<'_>) {

@@ -7,7 +7,7 @@ use warren_cluster_tests::{Node, PortBlock, Program, Setup, Stop, wait_for};
 const SOON: Duration = Duration::from_secs(60);
 
 fn history(ports: impl ToString, steps: &str) {
-    Program::python("recent_history.py").arg("--ports", ports).arg("--steps", steps).pass();
+    Program::python("routing/recent_history.py").arg("--ports", ports).arg("--steps", steps).pass();
 }
 
 fn history_bytes(node: &Node) -> u64 {
@@ -45,13 +45,13 @@ fn selectors_route_once_every_node_knows_their_exchange_type() {
     let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.3.0").start(1);
     history(cluster.ports(), "gated");
     cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
-    Program::python("jms_topic.py").arg("--ports", cluster.ports()).pass();
+    Program::python("routing/jms_topic.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn each_publish_is_routed_by_its_own_headers() {
     let cluster = Setup::new().start(1);
-    Program::python("varying_headers.py").arg("--ports", cluster.ports()).pass();
+    Program::python("routing/varying_headers.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn interceptors_stamp_the_messages_of_each_protocol() {
             .line(&format!("message_interceptors.incoming.set_header_routing_node.overwrite = {overwrite}"))
             .line("message_interceptors.outgoing.timestamp.enabled = true")
             .start(1);
-        Program::python("interceptors.py")
+        Program::python("routing/interceptors.py")
             .arg("--ports", cluster.ports())
             .arg("--mqtt", ports.amqp(0))
             .arg("--node", cluster[0].name())

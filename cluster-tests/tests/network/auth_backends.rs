@@ -26,9 +26,9 @@ fn tokens_and_an_http_server_decide_who_may_do_what() {
         .line(&pki.options("auth_http.ssl_options", "client"))
         .start(1);
     cluster[0].ctl_ok(&["await_startup"]);
-    let oauth2 = Program::python("auth_oauth2.py").arg("--stream", claim.amqp(1)).arg("--mqtt", claim.amqp(2));
+    let oauth2 = Program::python("auth/oauth2_backend.py").arg("--stream", claim.amqp(1)).arg("--mqtt", claim.amqp(2));
     let oauth2 = oauth2.arg("--http", cluster.http_port(0));
-    for program in [oauth2, Program::python("auth_http.py")] {
+    for program in [oauth2, Program::python("auth/http_backend.py")] {
         let program = program.arg("--ports", cluster.ports()).arg("--pki", pki.path(""));
         program.arg("--listen", claim.amqp(0)).pass();
     }
@@ -67,7 +67,7 @@ fn one_backend_authenticates_and_another_authorises() {
         .line(&pki.options("auth_http.ssl_options", "client"))
         .line("auth_http.request_timeout = 2000")
         .start(1);
-    let program = Program::python("auth_split.py").arg("--ports", cluster.ports()).arg("--pki", pki.path(""));
+    let program = Program::python("auth/split.py").arg("--ports", cluster.ports()).arg("--pki", pki.path(""));
     program.arg("--listen", claim.amqp(0)).pass();
     assert!(!cluster[0].log().contains("s3cret"));
 }
@@ -86,7 +86,7 @@ fn operators_clear_the_cache_and_add_signing_keys() {
         .line(&paths.concat())
         .line(&pki.options("auth_http.ssl_options", "client"))
         .start(1);
-    Program::python("auth_commands.py")
+    Program::python("auth/commands.py")
         .arg("--ports", cluster.ports())
         .arg("--pki", pki.path(""))
         .arg("--listen", claim.amqp(0))

@@ -22,7 +22,7 @@ fn clients_need_a_valid_certificate_and_send_nothing_in_the_clear() {
     let cluster = start(&pki, &format!("{MUTUAL}default_pass = secret-password\n"));
     let node = &cluster[0];
     let port = tap.relay(cluster[0].amqp_port(), b"");
-    for program in [Program::python("tls.py"), Program::node("tls.js")] {
+    for program in [Program::python("tls/handshakes.py"), Program::node("tls.js")] {
         program.arg("--ports", port).arg("--pki", pki.path("")).pass();
     }
     let captured = tap.take();
@@ -68,7 +68,7 @@ fn external_logs_in_as_the_name_in_the_certificate() {
         node.ctl_ok(&["add_user", user, "unused"]);
         node.ctl_ok(&["set_permissions", user, ".*", ".*", ".*"]);
         let client =
-            Program::python("tls_external.py").arg("--ports", node.amqp_port()).arg("--pki", pki.path("")).start();
+            Program::python("tls/external.py").arg("--ports", node.amqp_port()).arg("--pki", pki.path("")).start();
         let list = ["list_connections", "user", "ssl", "ssl_protocol", "auth_mechanism", "peer_cert_subject"];
         let row = wait_for("the connection", TIMEOUT, || node.ctl_rows(&list)?.pop());
         let expected = serde_json::json!({
@@ -158,7 +158,7 @@ fn certificates_are_reloaded_and_health_checks_follow() {
 fn amqp10_shares_the_tls_port_and_logs_in_by_certificate() {
     let pki = Pki::new();
     let cluster = start(&pki, &format!("{MUTUAL}ssl_cert_login_from = common_name\ndefault_user = client\n"));
-    Program::python("amqp10_tls.py").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
+    Program::python("tls/over_amqp10.py").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn an_accepted_certificate_never_counts_as_absent() {
     let signer = format!("-CA ca.pem -CAkey ca.key -set_serial 0x{}", "5a".repeat(32));
     pki.openssl(&format!("x509 -req -in request {signer} -extfile extensions -out client.pem"));
     let cluster = start(&pki, &format!("{MUTUAL}ssl_cert_login_from = common_name\ndefault_user = client\n"));
-    Program::python("amqp10_tls.py").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
+    Program::python("tls/over_amqp10.py").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
 }
 
 #[test]

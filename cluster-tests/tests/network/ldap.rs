@@ -13,7 +13,7 @@ fn passes(case: &str, logged: &[&str]) {
     let ldap = claim.amqp(0);
     let mqtt = claim.amqp(1);
     let tls = claim.amqp(2);
-    let file = clients_directory().join("python/directory").join(case);
+    let file = clients_directory().join("python/auth/directory").join(case);
     let mut cluster = Setup::new()
         .http()
         .line(&fs::read_to_string(file.with_extension("conf")).unwrap())
@@ -28,7 +28,7 @@ fn passes(case: &str, logged: &[&str]) {
     }
     cluster.start_all();
     cluster[0].ctl_ok(&["await_startup"]);
-    Program::python("auth_ldap.py")
+    Program::python("auth/ldap_backend.py")
         .arg("--case", case)
         .arg("--ports", cluster.ports())
         .arg("--http", cluster.http_port(0))

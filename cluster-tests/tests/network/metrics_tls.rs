@@ -17,5 +17,5 @@ fn a_protected_endpoint_admits_only_monitoring_users() {
     cluster[0].ctl_ok(&["add_user", "untagged", "password"]);
     let status = cluster[0].ctl_ok(&["status", "--formatter", "json"]);
     assert!(status.contains("https/prometheus") && !status.contains("http/prometheus"), "{status}");
-    Program::python("metrics_tls.py").arg("--ports", ports.amqp(0)).arg("--ca", pki.path("ca.pem")).pass();
+    Program::python("tls/metrics.py").arg("--ports", ports.amqp(0)).arg("--ca", pki.path("ca.pem")).pass();
 }

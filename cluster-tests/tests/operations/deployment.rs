@@ -130,7 +130,7 @@ fn only_the_kubernetes_seed_forms_the_cluster() {
 
 #[test]
 fn discovery_follows_host_names_as_they_change() {
-    Program::python("discovery.py").arg("--ports", 5672).arg("--binary", warren_binary().display()).pass();
+    Program::python("operations/discovery.py").arg("--ports", 5672).arg("--binary", warren_binary().display()).pass();
 }
 
 #[test]

@@ -10,7 +10,7 @@ fn the_runbook_is_followed_command_by_command() {
     let claim = PortBlock::new();
     let amqp: Vec<String> = (0..HOSTS).map(|host| claim.amqp(host).to_string()).collect();
     let peer: Vec<String> = (0..HOSTS).map(|host| claim.peer(host).to_string()).collect();
-    Program::python("runbook.py")
+    Program::python("operations/runbook.py")
         .arg("--warren", warren_binary().display())
         .arg("--ports", amqp.join(","))
         .arg("--peer-ports", peer.join(","))

@@ -10,7 +10,7 @@ fn variable(name: &str, default: u64) -> u64 {
 
 #[test]
 fn the_tester_allows_only_documented_differences() {
-    Pytest::new(".", "test_differential").pass();
+    Pytest::new("differential", "test_differential").pass();
 }
 
 #[test]

@@ -11,7 +11,7 @@ fn nested(depth: usize) -> Value {
 fn tables_that_are_accepted_list_export_and_import() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];
-    Program::python("nesting.py").arg("--ports", cluster.ports()).pass();
+    Program::python("amqp091/nesting.py").arg("--ports", cluster.ports()).pass();
     node.ctl_ok(&["set_global_parameter", "deep", &nested(32).to_string()]);
     let refused = node.ctl(&["set_global_parameter", "deeper", &nested(33).to_string()]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("nested deeper than 32"), "{refused:?}");

@@ -118,7 +118,10 @@ fn a_client_that_leaves_while_it_waits_for_a_crashed_node_takes_no_messages() {
     wait_for("the queue to be down", SOON, || {
         cluster[0].ctl_rows(&["list_queues", "state"])?.iter().any(|queue| queue["state"] == "down").then_some(())
     });
-    Program::python("leave_during_outage.py").arg("--ports", cluster[0].amqp_port()).arg("--queue", "far").pass();
+    Program::python("queues/leave_during_outage.py")
+        .arg("--ports", cluster[0].amqp_port())
+        .arg("--queue", "far")
+        .pass();
 
     cluster.restart(2);
     wait_for("its message and no consumer", SOON, || {

@@ -58,8 +58,8 @@ pub async fn set_failpoint(node: &Node, name: &str, action: &str) {
 #[test]
 fn deferred_and_retried_work_spares_later_messages() {
     let cluster = Setup::new().tested().start(3);
-    Program::python("redeclare.py").arg("--ports", cluster.ports()).pass();
-    Program::python("unroutable_dead_letters.py").arg("--ports", cluster.ports()).pass();
+    Program::python("queues/redeclare.py").arg("--ports", cluster.ports()).pass();
+    Program::python("queues/unroutable_dead_letters.py").arg("--ports", cluster.ports()).pass();
     assert!(cluster.iter().any(|node| node.log().contains("dead letters have no route")));
     runtime().block_on(async {
         for kind in ["classic", "quorum"] {

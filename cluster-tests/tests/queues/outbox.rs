@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(60);
 #[test]
 fn letters_outlast_a_deletion_and_a_cycle_and_overflow_once() {
     let cluster = Cluster::shared(3);
-    Program::python("outbox.py").arg("--ports", cluster.ports()).pass();
+    Program::python("queues/outbox.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
@@ -23,7 +23,7 @@ fn a_machine_version_without_an_outbox_dead_letters_and_its_upgrade_repeats_noth
     const LIMIT: &str = "quorum_queue.machine_version_limit = 4";
     let mut cluster = Setup::new().line(LIMIT).start(3);
     let runtime = runtime();
-    for program in ["dead_letters.py", "unroutable_dead_letters.py"] {
+    for program in ["dead_letters.py", "queues/unroutable_dead_letters.py"] {
         Program::python(program).arg("--ports", cluster.ports()).pass();
     }
 

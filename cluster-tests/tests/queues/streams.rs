@@ -40,7 +40,7 @@ fn suite(modules: &str) {
 
 /// Publishes the numbers `from..to` to the stream `log` through a node, and reads all below `to` back.
 fn log(node: &Node, from: u64, to: u64) -> Program {
-    Program::python("stream_log.py").arg("--ports", node.amqp_port()).arg("--first", from).arg("--end", to)
+    Program::python("streams/numbered_log.py").arg("--ports", node.amqp_port()).arg("--first", from).arg("--end", to)
 }
 
 /// The files of the node's streams, by their path below `streams/`.

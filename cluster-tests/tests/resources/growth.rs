@@ -66,7 +66,11 @@ fn bindings_of_one_key_outgrow_their_old_record_after_an_upgrade() {
     let http = cluster.http_port(0);
     let node = json!({"pid": pid, "amqp": amqp, "http": http});
     let pass = |step: &str| {
-        Program::python("binding_formats.py").arg("--ports", amqp).arg("--node", &node).arg("--step", step).pass();
+        Program::python("growth/binding_formats.py")
+            .arg("--ports", amqp)
+            .arg("--node", &node)
+            .arg("--step", step)
+            .pass();
     };
     pass("old");
     cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
@@ -103,7 +107,7 @@ fn a_burst_to_many_queues_arrives_whole_and_in_order() {
     let http = cluster.http_port(0);
     let node = json!({"pid": pid, "amqp": amqp, "http": http, "mqtt": mqtt});
     let peers = json!([cluster[1].pid(), cluster[2].pid()]);
-    Program::python("fanout_bursts.py").arg("--ports", amqp).arg("--node", node).arg("--peers", peers).pass();
+    Program::python("growth/fanout_bursts.py").arg("--ports", amqp).arg("--node", node).arg("--peers", peers).pass();
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn start(nodes: usize, total_mib: u64) -> Cluster {
 }
 
 fn load(cluster: &Cluster, case: &str, count: u64, size: u64) -> Program {
-    let program = Program::python("memory_budget.py").arg("--ports", cluster.ports()).arg("--limit", 1100);
+    let program = Program::python("memory/budget.py").arg("--ports", cluster.ports()).arg("--limit", 1100);
     program.arg("--case", case).arg("--count", count).arg("--size", size)
 }
 
@@ -179,13 +179,13 @@ fn large_messages_that_arrive_at_once_stay_within_memory() {
         .start(1);
     // The intake has to hold without the alarm, under which HTTP refuses publishes.
     cluster[0].ctl_ok(&["set_vm_memory_high_watermark", "absolute", "2GB"]);
-    let program = Program::python("large_publishers.py").arg("--ports", cluster.ports());
+    let program = Program::python("memory/large_publishers.py").arg("--ports", cluster.ports());
     let program = program.arg("--mqtt", ports.amqp(0)).arg("--stomp", ports.amqp(1));
     program.arg("--http", cluster.http_port(0)).arg("--size", scaled(4, 8) * MIB).pass();
     assert_peaks(&cluster, total);
 }
 
-/// Runs cases of `tenants.py` on one node.
+/// Runs cases of `memory/tenants.py` on one node.
 fn tenants(watermark_mib: u64, cases: &str) -> Cluster {
     let ports = PortBlock::new();
     let cluster = Setup::new()
@@ -194,7 +194,7 @@ fn tenants(watermark_mib: u64, cases: &str) -> Cluster {
         .line(&format!("stomp.listeners.tcp.1 = 127.0.0.1:{}", ports.amqp(1)))
         .http()
         .start(1);
-    let program = Program::python("tenants.py").arg("--ports", cluster.ports()).arg("--cases", cases);
+    let program = Program::python("memory/tenants.py").arg("--ports", cluster.ports()).arg("--cases", cases);
     program.arg("--mqtt", ports.amqp(0)).arg("--stomp", ports.amqp(1)).arg("--http", cluster.http_port(0)).pass();
     cluster
 }

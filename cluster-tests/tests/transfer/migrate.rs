@@ -77,7 +77,7 @@ fn mnesia_directories_are_imported_and_their_clients_carry_on() {
         node.ctl_ok(&["set_permissions", "-p", vhost, "guest", ".*", ".*", ".*"]);
     }
     let definitions = format!("{clean}/definitions.json");
-    Program::python("migrated.py").arg("--ports", cluster.ports()).arg("--definitions", definitions).pass();
+    Program::python("operations/migrated.py").arg("--ports", cluster.ports()).arg("--definitions", definitions).pass();
 
     // Its user alice has another hash.
     let newer = format!("{}/mnesia", fixture(&cluster, "3.13-killed"));

@@ -101,7 +101,7 @@ fn await_all_running(nodes: &[Node]) {
 }
 
 fn run_clients(cluster: &Cluster, clients: usize) {
-    Program::python("online_migration.py")
+    Program::python("operations/online_migration.py")
         .arg("--ports", cluster.ports())
         .arg("--warren", warren_binary().display())
         .arg("--data-dir", cluster[0].data_dir().display())

@@ -65,7 +65,7 @@ fn data_of_0_1_is_whole_before_and_after_all_feature_flags_are_enabled() {
     // There the stored ports collide with nothing.
     isolated(|| {
         let mut cluster = unpack(RELEASE_0_1, Setup::new());
-        let reader = |cluster: &Cluster| Program::python("released_data.py").arg("--ports", cluster.ports());
+        let reader = |cluster: &Cluster| Program::python("released/first_release.py").arg("--ports", cluster.ports());
         cluster.start_all();
         check_listings(RELEASE_0_1, &cluster);
         reader(&cluster).arg("--redelivered", 1).pass();

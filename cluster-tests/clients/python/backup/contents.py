@@ -10,12 +10,12 @@ import uuid
 from typing import Any
 
 import paho.mqtt.client as mqtt
-import paho_thread
 import pika
 import proton
 import proton.utils
 import pytest
 import rstream
+from mqtt import paho_thread
 from scenario import HOST, eventually, get_within
 
 from backup.site import HOUR, WAIT, Site

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import paho.mqtt.client as paho
-import paho_thread
 import pika
 import rstream
+from mqtt import paho_thread
 from scenario import HOST
 
 from .cutover import running

@@ -6,7 +6,7 @@ import signal
 import tempfile
 from pathlib import Path
 
-from default_workers import worker
+from amqp091.default_workers import worker
 from mqtt.case import Case, becomes, equal
 from scenario import eventually
 

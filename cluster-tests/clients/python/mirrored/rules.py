@@ -1,4 +1,4 @@
-"""A mirrored queue is a classic one to its clients. classic_arguments.py covers the arguments."""
+"""A mirrored queue is a classic one to its clients. queues/classic_arguments.py covers the arguments."""
 
 import pika
 from gates.clients import bodies, refused, send, take

@@ -1,7 +1,7 @@
 """The event exchange."""
 
 from amqp10.case import Case, both_types, equal
-from auth_server import failure, login
+from auth.server import failure, login
 
 from monitoring.tap import Tap
 

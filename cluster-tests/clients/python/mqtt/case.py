@@ -9,10 +9,10 @@ from typing import Any
 
 import amqp10.case
 import paho.mqtt.client as paho
-import paho_thread
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
+from mqtt import paho_thread
 from mqtt.raw import TIMEOUT, Raw, properties
 
 equal, becomes = amqp10.case.equal, amqp10.case.becomes

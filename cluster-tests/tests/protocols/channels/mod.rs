@@ -25,7 +25,7 @@ fn add_user(node: &Node, user: &str) {
 #[test]
 fn transactions_commit_and_roll_back_on_both_queue_types() {
     let cluster = Setup::new().line("max_transaction_size = 8MiB").start(2);
-    Program::python("transactions.py").arg("--ports", cluster.ports()).pass();
+    Program::python("amqp091/transactions.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]

@@ -6,13 +6,13 @@ use super::*;
 #[test]
 fn every_argument_works_through_any_node() {
     let cluster = Cluster::shared(3);
-    Program::python("classic_arguments.py").arg("--ports", cluster.ports()).pass();
+    Program::python("queues/classic_arguments.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn celery_and_dramatiq_run_tasks_with_retries_on_their_default_settings() {
     let cluster = Cluster::shared(1);
-    Program::python("default_workers.py").arg("--ports", cluster.ports()).pass();
+    Program::python("amqp091/default_workers.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn mirrored_queues_keep_the_classic_rules_and_are_converted_under_their_clients(
     let (cluster, claim) = start(3, "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration = true");
     pass_package(&cluster, &claim, &[0, 1, 2], "mirrored", "rules,order,members,conversion,to_quorum");
     cluster[0].ctl_ok(&MIRROR_ALL);
-    Program::python("classic_arguments.py").arg("--ports", cluster.ports()).pass();
+    Program::python("queues/classic_arguments.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]

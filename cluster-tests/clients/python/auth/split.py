@@ -2,8 +2,9 @@
 
 import threading
 
-from auth_server import PASSWORD, Server, arguments, login, refused
 from scenario import Scenario, run
+
+from auth.server import PASSWORD, Server, arguments, login, refused
 
 
 def answer(_path: str, fields: dict[str, str]) -> tuple[int, str]:
@@ -24,4 +25,4 @@ def body(s: Scenario) -> None:
         refused(s, "when the server is silent", 403, login, s, "s3cret-unanswered", "guest")
 
 
-run("auth_split.py", body, arguments)
+run("auth/split.py", body, arguments)

@@ -6,8 +6,9 @@ import hmac
 import json
 import subprocess
 
-from auth_server import PASSWORD, Server, arguments, login, refused
 from scenario import Scenario, run
+
+from auth.server import PASSWORD, Server, arguments, login, refused
 
 
 def b64(data: bytes) -> str:
@@ -52,4 +53,4 @@ def all_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--ctl", required=True, help="the command line that reaches the node, as a JSON list")
 
 
-run("auth_commands.py", body, all_arguments)
+run("auth/commands.py", body, all_arguments)

@@ -3,8 +3,9 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from auth_server import PASSWORD, Server, arguments, confirming, login, refused
 from scenario import Scenario, eventually, run
+
+from auth.server import PASSWORD, Server, arguments, confirming, login, refused
 
 ODD_ANSWERS = {"error": (500, "allow"), "moved": (302, "allow"), "garbage": (200, "allowance"), "empty": (200, "")}
 SLOW_CLIENTS = 12
@@ -68,4 +69,4 @@ def body(s: Scenario) -> None:
     s.check("the next backend still admits", s.connect().is_open)
 
 
-run("auth_http.py", body, arguments)
+run("auth/http_backend.py", body, arguments)

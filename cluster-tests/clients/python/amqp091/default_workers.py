@@ -24,14 +24,14 @@ def worker(*command):
 
 def body(run):
     os.environ["TASKS_BROKER"] = f"amqp://guest:guest@{scenario.HOST}:{run.ports[0]}"
-    tasks = importlib.import_module("default_tasks")
+    tasks = importlib.import_module("amqp091.default_tasks")
 
-    with worker("celery", "-A", "default_tasks", "worker"):
+    with worker("celery", "-A", "amqp091.default_tasks", "worker"):
         results = [tasks.add_at_third_attempt.delay(n, 1) for n in range(5)]
         run.equal("Celery's results", [result.get(timeout=90) for result in results], [[n + 1, 2] for n in range(5)])
         run.check("Celery's remote control", scenario.eventually(lambda: tasks.app.control.ping(limit=1), 60))
 
-    with tempfile.TemporaryDirectory() as directory, worker("dramatiq", "default_tasks"):
+    with tempfile.TemporaryDirectory() as directory, worker("dramatiq", "amqp091.default_tasks"):
         flaky, hopeless = Path(directory, "flaky"), Path(directory, "hopeless")
         for path, failures in ((flaky, 2), (hopeless, 99)):
             path.touch()

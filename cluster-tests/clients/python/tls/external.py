@@ -2,7 +2,8 @@
 
 import pika
 from scenario import run
-from tls import arguments, refusal, tls_options
+
+from tls.handshakes import arguments, refusal, tls_options
 
 
 def body(scenario):

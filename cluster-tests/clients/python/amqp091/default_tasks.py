@@ -7,7 +7,7 @@ import dramatiq
 from celery import Celery
 from dramatiq.brokers.rabbitmq import RabbitmqBroker
 
-app = Celery("default_tasks", broker=os.environ["TASKS_BROKER"], backend="rpc://")
+app = Celery("amqp091.default_tasks", broker=os.environ["TASKS_BROKER"], backend="rpc://")
 dramatiq.set_broker(RabbitmqBroker(url=os.environ["TASKS_BROKER"]))
 
 

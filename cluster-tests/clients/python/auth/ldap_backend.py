@@ -13,14 +13,15 @@ from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
 
-import auth_server
 import paho.mqtt.client as mqtt
-import paho_thread
 import pika
-from auth_server import PASSWORD, confirming, failure, login, refused
-from directory.slapd import person, slapd, tls
 from freezing import freeze
+from mqtt import paho_thread
 from scenario import HOST, Scenario, eventually, run
+
+from auth import server as auth_server
+from auth.directory.slapd import person, slapd, tls
+from auth.server import PASSWORD, confirming, failure, login, refused
 
 SECOND_HOST = "127.0.0.2"
 
@@ -223,4 +224,4 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         parser.add_argument(f"--{listener}", type=int, required=True, help="port of this listener")
 
 
-run("auth_ldap.py", lambda s: CASES[s.options.case](s), arguments)
+run("auth/ldap_backend.py", lambda s: CASES[s.options.case](s), arguments)

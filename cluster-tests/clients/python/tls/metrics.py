@@ -23,4 +23,4 @@ def body(s: Scenario) -> None:
     s.check("lists every object", b'rabbitmq_endpoint="per-object"' in get(s, "/own", b"guest:guest")[1])
 
 
-run("metrics_tls.py", body, lambda parser: parser.add_argument("--ca", required=True))
+run("tls/metrics.py", body, lambda parser: parser.add_argument("--ca", required=True))

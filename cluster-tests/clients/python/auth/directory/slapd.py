@@ -9,8 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from auth_server import PASSWORD
 from scenario import HOST, Scenario, eventually
+
+from auth.server import PASSWORD
 
 SLAPD = shutil.which("slapd", path=os.environ["PATH"] + ":/usr/sbin") or "slapd"
 # `bind_anon_dn` makes a bind with an empty password succeed, as it does in Active Directory.

@@ -5,7 +5,8 @@ from pathlib import Path
 from proton import Message, SSLDomain
 from proton.utils import BlockingConnection
 from scenario import run
-from tls import arguments
+
+from tls.handshakes import arguments
 
 
 def body(scenario):

@@ -19,7 +19,7 @@ import pika
 from scenario import CheckFailed, Scenario, run
 
 HERE = Path(__file__).resolve().parent
-PAGE = HERE.parents[2] / "docs/operating.md"
+PAGE = HERE.parents[3] / "docs/operating.md"
 HOSTS = [f"host{number}" for number in range(1, 6)]
 FIRST_THREE = {f"{host}@localhost" for host in HOSTS[:3]}
 QUEUES = {"orders": "quorum", "invoices": "quorum", "events": "stream"}

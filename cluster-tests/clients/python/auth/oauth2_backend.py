@@ -13,10 +13,11 @@ import pika
 import rabbitmq_amqp_python_client as client
 import rstream
 from amqp10.raw import AMQP, SASL, Pair, Raw
-from auth_server import Server, arguments, confirming, failure, login, refused
 from paho.mqtt import publish
 from proton import symbol
 from scenario import HOST, Scenario, collect, eventually, run
+
+from auth.server import Server, arguments, confirming, failure, login, refused
 
 EVERYTHING = "mq.configure:*/* mq.read:*/*/* mq.write:*/*/*"
 
@@ -190,4 +191,4 @@ def all_arguments(parser: argparse.ArgumentParser) -> None:
         parser.add_argument(f"--{protocol}", type=int, required=True, help="port of that protocol")
 
 
-run("auth_oauth2.py", body, all_arguments)
+run("auth/oauth2_backend.py", body, all_arguments)

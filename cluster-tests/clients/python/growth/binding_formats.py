@@ -5,10 +5,11 @@ import json
 from contextlib import suppress
 
 import scenario
-from growth.amqp import Amqp, message
-from growth.node import Node, Refused
 from pika import spec
 from scenario import Scenario
+
+from growth.amqp import Amqp, message
+from growth.node import Node, Refused
 
 # One record holds 34 of these bindings.
 COUNT, IN_ONE_RECORD, PADDING = 50, 34, "p" * 30_000

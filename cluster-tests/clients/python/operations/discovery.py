@@ -107,5 +107,5 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 if os.environ.get(ISOLATED) != str(os.getpid()):
-    os.execvpe("unshare", ["unshare", "-Urnm", sys.executable, *sys.argv], {**os.environ, ISOLATED: str(os.getpid())})
-run("discovery.py", body, arguments)
+    os.execvpe("unshare", ["unshare", "-Urnm", *sys.orig_argv], {**os.environ, ISOLATED: str(os.getpid())})
+run("operations/discovery.py", body, arguments)

@@ -8,12 +8,13 @@ import socket
 
 import scenario
 from freezing import freeze
-from growth.amqp import Amqp, message, method, send_in_background
-from growth.node import Node
-from growth.rows import connect_mqtt, until
 from mqtt import raw as mqtt
 from pika import spec
 from scenario import Scenario
+
+from growth.amqp import Amqp, message, method, send_in_background
+from growth.node import Node
+from growth.rows import connect_mqtt, until
 
 CLASSIC, QUORUM, MESSAGES = 40, 60, 1500
 NAMES = [f"q{n}" for n in range(CLASSIC + QUORUM)]

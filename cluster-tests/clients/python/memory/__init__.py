@@ -1,0 +1,1 @@
+"""Loads that test or measure a node's use of memory."""

@@ -1,0 +1,1 @@
+"""An operator's tasks: forming a cluster, following the runbook, and migrating."""

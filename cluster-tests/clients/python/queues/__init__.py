@@ -1,0 +1,1 @@
+"""Arguments, dead letters and deletion of classic and quorum queues."""
