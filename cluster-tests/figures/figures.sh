@@ -1,5 +1,5 @@
 #!/bin/bash
-# Measures every figure of docs/performance.md beside RabbitMQ, then rewrites that page, its chart and the README's table.
+# Measures every figure of docs/reference/performance.md beside RabbitMQ, then rewrites that page, its chart and the README's table.
 #   figures.sh PATH/TO/warren [RESULTS]
 # RESULTS is a new directory for the raw results, by default under bench-results/. FIGURES_SECONDS (5400) bounds the whole run.
 # Exits with status 1 if a figure is missing; the others are written all the same.

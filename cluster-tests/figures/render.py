@@ -1,4 +1,4 @@
-"""Writes the results of figures.sh into docs/performance.md, its chart and the README."""
+"""Writes the results of figures.sh into docs/reference/performance.md, its chart and the README."""
 
 import argparse
 import sys
@@ -14,17 +14,17 @@ CHART = "performance.svg"
 INTRODUCTION = """\
 All figures are from one run of `make figures`, with Warren {warren} and RabbitMQ {rabbitmq} in turn on one machine:
 {cores} cores ({cpu}), {gib} GiB, {system}. All nodes and the load generator share the cores and the disk.
-[Benchmarking](comparison.md) explains the cases."""
+[Benchmarking](benchmarking.md) explains the cases."""
 THROUGHPUT_NOTE = """\
 Messages consumed per second; without a consumer, confirmed. Each figure is the median of {rounds} runs of {seconds} s,
 or of {lone_seconds} s where one publisher waits for each confirm.
 Latency is from publish to confirm; for MQTT, to delivery. Pairs of values are Warren's / RabbitMQ's."""
 LIMIT_NOTE = """\
-One publisher waits for each confirm of three nodes (`confirm-only`). The [limit](comparison.md#the-machines-limit) is a program that
+One publisher waits for each confirm of three nodes (`confirm-only`). The [limit](benchmarking.md#the-machines-limit) is a program that
 only sends, writes and syncs. Its CPU time includes its client's."""
 CLOUD_NOTE = """\
-These disks and links are [modelled](comparison.md#modelled-cloud-disks), not rented. Each of three nodes has a disk of 1.5 ms, 3,000 IOPS and
-125 MB/s, and a round trip between nodes takes 1 ms. All queues are quorum queues."""
+These disks and links are [modelled](benchmarking.md#modelled-cloud-disks), not rented. Each of three nodes has a disk of 1.5 ms,
+3,000 IOPS and 125 MB/s, and a round trip between nodes takes 1 ms. All queues are quorum queues."""
 
 
 def table(header: list[str], rows: list[list[str]]) -> str:
@@ -101,7 +101,7 @@ def headlines(run: Run) -> str:
     rows = [[figure.label, *cells(run, figure)] for figure in HEADLINES]
     return (
         f"Messages per second from one publisher to one consumer, with all nodes and the load on one {run.facts['cores']}-core machine\n"
-        f"([chart and more figures](docs/performance.md)):\n\n{table(['', 'Warren', 'RabbitMQ ' + run.facts['rabbitmq']], rows)}"
+        f"([chart and more figures](docs/reference/performance.md)):\n\n{table(['', 'Warren', 'RabbitMQ ' + run.facts['rabbitmq']], rows)}"
         f"\n\n{extremes(run)}"
     )
 
@@ -121,10 +121,10 @@ def main() -> int:
     if not (directory / "run.txt").is_file():
         parser.error(f"{directory} holds no results of figures.sh")
     run, root = Run(directory), Path(__file__).resolve().parents[2]
-    replace_generated(root / "docs/performance.md", page(run))
+    replace_generated(root / "docs/reference/performance.md", page(run))
     replace_generated(root / "README.md", headlines(run))
-    chart.draw(run, root / "docs" / CHART)
-    print(f"wrote README.md, docs/performance.md and docs/{CHART}")
+    chart.draw(run, root / "docs/reference" / CHART)
+    print(f"wrote README.md, docs/reference/performance.md and docs/reference/{CHART}")
     for case, reason in run.failures.items():
         print(f"no result for {case}: {reason}", file=sys.stderr)
     return 1 if run.failures else 0

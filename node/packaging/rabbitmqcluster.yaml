@@ -1,4 +1,4 @@
-# Warren under RabbitMQ's cluster operator. Only the image differs from a cluster of RabbitMQ. See docs/containers.md.
+# Warren under RabbitMQ's cluster operator. Only the image differs from a cluster of RabbitMQ. See docs/guides/containers.md.
 apiVersion: rabbitmq.com/v1beta1
 kind: RabbitmqCluster
 metadata:

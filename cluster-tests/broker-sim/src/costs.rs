@@ -1,5 +1,5 @@
-//! The cost table of `docs/guarantees.md`. Every run with small segments checks its disks at rest. Reads and catch-ups
-//! can be told from other traffic only in a story of their own.
+//! The cost table of `docs/reference/guarantees.md`. Every run with small segments checks its disks at rest. Reads and
+//! catch-ups can be told from other traffic only in a story of their own.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -10,7 +10,7 @@ fn the_stream_program_of_the_manual_runs_over_tls() {
     let ports = PortBlock::new();
     let listeners = format!("stream.listeners.tcp = none\nstream.listeners.ssl.1 = 127.0.0.1:{}", ports.amqp(0));
     let _cluster = Setup::new().line(&listeners).line(&pki.options("ssl_options", "server")).start(1);
-    let page = include_str!("../../../docs/stream-protocol.md");
+    let page = include_str!("../../../docs/guides/stream-protocol.md");
     let program = page.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
     let context = format!(
         "import ssl\ntls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)\ntls.load_verify_locations({:?})\n",

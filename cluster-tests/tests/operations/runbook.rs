@@ -1,4 +1,4 @@
-//! The runbook in docs/operating.md does what it says.
+//! The runbook in docs/guides/operating.md does what it says.
 
 use warren_cluster_tests::{PortBlock, Program, warren_binary};
 

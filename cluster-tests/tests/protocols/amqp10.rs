@@ -118,7 +118,7 @@ fn clients_are_refused_until_the_feature_flag_is_enabled() {
 #[test]
 fn the_programs_of_the_manual_run() {
     let cluster = Cluster::shared(1);
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/amqp10.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/amqp10.md")).unwrap();
     let page = page.replace("5672", &cluster[0].amqp_port().to_string());
     let programs = page.split("```python\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     assert_eq!(programs.map(Program::paste).collect::<String>(), "ACCEPTED\nhello 0\n");

@@ -205,7 +205,7 @@ fn perf_accounts_for_every_message_and_the_manual_runs() {
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert!(["published", "confirmed", "consumed"].iter().all(|name| report[name] == 10_000), "{report}");
     }
-    let page = include_str!("../../../docs/streams.md").replace("5672", &cluster[0].amqp_port().to_string());
+    let page = include_str!("../../../docs/guides/streams.md").replace("5672", &cluster[0].amqp_port().to_string());
     let program = page.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
     assert_eq!(Program::paste(program), "0 b'hello'\n");
 }

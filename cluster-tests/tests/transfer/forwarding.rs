@@ -370,7 +370,8 @@ fn a_shovel_moves_from_a_silent_node_only_after_its_lease() {
 #[test]
 fn the_commands_of_the_manual_run() {
     let cluster = Setup::new().shovels().start(1);
-    let pages = [include_str!("../../../docs/shovels.md"), include_str!("../../../docs/federation.md")].concat();
+    let pages =
+        [include_str!("../../../docs/guides/shovels.md"), include_str!("../../../docs/guides/federation.md")].concat();
     for line in pages.lines().filter_map(|line| line.strip_prefix("    warren ctl -n w1@localhost ")) {
         cluster[0].ctl_ok(&line.split(' ').map(|word| word.trim_matches('\'')).collect::<Vec<_>>());
     }

@@ -1,4 +1,4 @@
-# Three nodes on one machine. See docs/containers.md.
+# Three nodes on one machine. See docs/guides/containers.md.
 name: warren
 
 x-node: &node

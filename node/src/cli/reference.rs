@@ -1,4 +1,4 @@
-//! Generates the command index of `docs/cli.md`, and checks that the file has it.
+//! Generates the command index of `docs/reference/commands.md`, and checks that the file has it.
 
 use super::Tool;
 use super::commands::{all, groups};
@@ -30,12 +30,12 @@ fn every_command_has_a_description() {
 
 #[test]
 fn the_command_reference_is_current() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md");
     let document = std::fs::read_to_string(path).unwrap();
-    let (introduction, found) = document.split_once(MARKER).expect("docs/cli.md has the marker");
+    let (introduction, found) = document.split_once(MARKER).expect("docs/reference/commands.md has the marker");
     if std::env::var_os("WARREN_UPDATE_DOCS").is_some() {
         std::fs::write(path, format!("{introduction}{MARKER}{}", index())).unwrap();
     } else {
-        assert!(found == index(), "docs/cli.md is out of date: run this test with WARREN_UPDATE_DOCS=1");
+        assert!(found == index(), "docs/reference/commands.md is out of date: run this test with WARREN_UPDATE_DOCS=1");
     }
 }

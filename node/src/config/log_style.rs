@@ -50,7 +50,7 @@ pub struct LogStyle {
 pub(super) const KEYS: &[Key] = &[key(
     "log.console|file|syslog|exchange.formatter.time_format|level_format|single_line",
     "",
-    "see [Formats](logging.md#formats)",
+    "see [Formats](../guides/logging.md#formats)",
 )
 .parsed(apply)
 .also(&[

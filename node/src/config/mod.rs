@@ -239,7 +239,7 @@ fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<
         let text = match why {
             inert::Why::NotYet => "is not supported by this version and has no effect",
             inert::Why::Standby => {
-                "has no effect: set up a warm standby with `warren standby follow` (docs/standby.md)"
+                "has no effect: set up a warm standby with `warren standby follow` (docs/guides/standby.md)"
             }
             inert::Why::NoMeaning => "tunes something that Warren does not have and has no effect",
         };

@@ -133,7 +133,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "log.syslog.ssl_options.cacertfile|crlfile|crl_check|depth|verify",
         "",
-        "[TLS options](security.md#tls-options); the server is always verified",
+        "[TLS options](../guides/security.md#tls-options); the server is always verified",
     )
     .parsed(tls_option)
     .also(&["log.syslog.ssl_options.certfile|keyfile|password", "log.syslog.ssl_options.versions|ciphers.*"]),

@@ -26,7 +26,7 @@ type Finish = fn(&mut Drafts, &mut Settings, &mut Vec<Problem>, &mut Vec<Problem
 pub struct Frontend {
     /// Its plugins, and the prefixes of their keys.
     pub sections: &'static [Section],
-    /// The heading above its keys in `docs/configuration.md`.
+    /// The heading above its keys in `docs/reference/configuration.md`.
     pub topic: &'static str,
     /// The keys that it reads.
     pub keys: &'static [Key],

@@ -1,4 +1,4 @@
-//! The encoded head of a message: everything before its body. `docs/storage-format.md` has the layout.
+//! The encoded head of a message: everything before its body. `docs/internals/storage-format.md` has the layout.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -1,7 +1,7 @@
 //! Chunks: the unit of storage and delivery.
 //!
 //! A stored chunk is a prefix (checksum, Bloom filter) followed by the exact bytes of a delivery: header and entries.
-//! `docs/storage-format.md` has the layout.
+//! `docs/internals/storage-format.md` has the layout.
 
 use bytes::{Buf, BufMut, Bytes};
 

@@ -1,4 +1,4 @@
-//! The encoded outbox. `docs/storage-format.md` lists its fields.
+//! The encoded outbox. `docs/internals/storage-format.md` lists its fields.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

@@ -1,4 +1,4 @@
-//! Clients that check "Neighbours" of `docs/guarantees.md`, beside the workloads of every run.
+//! Clients that check "Neighbours" of `docs/reference/guarantees.md`, beside the workloads of every run.
 //!
 //! A workload has to make progress only once the whole cluster has been stable for some seconds. A [`probe`] has to be
 //! served whenever its own nodes are well, whatever goes on elsewhere. One node has the neighbours that could be in its

@@ -1,4 +1,5 @@
-//! Whether one of the causes that `docs/guarantees.md` lists can have struck a message, at a given node and time.
+//! Whether one of the causes that `docs/reference/guarantees.md` lists can have struck a message, at a given node and
+//! time.
 
 use super::subscription::{Consumer, Delivery};
 use super::{Arrival, Entries, Ledger, Message};

@@ -1,5 +1,5 @@
-//! The ways in which `docs/guarantees.md` lets a confirmed message go. Each is judged for one message, node and moment,
-//! and any other loss fails a run.
+//! The ways in which `docs/reference/guarantees.md` lets a confirmed message go. Each is judged for one message, node
+//! and moment, and any other loss fails a run.
 
 use super::causes::History;
 use super::subscription::Delivery;

@@ -1,4 +1,4 @@
-"""The differences that stand. Each names its row in docs/compatibility.md, which gives the reason."""
+"""The differences that stand. Each names its row in docs/reference/compatibility.md, which gives the reason."""
 
 import itertools
 import re

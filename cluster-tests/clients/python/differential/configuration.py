@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-MANUAL = HERE.parents[3] / "docs/configuration.md"
+MANUAL = HERE.parents[3] / "docs/reference/configuration.md"
 
 
 @dataclass

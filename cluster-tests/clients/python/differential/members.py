@@ -1,4 +1,7 @@
-"""The members of a message or resource that may differ without ending a program. Each rule names its row in docs/compatibility.md."""
+"""The members of a message or resource that may differ without ending a program.
+
+Each rule names its row in docs/reference/compatibility.md.
+"""
 
 import re
 from collections.abc import Callable

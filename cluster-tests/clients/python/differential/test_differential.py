@@ -10,7 +10,7 @@ from differential.programs import program
 from differential.shrink import shrink
 from differential.step import Reply, Step
 
-PAGE = Path(__file__).resolve().parents[4] / "docs/compatibility.md"
+PAGE = Path(__file__).resolve().parents[4] / "docs/reference/compatibility.md"
 
 
 class Differential(unittest.TestCase):

@@ -1,4 +1,4 @@
-"""The cut-over of docs/migration.md from the peer, which may be a RabbitMQ, while clients publish and consume."""
+"""The cut-over of docs/guides/migration.md from the peer, which may be a RabbitMQ, while clients publish and consume."""
 
 import json
 import tempfile
@@ -13,7 +13,7 @@ import pika
 from .site import Site, alone, until
 from .transfer import pace
 
-MANUAL = Path(__file__).parents[4] / "docs/migration.md"
+MANUAL = Path(__file__).parents[4] / "docs/guides/migration.md"
 
 
 class Application:

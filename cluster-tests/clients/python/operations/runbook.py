@@ -1,4 +1,4 @@
-"""Runs every block of docs/operating.md on five hosts that are directories, and checks what each task promises."""
+"""Runs every block of docs/guides/operating.md on five hosts that are directories, and checks what each task promises."""
 
 import argparse
 import contextlib
@@ -19,7 +19,7 @@ import pika
 from scenario import CheckFailed, Scenario, run
 
 HERE = Path(__file__).resolve().parent
-PAGE = HERE.parents[3] / "docs/operating.md"
+PAGE = HERE.parents[3] / "docs/guides/operating.md"
 HOSTS = [f"host{number}" for number in range(1, 6)]
 FIRST_THREE = {f"{host}@localhost" for host in HOSTS[:3]}
 QUEUES = {"orders": "quorum", "invoices": "quorum", "events": "stream"}

@@ -342,7 +342,7 @@ impl Flows {
         self.outbound.iter().filter(|flow| flow.awaits == Ack::Pubcomp).map(|flow| flow.packet_id)
     }
 
-    /// The stored form; `docs/storage-format.md` has the layout.
+    /// The stored form; `docs/internals/storage-format.md` has the layout.
     pub fn encode(&self) -> Vec<u8> {
         let resumable = self
             .outbound

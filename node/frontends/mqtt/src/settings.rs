@@ -1,4 +1,4 @@
-//! The settings of the frontend. `docs/configuration.md` describes their keys.
+//! The settings of the frontend. `docs/reference/configuration.md` describes their keys.
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //! Every entry is written once, into the **segment** that is open when it is appended, and the segment's number leads
 //! its key. A segment is flushed as a whole when it closes, so its files overlap no other's; when nothing in it is
 //! alive they are dropped as files. What dies before its segment closes never reaches a table file. No entry is ever
-//! compacted level by level. The layout is described in `docs/storage-format.md`.
+//! compacted level by level. The layout is described in `docs/internals/storage-format.md`.
 //!
 //! A group's *floor* is the index of its newest snapshot. An entry is *alive* if it is above the floor or the snapshot
 //! still needs it, and *dead* otherwise. A *row* in `meta` lists what one closed segment holds of one group.

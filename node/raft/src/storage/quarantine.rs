@@ -1,5 +1,5 @@
 //! Quarantines a group: copies all of its readable rows, unchanged, into a file of their own. The file is described in
-//! `docs/storage-format.md`.
+//! `docs/internals/storage-format.md`.
 
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};

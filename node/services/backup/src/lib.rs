@@ -6,7 +6,7 @@
 //! sides.
 //!
 //! The [command line](cli) runs a tool in its own process, and the HTTP API runs one as a [job](jobs) inside the node.
-//! [`Archive::verify`] and [`salvage`] need no node. `docs/backup-format.md` describes the files.
+//! [`Archive::verify`] and [`salvage`] need no node. `docs/internals/backup-format.md` describes the files.
 
 // Raise the limit, because proving that a request's future is `Send` recurses through the whole type of the metadata
 // tree.

@@ -7,16 +7,20 @@ use crate::config::settings::Mechanism;
 use crate::config::{auth, passwords, value};
 
 pub(super) const LOGIN: &[Key] = &[
-    key("auth_mechanisms.*", "", "SASL mechanisms, in order; also [EXTERNAL](security.md#login-by-certificate)")
-        .parsed(|d, key, v| {
-            let known = [Mechanism::Plain, Mechanism::AmqPlain, Mechanism::Anonymous, Mechanism::External];
-            let mechanism = value::word(v, &known.map(|mechanism| (mechanism.name(), mechanism)))?;
-            put(&mut d.mechanisms, key, mechanism);
-            Ok(())
-        })
-        .unset("PLAIN, AMQPLAIN, ANONYMOUS")
-        .shown(|s| s.auth.mechanisms.iter().map(|mechanism| mechanism.name()).collect()),
-    key("auth_backends.*", "", "the chain of [backends](authentication.md)")
+    key(
+        "auth_mechanisms.*",
+        "",
+        "SASL mechanisms, in order; also [EXTERNAL](../guides/security.md#login-by-certificate)",
+    )
+    .parsed(|d, key, v| {
+        let known = [Mechanism::Plain, Mechanism::AmqPlain, Mechanism::Anonymous, Mechanism::External];
+        let mechanism = value::word(v, &known.map(|mechanism| (mechanism.name(), mechanism)))?;
+        put(&mut d.mechanisms, key, mechanism);
+        Ok(())
+    })
+    .unset("PLAIN, AMQPLAIN, ANONYMOUS")
+    .shown(|s| s.auth.mechanisms.iter().map(|mechanism| mechanism.name()).collect()),
+    key("auth_backends.*", "", "the chain of [backends](../guides/authentication.md)")
         .parsed(auth::deferred)
         .also(&["auth_backends.*.authn", "auth_backends.*.authz"])
         .unset("`internal`"),
@@ -24,8 +28,9 @@ pub(super) const LOGIN: &[Key] = &[
         .parsed(auth::deferred)
         .also(&["http_dispatch.auth_backends.*.authn|authz"])
         .unset("as `auth_backends`"),
-    key("auth_oauth2|auth_http|auth_cache.**", "", "see [Authentication](authentication.md)").parsed(auth::deferred),
-    key("auth_ldap.**", "", "see [LDAP](ldap.md)").parsed(auth::deferred),
+    key("auth_oauth2|auth_http|auth_cache.**", "", "see [Authentication](../guides/authentication.md)")
+        .parsed(auth::deferred),
+    key("auth_ldap.**", "", "see [LDAP](../guides/ldap.md)").parsed(auth::deferred),
     key("auth_failure_delay", "3s", "delay after a failed login")
         .duration(|s| &mut s.handshake.auth_failure_delay)
         .shown_parsed(),

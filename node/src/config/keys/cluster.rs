@@ -28,7 +28,8 @@ pub(super) const FORMATION: &[Key] = &[
     key(
         "peer.accept_previous_secret",
         "false",
-        "whether the previous secret opens links too, while you [change the secret](clustering.md#the-cluster-secret)",
+        "whether the previous secret opens links too, while you [change the \
+         secret](../guides/clustering.md#the-cluster-secret)",
     )
     .boolean(|s| &mut s.peer.accept_previous_secret)
     .shown_parsed(),
@@ -44,7 +45,7 @@ pub(super) const FORMATION: &[Key] = &[
     key(
         "cluster_formation.peer_discovery_backend",
         "classic_config",
-        "or `dns`, `k8s`, `consul`, `etcd`; see [Clustering](clustering.md#peer-discovery)",
+        "or `dns`, `k8s`, `consul`, `etcd`; see [Clustering](../guides/clustering.md#peer-discovery)",
     )
     .parsed(|d, _, v| set(&mut d.discovery, Backend::parse(v))),
     key("cluster_formation.classic_config.nodes.*", "", "`name@host` or `name@host:port`")
@@ -78,7 +79,7 @@ pub(super) const FORMATION: &[Key] = &[
         "cluster_formation.target_cluster_size_hint",
         "1",
         "imported queues and bindings wait for this many nodes, and so does a new cluster [with Consul or \
-         etcd](clustering.md#consul-and-etcd)",
+         etcd](../guides/clustering.md#consul-and-etcd)",
     )
     .parsed(|d, _, v| set(&mut d.settings.cluster.target_size_hint, value::integer(v, 1..=1000)))
     .shown(|s| s.cluster.target_size_hint.into()),
@@ -99,17 +100,22 @@ pub(super) const METADATA: &[Key] = &[
         set(&mut d.settings.metadata.limits.fail_fast_after, limit)
     })
     .shown(|s| s.metadata.limits.fail_fast_after.map_or(json!("off"), millis)),
-    key("net_ticktime", "60", "seconds of silence after which a node is [gone](clustering.md#paused-and-lost-nodes)")
-        .parsed(|d, _, v| {
-            set(
-                &mut d.settings.net_ticktime,
-                value::integer(v, 1..=u32::MAX.into()).map(std::time::Duration::from_secs),
-            )
-        })
-        .shown(|s| s.net_ticktime.as_secs().into()),
-    key("cluster_partition_handling", "ignore", "or `pause_minority`; [legacy store](online-migration.md) only")
-        .parsed(|d, _, v| set(&mut d.settings.metadata.legacy.partition_handling, Ok(PartitionHandling::from_name(v))))
-        .warns(LEGACY_ONLY),
+    key(
+        "net_ticktime",
+        "60",
+        "seconds of silence after which a node is [gone](../guides/clustering.md#paused-and-lost-nodes)",
+    )
+    .parsed(|d, _, v| {
+        set(&mut d.settings.net_ticktime, value::integer(v, 1..=u32::MAX.into()).map(std::time::Duration::from_secs))
+    })
+    .shown(|s| s.net_ticktime.as_secs().into()),
+    key(
+        "cluster_partition_handling",
+        "ignore",
+        "or `pause_minority`; [legacy store](../guides/online-migration.md) only",
+    )
+    .parsed(|d, _, v| set(&mut d.settings.metadata.legacy.partition_handling, Ok(PartitionHandling::from_name(v))))
+    .warns(LEGACY_ONLY),
     key("mnesia_table_loading_retry_timeout", "30s", "wait for the legacy tables at boot")
         .duration(|s| &mut s.metadata.legacy.load_timeout)
         .warns(LEGACY_ONLY),
@@ -137,7 +143,7 @@ pub(super) const METADATA: &[Key] = &[
     key(
         "metadata_store.khepri.snapshot_interval",
         "50000",
-        "commands between snapshots; large metadata [waits for more](architecture.md#snapshots)",
+        "commands between snapshots; large metadata [waits for more](../internals/architecture.md#snapshots)",
     )
     .parsed(|d, _, v| set(&mut d.settings.metadata.snapshot_interval, value::integer(v, 1..=u64::MAX)))
     .shown(|s| s.metadata.snapshot_interval.into()),
@@ -158,14 +164,15 @@ pub(super) const STORAGE: &[Key] = &[
     key(
         "raft.disk_stall_timeout",
         "10s",
-        "a [stall](recovery.md#stalled-disk) this long transfers leaders; six times as long exits with status 74",
+        "a [stall](../guides/recovery.md#stalled-disk) this long transfers leaders; six times as long exits \
+         with status 74",
     )
     .interval(|s| &mut s.disk_stall)
     .shown_parsed(),
     key(
         "scrub.rate",
         "4MiB",
-        "bytes a second that the [scrubber](recovery.md#scrubbing) reads in the background; 0 turns it off",
+        "bytes a second that the [scrubber](../guides/recovery.md#scrubbing) reads in the background; 0 turns it off",
     )
     .parsed(|d, _, v| set(&mut d.settings.scrub_rate, value::bytes(v)))
     .shown(|s| s.scrub_rate.into()),
@@ -182,7 +189,7 @@ pub(super) const STORAGE: &[Key] = &[
 ];
 
 pub(super) const FLAGS: &[Key] = &[
-    key("feature_flags.forced_on_init", "", "the [flags](feature-flags.md) of a new cluster")
+    key("feature_flags.forced_on_init", "", "the [flags](../guides/feature-flags.md) of a new cluster")
         .parsed(|d, _, v| {
             Forced::parse(v).map_err(ValueError::rejected)?;
             d.settings.flags.forced = Some(v.to_owned());
@@ -197,7 +204,7 @@ pub(super) const FLAGS: &[Key] = &[
     key(
         "feature_flags.test_definitions",
         "",
-        "a file with more flags, for [rehearsals](feature-flags.md#rehearsals) only",
+        "a file with more flags, for [rehearsals](../guides/feature-flags.md#rehearsals) only",
     )
     .parsed(|d, _, v| set(&mut d.settings.flags.test_definitions, value::readable_file(v).map(Some)))
     .shown(|s| json!(s.flags.test_definitions)),

@@ -23,10 +23,14 @@ pub(super) const FIRST_BOOT: &[Key] = &[
         .parsed(permission)
         .unset("`.*`")
         .shown(|s| json!(s.defaults.permissions)),
-    key("load_definitions", "", "a file or directory of [definitions](definitions.md#at-boot) to import at boot")
-        .parsed(load_definitions)
-        .also(&["management.load_definitions", "definitions.local.path"])
-        .shown(|s| s.definitions.paths.iter().map(|path| path.display().to_string()).collect()),
+    key(
+        "load_definitions",
+        "",
+        "a file or directory of [definitions](../guides/definitions.md#at-boot) to import at boot",
+    )
+    .parsed(load_definitions)
+    .also(&["management.load_definitions", "definitions.local.path"])
+    .shown(|s| s.definitions.paths.iter().map(|path| path.display().to_string()).collect()),
     key("definitions.import_backend", "local_filesystem", "the only backend").parsed(|_, _, v| {
         let known = [
             ("local_filesystem", ()),
@@ -56,7 +60,7 @@ pub(super) const NEW_VHOSTS: &[Key] = &[
     key(
         "default_limits.vhosts.*.pattern|max_connections|max_queues",
         "",
-        "[limits](access-control.md#defaults-for-new-virtual-hosts)",
+        "[limits](../guides/access-control.md#defaults-for-new-virtual-hosts)",
     )
     .parsed(|d, key, v| d.new_vhosts.limits(key[0], key[1], v))
     .shown(|s| s.defaults.new_vhosts.limits.iter().map(show_limits).collect()),
@@ -77,8 +81,8 @@ pub(super) const NEW_VHOSTS: &[Key] = &[
     key(
         "default_policies.operator.*.classic_queues.ha_mode|ha_params|ha_sync_mode",
         "",
-        "its keys for [mirroring](mirrored-queues.md#policy-keys); `ha_params` is a count, or node names with \
-         commas between them",
+        "its keys for [mirroring](../guides/mirrored-queues.md#policy-keys); `ha_params` is a count, or node \
+         names with commas between them",
     )
     .parsed(|d, key, v| d.new_vhosts.policy(key[0], key[1], v)),
     key("default_users.*.password|vhost_pattern|configure|write|read|tags", "", "the named user and its permissions")

@@ -12,10 +12,10 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "shovel.enabled",
         "true",
-        "whether this node runs [shovels](shovels.md); their definitions are kept either way",
+        "whether this node runs [shovels](../guides/shovels.md); their definitions are kept either way",
     )
     .boolean(|s| &mut s.shovel.shovels),
-    key("federation.enabled", "true", "the same for [federation links](federation.md)")
+    key("federation.enabled", "true", "the same for [federation links](../guides/federation.md)")
         .boolean(|s| &mut s.shovel.federation),
     key("shovel.topology.predeclared", "false", "the default of `src-predeclared` and `dest-predeclared`")
         .boolean(|s| &mut s.shovel.predeclared),
@@ -27,7 +27,7 @@ pub(super) const KEYS: &[Key] = &[
     .parsed(|d, _, v| {
         set(&mut d.settings.shovel.min_lifetime, value::integer(v, 15..=u32::MAX.into()).map(Duration::from_secs))
     }),
-    key("shovel.static.*.ack_mode|reconnect_delay", "", "as in a [definition](shovels.md#definition)")
+    key("shovel.static.*.ack_mode|reconnect_delay", "", "as in a [definition](../guides/shovels.md#definition)")
         .parsed(static_shovel),
     key("shovel.static.*.source|destination.uris.*", "", "the URIs of a static shovel")
         .parsed(|d, key, v| static_shovel(d, &[key[0], key[1], "uris", key[2]], v)),
@@ -41,7 +41,7 @@ pub(super) const KEYS: &[Key] = &[
         "shovel.static.*.source|destination.declare.*",
         "",
         "numbered: `queue NAME [durable]`, `exchange NAME TYPE` or `bind EXCHANGE KEY QUEUE`, or a [JSON \
-         object](shovels.md#static-shovels)",
+         object](../guides/shovels.md#static-shovels)",
     )
     .parsed(|d, key, v| static_shovel(d, &[key[0], key[1], "declare", key[2]], v)),
     key(

@@ -9,7 +9,7 @@ pub(super) const METRICS: &[Key] = &[
     key(
         "prometheus.tcp.port|ip",
         "",
-        "the [metrics](monitoring.md#prometheus) listener; a taken default port is only a warning",
+        "the [metrics](../guides/monitoring.md#prometheus) listener; a taken default port is only a warning",
     )
     .parsed(|d, key, v| prometheus::binding(d, &["tcp", key[0]], v))
     .unset("port 15692"),
@@ -17,7 +17,7 @@ pub(super) const METRICS: &[Key] = &[
     key("prometheus.ssl.port|ip", "", "the HTTPS listener; it replaces the plain one unless that has keys too")
         .parsed(|d, key, v| prometheus::binding(d, &["ssl", key[0]], v))
         .unset("port 15691"),
-    key("prometheus.ssl.*", "", "its [TLS options](security.md#tls-options)")
+    key("prometheus.ssl.*", "", "its [TLS options](../guides/security.md#tls-options)")
         .parsed(prometheus::tls_option)
         .also(&["prometheus.ssl.*.*"]),
     key("prometheus.tcp|ssl.compress", "true", "gzip for responses above 1 KiB")
@@ -76,7 +76,7 @@ pub(super) const METRICS: &[Key] = &[
         .boolean(|s| &mut s.management.api.disable_stats),
     key("management.enable_queue_totals", "false", "likewise for `enable_queue_totals=true`")
         .boolean(|s| &mut s.management.api.enable_queue_totals),
-    key("event_exchange.vhost", "", "where the [event exchange](events.md) is")
+    key("event_exchange.vhost", "", "where the [event exchange](../guides/events.md) is")
         .parsed(|d, _, v| name(d.settings.event_vhost.get_or_insert_default(), v))
         .unset("the default virtual host"),
 ];
@@ -87,7 +87,7 @@ pub(super) const API: &[Key] = &[
         .unset("[see Listeners](http-api.md#listeners)"),
     key("management.ssl.port|ip", "", "the HTTPS listener")
         .parsed(|d, key, v| management::endpoint(d, &["ssl", key[0]], v)),
-    key("management.ssl.*", "", "its [TLS options](security.md#tls-options)")
+    key("management.ssl.*", "", "its [TLS options](../guides/security.md#tls-options)")
         .parsed(management::tls_option)
         .also(&["management.ssl.*.*"]),
     key("management.listener.port|ip|ssl|max_connections", "", "older names, for one listener of either kind")
@@ -125,7 +125,7 @@ pub(super) const API: &[Key] = &[
     }),
     key("management.disable_basic_auth", "false", "accept only OAuth 2 tokens, no passwords")
         .boolean(|s| &mut s.management.api.disable_basic_auth),
-    key("management.oauth_enabled", "false", "offer [single sign-on](single-sign-on.md) in the web UI")
+    key("management.oauth_enabled", "false", "offer [single sign-on](../guides/single-sign-on.md) in the web UI")
         .parsed(auth::deferred),
     key(
         "management.oauth_disable_basic_auth",
@@ -136,7 +136,7 @@ pub(super) const API: &[Key] = &[
     key(
         "management.oauth_client_id|oauth_client_secret|oauth_scopes|oauth_response_type",
         "",
-        "the [client and its provider](single-sign-on.md#settings)",
+        "the [client and its provider](../guides/single-sign-on.md#settings)",
     )
     .parsed(auth::deferred)
     .also(&[
@@ -146,7 +146,7 @@ pub(super) const API: &[Key] = &[
     key(
         "management.oauth_resource_servers.*.id|label|disabled",
         "",
-        "the same for [one resource server](single-sign-on.md#several-providers)",
+        "the same for [one resource server](../guides/single-sign-on.md#several-providers)",
     )
     .parsed(auth::deferred)
     .also(&[

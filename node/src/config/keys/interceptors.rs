@@ -9,7 +9,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "message_interceptors.incoming.set_header_timestamp.overwrite",
         "",
-        "either value [stamps](interceptors.md) messages with their arrival time",
+        "either value [stamps](../guides/interceptors.md) messages with their arrival time",
     )
     .parsed(|d, _, v| set(&mut d.settings.interceptors.timestamp, overwrite(v))),
     key(

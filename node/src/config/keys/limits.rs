@@ -108,7 +108,7 @@ pub(super) const ALARMS: &[Key] = &[
     )
     .interval(|s| &mut s.alarms.memory_interval)
     .shown_parsed(),
-    key("memory_budget", "", "[memory for caches and buffers](memory.md), at least `48MiB`")
+    key("memory_budget", "", "[memory for caches and buffers](../guides/memory.md), at least `48MiB`")
         .parsed(|d, _, v| match value::bytes(v)? {
             ..warren_broker::budget::MIN_BYTES => Err(ValueError::Must { rule: "be at least 48MiB" }),
             size => set(&mut d.settings.alarms.budget, Ok(Some(size))),

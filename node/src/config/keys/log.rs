@@ -48,20 +48,20 @@ pub(super) const KEYS: &[Key] = &[
         categories.push((category.to_owned(), level));
         Ok(())
     }),
-    key("log.exchange", "false", "publishes the log to [`amq.rabbitmq.log`](logging.md#the-log-exchange)")
+    key("log.exchange", "false", "publishes the log to [`amq.rabbitmq.log`](../guides/logging.md#the-log-exchange)")
         .boolean(|s| &mut s.log.exchange.enabled),
-    key("log.syslog", "false", "sends the log to a [syslog server](logging.md#syslog)")
+    key("log.syslog", "false", "sends the log to a [syslog server](../guides/logging.md#syslog)")
         .boolean(|s| &mut s.log.syslog.output.enabled),
-    key("history.max_size", "20MiB", "disk space for this node's [history](history.md); at least 256KiB").parsed(
-        |d, _, v| match value::bytes(v)? {
+    key("history.max_size", "20MiB", "disk space for this node's [history](../guides/history.md); at least 256KiB")
+        .parsed(|d, _, v| match value::bytes(v)? {
             ..history::MIN_SIZE => Err(ValueError::Must { rule: "be at least 256KiB" }),
             bytes => set(&mut d.settings.log.history_size, Ok(bytes)),
-        },
-    ),
+        }),
     key(
         "log.audit.file",
         "false",
-        "a [copy of the history](history.md#the-audit-file): a name or path, or `true` for `NODE.audit.jsonl`",
+        "a [copy of the history](../guides/history.md#the-audit-file): a name or path, or `true` for \
+         `NODE.audit.jsonl`",
     )
     .parsed(|d, _, v| file(&mut d.settings.log.audit.enabled, &mut d.settings.log.audit.file_name, v)),
     key("log.audit.rotation.size", "0", "as `log.file.rotation.size`, for that copy")

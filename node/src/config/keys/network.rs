@@ -13,9 +13,13 @@ pub(super) const LISTENERS: &[Key] = &[
     key("listeners.tcp", "", "`none` opens no TCP listener, whatever other lines say")
         .parsed(|d, key, v| d.listeners.set(key, v))
         .shown(|s| addresses(&s.listeners.amqp())),
-    key("proxy_protocol", "false", "requires a [PROXY header](security.md#proxy-protocol) on every AMQP connection")
-        .boolean(|s| &mut s.listeners.proxy_protocol)
-        .shown_parsed(),
+    key(
+        "proxy_protocol",
+        "false",
+        "requires a [PROXY header](../guides/security.md#proxy-protocol) on every AMQP connection",
+    )
+    .boolean(|s| &mut s.listeners.proxy_protocol)
+    .shown_parsed(),
     key("tcp_listen_options.backlog", "128", "accept backlog").parsed(|d, _, v| {
         d.settings.listeners.backlog = value::integer(v, 1..=65_535)? as u32;
         Ok(())
@@ -43,7 +47,7 @@ pub(super) const TLS: &[Key] = &[
     key("listeners.ssl", "", "`none` opens no TLS listener")
         .parsed(|d, _, v| d.ssl_listeners.set(if v == "none" { &[] } else { &["default"] }, v))
         .shown(|s| addresses(&s.listeners.ssl)),
-    key("ssl_options.*", "", "the [TLS options](security.md#tls-options) of client listeners")
+    key("ssl_options.*", "", "the [TLS options](../guides/security.md#tls-options) of client listeners")
         .parsed(tls::client_option)
         .also(&["ssl_options.*.*"]),
     key("ssl_options", "", "sets no option").parsed(|_, _, v| value::word(v, &[("none", ())])).unset("`none`"),
@@ -71,7 +75,7 @@ pub(super) const TLS: &[Key] = &[
         .parsed(|d, _, v| set(&mut d.tls.san_type, tls::san_type(v))),
     key("ssl_cert_login_san_index", "0", "which name of that type")
         .parsed(|d, _, v| set(&mut d.tls.san_index, value::integer(v, 0..=9999).map(|n| n as usize))),
-    key("peer.tls.*", "", "the TLS options [between nodes](security.md#tls-between-nodes)")
+    key("peer.tls.*", "", "the TLS options [between nodes](../guides/security.md#tls-between-nodes)")
         .parsed(tls::peer_option)
         .also(&["peer.tls.*.*"]),
     key("peer.tls.required", "false", "refuses peers and remote commands without TLS")

@@ -34,7 +34,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "queue_leader_return.enabled",
         "true",
-        "whether this node [gives leaderships back](replicas.md#leaders-return) to the nodes that lost them",
+        "whether this node [gives leaderships back](../guides/replicas.md#leaders-return) to the nodes that lost them",
     )
     .boolean(|s| &mut s.queues.leader_return),
     key("queue_leader_return.delay", "30s", "how long such a node has to be steady first")
@@ -51,7 +51,7 @@ pub(super) const KEYS: &[Key] = &[
         "consumer_disconnected_timeout",
         "",
         "wait before a quorum queue requeues the deliveries of an unreachable node; unless it is set, the wait \
-         also ends when the node is [gone](clustering.md#paused-and-lost-nodes)",
+         also ends when the node is [gone](../guides/clustering.md#paused-and-lost-nodes)",
     )
     .parsed(|d, _, v| set(&mut d.settings.queues.consumer_disconnected_timeout, value::milliseconds(v).map(Some)))
     .unset("60 seconds")
@@ -59,13 +59,17 @@ pub(super) const KEYS: &[Key] = &[
         let default = QuorumConfig::default().consumer_disconnected_timeout_ms;
         s.queues.consumer_disconnected_timeout.map_or(default.into(), millis)
     }),
-    key("classic_queue.fsync", "false", "syncs messages of [classic queues](classic-queues.md) before confirming them")
-        .boolean(|s| &mut s.queues.classic_fsync)
-        .shown_parsed(),
+    key(
+        "classic_queue.fsync",
+        "false",
+        "syncs messages of [classic queues](../guides/classic-queues.md) before confirming them",
+    )
+    .boolean(|s| &mut s.queues.classic_fsync)
+    .shown_parsed(),
     key(
         "quorum_queue.default_priority_mode",
         "strict",
-        "the [order of priorities](quorum-queues.md#priorities) in queues without `x-priority-mode`; or `fair`",
+        "the [order of priorities](../guides/priorities.md) in queues without `x-priority-mode`; or `fair`",
     )
     .parsed(|d, _, v| {
         let choices = [("strict", PriorityMode::Strict), ("fair", PriorityMode::Fair)];
@@ -79,7 +83,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "quorum_queue.member_placement_tag",
         "",
-        "the node tag over whose values the replicas of queues and streams are [spread](replicas.md#zones)",
+        "the node tag over whose values the replicas of queues and streams are [spread](../guides/replicas.md#zones)",
     )
     .parsed(|d, _, v| {
         let tag = if v.is_empty() { Err(ValueError::malformed(v, "the name of a node tag")) } else { Ok(v) };
@@ -89,14 +93,15 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration",
         "false",
-        "lets clients [declare a quorum queue as a classic one](mirrored-queues.md#converting-to-a-quorum-queue)",
+        "lets clients [declare a quorum queue as a classic \
+         one](../guides/mirrored-queues.md#converting-to-a-quorum-queue)",
     )
     .boolean(|s| &mut s.queues.relaxed_redeclaration)
     .shown_parsed(),
     key(
         "quorum_queue.machine_version_limit",
         "",
-        "highest [machine version](upgrades.md#machine-versions) that the node offers",
+        "highest [machine version](../guides/upgrades.md#machine-versions) that the node offers",
     )
     .parsed(|d, _, v| {
         let oldest = MACHINE_VERSIONS.start().0;
@@ -127,7 +132,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "quorum_queue.continuous_membership_reconciliation.enabled",
         "false",
-        "[adds missing replicas](replicas.md#automatic-reconciliation)",
+        "[adds missing replicas](../guides/replicas.md#automatic-reconciliation)",
     )
     .boolean(|s| &mut s.queues.reconciliation.enabled)
     .shown_parsed(),

@@ -1,4 +1,4 @@
-//! Generates the tables of keys in `docs/configuration.md`, and checks that the file has them.
+//! Generates the tables of keys in `docs/reference/configuration.md`, and checks that the file has them.
 
 use super::{Key, topics};
 
@@ -30,7 +30,7 @@ fn updated(mut document: String) -> String {
 
 #[test]
 fn the_reference_of_keys_is_current() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
     let found = std::fs::read_to_string(path).unwrap();
     let expected = updated(found.clone());
     assert_eq!(found.matches(HEADER).count(), topics().count(), "each topic has one table");
@@ -39,6 +39,9 @@ fn the_reference_of_keys_is_current() {
         return std::fs::write(path, expected).unwrap();
     }
     for (found, expected) in found.lines().zip(expected.lines()) {
-        assert_eq!(found, expected, "docs/configuration.md is out of date: run this test with WARREN_UPDATE_DOCS=1");
+        assert_eq!(
+            found, expected,
+            "docs/reference/configuration.md is out of date: run this test with WARREN_UPDATE_DOCS=1"
+        );
     }
 }

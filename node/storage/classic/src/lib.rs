@@ -7,7 +7,7 @@
 //! for the disk.
 //!
 //! Classic queues do not use the Raft log's store, for two reasons. That store has to sync every write, and it cannot
-//! share a body between queues. `docs/storage-format.md` describes the files.
+//! share a body between queues. `docs/internals/storage-format.md` describes the files.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 

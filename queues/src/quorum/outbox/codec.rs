@@ -1,4 +1,5 @@
-//! The binary form of an outbox's operations, and of its part of a snapshot. `docs/storage-format.md` lists the fields.
+//! The binary form of an outbox's operations, and of its part of a snapshot. `docs/internals/storage-format.md` lists
+//! the fields.
 
 use bytes::{BufMut, BytesMut};
 use warren_proto::ids::GroupId;
