@@ -10,7 +10,6 @@ use crate::driver::output::Event;
 use crate::driver::shared::Shared;
 use crate::driver::state::applier::Effect;
 use crate::driver::wire;
-use crate::log_store::Write;
 use crate::machine::StateMachine;
 
 impl<M: StateMachine> Group<M> {
@@ -86,8 +85,8 @@ impl<M: StateMachine> Group<M> {
                         return;
                     }
                 }
+                self.changes.store_membership(&self.replica, shared);
                 let membership = self.replica.state.membership.clone();
-                shared.write(self.replica.id, Write::Membership(self.replica.id, membership.clone()));
                 shared.events.push(Event::Membership { group: self.replica.id, membership });
                 self.change_applied(index, term, shared);
                 self.leave_if_removed();

@@ -112,6 +112,7 @@ impl<M: StateMachine> Group<M> {
             self.verified.covered_to(&self.replica, index);
             self.reads.finish(&self.replica, shared);
         }
+        self.changes.report(&self.replica, number, shared);
         self.writes.release_messages(number, shared);
         self.election.reseed_timeout(&mut self.replica, shared);
     }

@@ -10,15 +10,21 @@ use crate::driver::output::{ChangeError, Event, MemberChange};
 use crate::driver::replica::Replica;
 use crate::driver::shared::Shared;
 use crate::log_store::MemberRole;
+use crate::log_store::Write;
 use crate::machine::{Role, StateMachine};
 
 /// The changes of members whose callers wait for an outcome.
+///
+/// A change is reported only once the leader has stored the new membership. The caller goes on to delete a removed
+/// member. If the leader of two voters forgot the removal in a power cut, it would wait for that member's vote for ever.
 ///
 /// Invariant: only a leader has any, and they are in the order of its log.
 #[derive(Default)]
 pub(crate) struct Changes {
     pending: Vec<PendingChange>,
     held: Option<Box<HeldRemoval>>,
+    /// The write that stores the last applied membership.
+    membership_write: u64,
 }
 
 /// A change that is in the log, and whose caller waits for it to be applied.
@@ -26,6 +32,8 @@ struct PendingChange {
     token: u64,
     index: u64,
     term: u64,
+    /// Known once the entry at `index` is applied.
+    outcome: Option<Result<(), ChangeError>>,
 }
 
 impl Changes {
@@ -44,9 +52,10 @@ impl Changes {
         shared: &mut Shared,
     ) {
         let outcome = prepare(replica, &mut change, is_forced)
+            .map_err(|error| self.unless_unsynced(error, shared))
             .and_then(|()| append_change(replica, &change).ok_or(ChangeError::NotPermitted));
         match outcome {
-            Ok((index, term)) => self.pending.push(PendingChange { token, index, term }),
+            Ok((index, term)) => self.pending.push(PendingChange { token, index, term, outcome: None }),
             Err(error) => {
                 shared.events.push(Event::Changed { group: replica.id, token, outcome: Err(error) });
             }
@@ -64,11 +73,21 @@ impl Changes {
     ) {
         let prepared = match self.held {
             Some(_) => Err(ChangeError::NotPermitted),
-            None => prepare(replica, &mut [removal.change], is_forced),
+            None => {
+                prepare(replica, &mut [removal.change], is_forced).map_err(|error| self.unless_unsynced(error, shared))
+            }
         };
         match prepared {
             Ok(()) => self.held = Some(Box::new(HeldRemoval::begin(token, removal, replica, shared))),
             Err(error) => shared.events.push(Event::Changed { group: replica.id, token, outcome: Err(error) }),
+        }
+    }
+
+    /// Makes the caller try again while a member's absence is not durable, since it would take that for a removal.
+    fn unless_unsynced(&self, error: ChangeError, shared: &Shared) -> ChangeError {
+        match error {
+            ChangeError::NoSuchMember if self.membership_write > shared.persisted => ChangeError::NotPermitted,
+            error => error,
         }
     }
 
@@ -90,15 +109,35 @@ impl Changes {
         }
     }
 
-    /// Reports the changes that the membership entry at `index` has completed or overwritten.
+    /// Hands the membership that was just applied to the disk.
+    pub fn store_membership(&mut self, replica: &Replica<impl StateMachine>, shared: &mut Shared) {
+        let write = Write::Membership(replica.id, replica.state.membership.clone());
+        self.membership_write = shared.write(replica.id, write);
+    }
+
+    /// Decides the changes that the membership entry at `index` has completed or overwritten.
     pub fn applied(&mut self, replica: &Replica<impl StateMachine>, index: u64, term: u64, shared: &mut Shared) {
-        let group = replica.id;
-        let joint = replica.state.membership.is_joint();
         // A joint change is complete only with the later entry that leaves the joint configuration.
-        for change in self.pending.extract_if(.., |c| c.index <= index && !joint) {
+        if replica.state.membership.is_joint() {
+            return;
+        }
+
+        for change in self.pending.iter_mut().filter(|change| change.index <= index) {
             let ours = change.index < index || change.term == term;
-            let outcome = if ours { Ok(()) } else { Err(ChangeError::Unknown) };
-            shared.events.push(Event::Changed { group, token: change.token, outcome });
+            change.outcome.get_or_insert(if ours { Ok(()) } else { Err(ChangeError::Unknown) });
+        }
+        self.report(replica, shared.persisted, shared);
+    }
+
+    /// Reports the decided changes if the writes up to `durable` include the membership.
+    pub fn report(&mut self, replica: &Replica<impl StateMachine>, durable: u64, shared: &mut Shared) {
+        // A leader that has lost its own vote steps down at once, and its disk no longer matters to the group.
+        if self.membership_write > durable && replica.state.membership.voters().any(|voter| voter.uid == replica.me) {
+            return;
+        }
+
+        for PendingChange { token, outcome, .. } in self.pending.extract_if(.., |change| change.outcome.is_some()) {
+            shared.events.extend(outcome.map(|outcome| Event::Changed { group: replica.id, token, outcome }));
         }
     }
 
