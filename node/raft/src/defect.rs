@@ -39,6 +39,8 @@ pub enum Defect {
     StaleAlarms,
     /// A node routes although it has heard that its metadata is behind.
     StaleRoutes,
+    /// Messages travel between nodes without the revisions of their routes.
+    NoMarks,
 
     // Feature flags.
     /// A node takes a lease while another one is in force.

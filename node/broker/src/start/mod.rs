@@ -290,6 +290,8 @@ impl Boot {
             queue_defaults.consumer_disconnected_timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         }
         let metadata = Metadata::new(me, sessions.incarnation(), config.metadata.limits, queue_defaults);
+        metadata.follow_flags(&flags);
+        transport.set_marks(metadata.marks());
         Ok(Boot {
             config,
             identity,

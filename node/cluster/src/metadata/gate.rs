@@ -46,6 +46,10 @@ impl LegacyWrite {
 }
 
 impl Shared {
+    pub(super) fn is_legacy(&self) -> bool {
+        self.gate.legacy.get().is_some() && self.gate.attempt.borrow().switch.is_none()
+    }
+
     /// Switches the projections to the Raft member's tree, at the migration's commit point.
     pub(super) fn switch(&self, attempt: &Attempt, machine: &Machine) {
         let mut legacy_digest = self.gate.legacy_digest.lock();
@@ -73,7 +77,7 @@ impl Shared {
 impl Metadata {
     /// Whether the legacy store holds the metadata.
     pub fn is_legacy(&self) -> bool {
-        self.shared.gate.legacy.get().is_some() && self.shared.gate.attempt.borrow().switch.is_none()
+        self.shared.is_legacy()
     }
 
     /// Sends writes to the returned queue until the switch.

@@ -1,9 +1,9 @@
 //! Holds publishes back while this node knows that its routes are out of date.
 //!
-//! A node applies the metadata only after its own disk has synced it. A writer does not wait for a node with a slow
-//! disk. Instead it [announces](super::visibility) the revision at which the routes of each virtual host last changed,
-//! and then replies to its client. A publish that arrives here afterwards waits at a [`RouteBarrier`] until that
-//! revision is applied.
+//! A node hears of the revision at which the routes of each virtual host last changed in two ways. A writer
+//! [announces](super::visibility) it before replying to its client, which covers clients that talk outside the broker.
+//! And every node sends it as a [mark](super::marks) ahead of its messages, which covers a node that the writer took for
+//! unreachable. A publish that arrives afterwards waits at a [`RouteBarrier`] until that revision is applied here.
 //!
 //! Only queues, exchanges, bindings and the policies of exchanges count, so neither a leader that moves nor a queue's
 //! policy holds up a publish.
@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use warren_metastore::records::{ApplyTo, Policy, RecordChange};
 use warren_proto::ids::Reference;
 use warren_raft::defect::Defect;
+use warren_raft::transport::SentMarks;
 
 use super::Metadata;
 
@@ -27,6 +28,13 @@ use super::Metadata;
 const SLOTS: usize = 64;
 /// Interval at which a node that is behind checks that it can still catch up.
 const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// So many checks in a row must miss the majority before barriers open, because a node that returns hears its peers one
+/// by one. Checks are counted in place of time, which also passes while the process is paused.
+const MAJORITY_CHECKS: usize = 5;
+/// How long a node that stays behind waits for the leader to confirm that there is more to apply.
+const FENCE_TIMEOUT: Duration = Duration::from_millis(200);
+/// A mark lists the slots that have changed. Each takes one byte for its number, and eight for its revision.
+const MARK_ITEM_BYTES: usize = 9;
 
 fn slot(vhost: &str) -> usize {
     let hash = vhost.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
@@ -73,7 +81,11 @@ pub(super) struct Lag {
     changed: Revisions,
     /// The last changes that other nodes have announced.
     announced: Revisions,
-    /// Wakes all waiters when `applied` grows or `announced` is forgotten.
+    /// Grows after each update of `changed` or `announced`, so that a stream need not compare all slots for each frame.
+    version: AtomicU64,
+    /// Revisions up to this one hold no publish, because the node is cut off from the majority.
+    waived: AtomicU64,
+    /// Wakes all waiters when a barrier may have opened.
     progress: Notify,
     /// Wakes [`Metadata::watch_lag`].
     heard: Notify,
@@ -101,6 +113,7 @@ impl Lag {
 
     pub fn note_routes_changed(&self, vhost: &str, revision: Reference) {
         self.changed.0[slot(vhost)].store(revision.0, SeqCst);
+        self.version.fetch_add(1, SeqCst);
     }
 
     /// The projections show `revision`, and its changes are noted.
@@ -134,17 +147,74 @@ impl Lag {
             return false;
         }
 
-        if !Defect::StaleRoutes.is_injected() {
-            for (announced, revision) in self.announced.0.iter().zip(announcement.as_chunks().0) {
-                announced.fetch_max(u64::from_be_bytes(*revision), SeqCst);
-            }
-            self.heard.notify_one();
-        }
+        self.raise_announced(announcement.as_chunks().0.iter().copied().enumerate());
         true
     }
 
+    /// Whether a stream's marks are known to be up to date.
+    pub fn is_sent(&self, sent: &SentMarks) -> bool {
+        !sent.revisions.is_empty() && sent.version == self.version.load(SeqCst)
+    }
+
+    /// Encodes the revisions that have grown beyond `sent`. A stream's first mark is sent even if it is empty.
+    pub fn next_mark(&self, sent: &mut SentMarks) -> Option<Bytes> {
+        let is_first = sent.revisions.is_empty();
+        sent.revisions.resize(SLOTS, 0);
+        // The version is read before the slots, so that an update in between leads to another comparison.
+        sent.version = self.version.load(SeqCst);
+
+        let mut mark = Vec::new();
+        for (slot, sent) in sent.revisions.iter_mut().enumerate() {
+            // What this node has only heard of counts too, because a message can pass through it to a third node.
+            let Reference(revision) = self.changed.get(slot).max(self.announced.get(slot));
+            if revision > *sent {
+                *sent = revision;
+                mark.push(slot as u8);
+                mark.extend(revision.to_be_bytes());
+            }
+        }
+        (is_first || !mark.is_empty()).then(|| mark.into())
+    }
+
+    /// Records another node's mark.
+    pub fn hear_mark(&self, mark: &[u8]) {
+        let items = mark.as_chunks::<MARK_ITEM_BYTES>().0.iter();
+        self.raise_announced(items.map(|[slot, revision @ ..]| (usize::from(*slot), *revision)));
+    }
+
+    fn raise_announced(&self, revisions: impl Iterator<Item = (usize, [u8; 8])>) {
+        if Defect::StaleRoutes.is_injected() {
+            return;
+        }
+
+        let mut newest = 0;
+        for (slot, revision) in revisions.filter(|(slot, _)| *slot < SLOTS) {
+            let revision = u64::from_be_bytes(revision);
+            self.announced.0[slot].fetch_max(revision, SeqCst);
+            newest = newest.max(revision);
+        }
+
+        // The version grows even if another thread was first to raise the slot, since that thread may not have got this
+        // far when the caller passes its message on.
+        if newest > self.applied().0 {
+            self.version.fetch_add(1, SeqCst);
+            self.heard.notify_one();
+        }
+    }
+
+    /// Whether a publish that needs `revision` has to wait.
+    #[inline]
+    fn lacks(&self, revision: Reference) -> bool {
+        revision > self.applied() && revision.0 > self.waived.load(SeqCst)
+    }
+
     pub fn is_behind(&self) -> bool {
-        self.announced.newest() > self.applied()
+        self.lacks(self.announced.newest())
+    }
+
+    fn waive(&self, revision: Reference) {
+        self.waived.store(revision.0, SeqCst);
+        self.progress.notify_waiters();
     }
 
     fn forget_announcements(&self) {
@@ -152,23 +222,34 @@ impl Lag {
         self.progress.notify_waiters();
     }
 
-    /// Waits until `revision()` is applied. Cancel safe.
-    pub async fn reach(&self, revision: impl Fn() -> Reference) {
+    async fn wait_while(&self, condition: impl Fn() -> bool) {
         loop {
             // Created before the check, so that progress in between is not missed.
             let progress = self.progress.notified();
-            if self.applied() >= revision() {
+            if !condition() {
                 return;
             }
             progress.await;
         }
     }
 
+    /// Waits until `revision` is applied. Cancel safe.
+    pub async fn reach(&self, revision: Reference) {
+        self.wait_while(|| self.applied() < revision).await;
+    }
+
     /// Waits for the changes that have been announced so far, in any virtual host.
     pub async fn catch_up(&self) {
         let wanted = self.announced.newest();
-        self.reach(|| wanted.min(self.announced.newest())).await;
+        self.wait_while(|| self.lacks(wanted.min(self.announced.newest()))).await;
     }
+}
+
+/// Whether a test keeps all barriers closed.
+#[inline]
+fn is_held_by_failpoint() -> bool {
+    warren_raft::failpoint!("metadata.behind", true);
+    false
 }
 
 /// Where the publishes of one connection wait for the routes that were announced before they arrived.
@@ -186,7 +267,12 @@ impl RouteBarrier {
     /// Closes the barrier if the node is behind, and opens it otherwise. It costs two atomic loads.
     #[inline]
     pub fn arm(&mut self) {
-        self.awaited = Some(self.announced()).filter(|revision| *revision > self.lag.applied());
+        self.arm_for(self.announced());
+    }
+
+    #[inline]
+    fn arm_for(&mut self, revision: Reference) {
+        self.awaited = (self.lag.lacks(revision) || is_held_by_failpoint()).then_some(revision);
     }
 
     /// The revision that a message has to wait for if it arrives now.
@@ -198,7 +284,7 @@ impl RouteBarrier {
     /// Arms the barrier for a message that arrived when [`announced`](Self::announced) was `revision`, and returns
     /// whether it is open.
     pub fn admits(&mut self, revision: Reference) -> bool {
-        self.awaited = Some(revision.min(self.announced())).filter(|revision| *revision > self.lag.applied());
+        self.arm_for(revision.min(self.announced()));
         !self.is_closed()
     }
 
@@ -212,7 +298,13 @@ impl RouteBarrier {
     pub async fn pass(&mut self) {
         if let Some(awaited) = self.awaited {
             // Box the wait, so that it does not enlarge the future of every idle connection.
-            Box::pin(self.lag.reach(|| awaited.min(self.announced()))).await;
+            Box::pin(async {
+                while is_held_by_failpoint() {
+                    sleep(MAJORITY_CHECK_INTERVAL).await;
+                }
+                self.lag.wait_while(|| self.lag.lacks(awaited.min(self.announced()))).await;
+            })
+            .await;
             self.awaited = None;
         }
     }
@@ -239,12 +331,35 @@ impl Metadata {
         let lag = &self.shared.lag;
         loop {
             lag.heard.notified().await;
-            while lag.is_behind() {
-                sleep(MAJORITY_CHECK_INTERVAL).await;
-                if !self.reaches_majority() {
-                    lag.forget_announcements();
-                }
+            while lag.announced.newest() > lag.applied() {
+                self.watch_revision(lag.announced.newest()).await;
             }
+        }
+    }
+
+    /// Gives this node a second to apply `wanted`, and stops waiting for it if it cannot arrive.
+    async fn watch_revision(&self, wanted: Reference) {
+        let lag = &self.shared.lag;
+        let mut had_majority = false;
+        for _ in 0..MAJORITY_CHECKS {
+            sleep(MAJORITY_CHECK_INTERVAL).await;
+            if lag.applied() >= wanted {
+                return;
+            }
+            if self.reaches_majority() {
+                had_majority = true;
+                lag.waive(Reference::default());
+            } else if had_majority {
+                // The second without a majority begins now.
+                return;
+            }
+        }
+
+        if !had_majority {
+            lag.waive(wanted);
+        } else if !self.is_legacy() && self.fence(FENCE_TIMEOUT).await.is_ok() && lag.applied() < wanted {
+            // The leader has no such revision, so it came from a history that a forced recovery has discarded.
+            lag.forget_announcements();
         }
     }
 }
@@ -280,6 +395,46 @@ mod tests {
         assert!(barrier.pass().now_or_never().is_some());
         assert!(!barrier.is_closed());
         assert!(armed(&lag, "orders").is_closed());
+    }
+
+    #[test]
+    fn a_mark_passes_through_a_node_that_has_not_applied_it() {
+        let [writer, middle, last] = [(); 3].map(|()| Arc::new(Lag::default()));
+        writer.note_routes_changed("orders", Reference(5));
+        middle.hear_mark(&writer.next_mark(&mut SentMarks::default()).unwrap());
+        last.hear_mark(&middle.next_mark(&mut SentMarks::default()).unwrap());
+
+        assert!(armed(&last, "orders").is_closed());
+        assert!(!armed(&last, "/").is_closed());
+    }
+
+    #[test]
+    fn a_stream_sends_each_revision_once() {
+        let lag = Lag::default();
+        let mut sent = SentMarks::default();
+        for (vhost, revision) in [("orders", 5), ("/", 6)] {
+            lag.note_routes_changed(vhost, Reference(revision));
+            assert!(!lag.is_sent(&sent));
+            assert_eq!(lag.next_mark(&mut sent).unwrap().len(), MARK_ITEM_BYTES);
+            assert!(lag.is_sent(&sent));
+        }
+
+        announce(&lag, "orders", 5);
+        assert_eq!(lag.next_mark(&mut sent), None);
+    }
+
+    #[test]
+    fn only_a_newer_revision_closes_a_barrier_that_was_waived() {
+        let lag = Arc::new(Lag::default());
+        announce(&lag, "/", 5);
+        let mut barrier = armed(&lag, "/");
+        lag.waive(Reference(5));
+        announce(&lag, "/", 5);
+        assert!(!armed(&lag, "/").is_closed());
+
+        announce(&lag, "/", 6);
+        assert!(armed(&lag, "/").is_closed());
+        assert!(barrier.pass().now_or_never().is_some());
     }
 
     #[test]

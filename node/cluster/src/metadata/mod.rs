@@ -7,6 +7,7 @@ pub(crate) mod gate;
 mod lag;
 pub mod leader_watch;
 mod machine;
+mod marks;
 mod peers;
 mod pending;
 mod publish;
@@ -16,7 +17,7 @@ pub mod visibility;
 mod window;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -111,6 +112,7 @@ struct Shared {
     current: AtomicBool,
     /// The settings of quorum queues that apply where neither arguments nor policies set a value.
     queue_defaults: Config,
+    flags: OnceLock<Weak<FeatureFlags>>,
     visibility: OnceLock<Visibility>,
     lag: Arc<lag::Lag>,
     followed: Followed,
@@ -141,6 +143,10 @@ pub struct WriteLimits {
 }
 
 impl Shared {
+    fn has_warren_0_7(&self) -> bool {
+        self.flags.get().and_then(Weak::upgrade).is_some_and(|flags| flags.has_warren_0_7())
+    }
+
     /// The index that all other running nodes are known to have applied; `u64::MAX` if replies do not wait for them.
     fn visible_index(&self) -> u64 {
         self.visibility.get().map_or(u64::MAX, |visibility| visibility.min_applied(self.others().into_iter()))
@@ -207,6 +213,7 @@ impl Metadata {
                 nodes: watch::Sender::new(()),
                 current: AtomicBool::new(false),
                 queue_defaults,
+                flags: OnceLock::new(),
                 visibility: OnceLock::new(),
                 lag: Arc::default(),
                 followed: Followed::default(),
@@ -235,6 +242,11 @@ impl Metadata {
     /// A machine for this node's member.
     pub fn machine(&self) -> MetaMachine {
         MetaMachine::new(Arc::clone(&self.shared))
+    }
+
+    /// Sets the flags that decide which messages the other nodes understand. Only the first call has an effect.
+    pub fn follow_flags(&self, flags: &Arc<FeatureFlags>) {
+        let _ = self.shared.flags.set(Arc::downgrade(flags));
     }
 
     /// Sets the group's host and the transport. Only the first call has an effect.
@@ -275,7 +287,7 @@ impl Metadata {
         let Some(visibility) = self.shared.visibility.get().filter(|_| !self.is_legacy()) else { return };
         // Wait until `lag` has recorded every change that the projections show. They are updated a moment before it.
         let shown = self.shared.projections.peek().applied();
-        self.shared.lag.reach(|| shown).await;
+        self.shared.lag.reach(shown).await;
 
         let changed = self.shared.lag.last_change(Some(vhost));
         visibility.announce(changed, self.shared.log_index(changed), &self.shared.others(), self.limits.timeout).await;

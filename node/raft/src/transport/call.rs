@@ -16,6 +16,7 @@ use warren_proto::ids::NodeId;
 use warren_proto::peer::{self, CallReply, CallRequest};
 
 use super::dial::{self, ConnectionClosed, DialError, Dialed, Identity};
+use super::marks::Marker;
 use super::{QUIET_KEEPALIVE, Transport};
 
 /// The code of a call that the other node did not start, because it serves too many at once.
@@ -149,6 +150,8 @@ pub struct CallReplies {
     deadline: Instant,
     timeout: Duration,
     done: bool,
+    /// Only calls between the nodes of a cluster have marks.
+    marker: Option<Marker>,
     /// Keeps the connection.
     _dialed: Dialed,
 }
@@ -161,7 +164,7 @@ impl CallReplies {
             return None;
         }
 
-        let message = match tokio::time::timeout_at(self.deadline, self.stream.message()).await {
+        let message = match tokio::time::timeout_at(self.deadline, self.next_after_marks()).await {
             Ok(Ok(Some(reply))) => reply,
             Ok(Ok(None)) => {
                 self.done = true;
@@ -186,6 +189,15 @@ impl CallReplies {
             return None;
         }
         Some(Ok(message.payload))
+    }
+
+    async fn next_after_marks(&mut self) -> Result<Option<CallReply>, Status> {
+        while let Some(reply) = self.stream.message().await? {
+            if !self.marker.as_ref().is_some_and(|marker| marker.record_reply(&reply)) {
+                return Ok(Some(reply));
+            }
+        }
+        Ok(None)
     }
 
     /// All replies, or the error that ended the call.
@@ -235,7 +247,7 @@ impl Transport {
                 let secrets = inner.secrets.accepted();
                 let dialing = dial::over(open, &address, &secrets, &inner.identity, QUIET_KEEPALIVE);
                 let dialed = within(deadline, timeout, dialing).await?;
-                return start(dialed, method, payload, deadline, timeout).await;
+                return start(dialed, None, method, payload, deadline, timeout).await;
             }
             CallTarget::Unix(_) => {
                 return client_call(target, &inner.secrets.current, None, method, payload, timeout).await;
@@ -247,7 +259,7 @@ impl Transport {
             inner.remote(node).ok_or_else(|| CallError::Unreachable(format!("no address known for node {node}")))?;
         let kept = remote.calls.lock().await.clone();
         if let Some(dialed) = kept {
-            match try_start(dialed, method, payload.clone(), deadline, timeout).await {
+            match try_start(dialed, inner.marker(node), method, payload.clone(), deadline, timeout).await {
                 // Nothing was sent, so the call is safe to repeat.
                 Err(StartError::NotSent) => {}
                 Err(StartError::Failed(error)) => {
@@ -262,7 +274,7 @@ impl Transport {
 
         let dialed = within(deadline, timeout, remote.dial(inner, remote.next_relay(), QUIET_KEEPALIVE)).await?;
         *remote.calls.lock().await = Some(dialed.clone());
-        start(dialed, method, payload, deadline, timeout).await
+        start(dialed, inner.marker(node), method, payload, deadline, timeout).await
     }
 }
 
@@ -298,7 +310,7 @@ async fn dial_and_start(
         }
         CallTarget::Unix(path) => within(deadline, timeout, dial::unix(path)).await?,
     };
-    start(dialed, method, payload, deadline, timeout).await
+    start(dialed, None, method, payload, deadline, timeout).await
 }
 
 async fn within<T>(
@@ -326,12 +338,13 @@ pub(crate) enum StartError {
 
 async fn start(
     dialed: Dialed,
+    marker: Option<Marker>,
     method: &str,
     payload: Bytes,
     deadline: Instant,
     timeout: Duration,
 ) -> Result<CallReplies, CallError> {
-    try_start(dialed, method, payload, deadline, timeout).await.map_err(|error| match error {
+    try_start(dialed, marker, method, payload, deadline, timeout).await.map_err(|error| match error {
         StartError::NotSent => CallError::Unreachable(ConnectionClosed.to_string()),
         StartError::Failed(error) => error,
     })
@@ -339,19 +352,24 @@ async fn start(
 
 async fn try_start(
     mut dialed: Dialed,
+    mut marker: Option<Marker>,
     method: &str,
     payload: Bytes,
     deadline: Instant,
     timeout: Duration,
 ) -> Result<CallReplies, StartError> {
-    let request = CallRequest { method: method.to_owned(), payload };
+    let mut request = tonic::Request::new(CallRequest { method: method.to_owned(), payload });
+    if let Some(marker) = &mut marker {
+        marker.write_header(request.metadata_mut());
+    }
+
     let stream = match tokio::time::timeout_at(deadline, dialed.client.call(request)).await {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(status)) if was_not_sent(&status) => return Err(StartError::NotSent),
         Ok(Err(status)) => return Err(StartError::Failed(from_status(status))),
         Err(_) => return Err(StartError::Failed(CallError::TimedOut(timeout))),
     };
-    Ok(CallReplies { stream, deadline, timeout, done: false, _dialed: dialed })
+    Ok(CallReplies { stream, deadline, timeout, done: false, marker, _dialed: dialed })
 }
 
 fn was_not_sent(status: &Status) -> bool {

@@ -402,7 +402,8 @@ impl LaneDialer {
 
     async fn open(&self, dialed: &mut Dialed) -> Result<Response<Streaming<LaneReceipt>>, DialError> {
         let outbox = self.outbox();
-        let mut request = Request::new(outbox.attach());
+        let marker = self.inner.marker(self.remote.node).filter(|_| self.lane.carries_messages());
+        let mut request = Request::new(outbox.attach(marker));
         if self.lane == Lane::Queue {
             request.metadata_mut().insert(receipt::HEADER, MetadataValue::from_static("1"));
         }

@@ -14,6 +14,7 @@ use warren_env::time::Instant;
 use warren_proto::peer::{Frame, LaneOpen, frame};
 
 use super::fragment;
+use super::marks::Marker;
 use super::receipt::Position;
 
 /// What travels together to a peer. Small things never wait behind big ones: each lane has its own connection.
@@ -44,6 +45,11 @@ impl Lane {
 
     pub(crate) fn from_number(n: u32) -> Option<Lane> {
         Lane::ALL.get(n as usize).copied()
+    }
+
+    /// Whether clients' messages travel on it, so that it needs [marks](super::marks).
+    pub(crate) fn carries_messages(self) -> bool {
+        matches!(self, Lane::Append | Lane::Queue | Lane::Bulk)
     }
 
     fn bounds(self) -> Bounds {
@@ -198,7 +204,7 @@ impl Outbox {
     }
 
     /// A stream of the frames, for one attempt at the lane; earlier attempts' streams end.
-    pub(crate) fn attach(self: &Arc<Self>) -> LaneStream {
+    pub(crate) fn attach(self: &Arc<Self>, marker: Option<Marker>) -> LaneStream {
         let mut state = self.state.lock();
         state.attempt = next_attempt();
         if let Some(waker) = state.waker.take() {
@@ -212,6 +218,7 @@ impl Outbox {
             count: 0,
             fragments: false,
             parts: VecDeque::new(),
+            marker,
         }
     }
 
@@ -347,6 +354,7 @@ pub(crate) struct LaneStream {
     fragments: bool,
     /// What is left of a fragmented frame.
     parts: VecDeque<Frame>,
+    marker: Option<Marker>,
 }
 
 impl Stream for LaneStream {
@@ -386,6 +394,13 @@ impl Stream for LaneStream {
                     let position = Some(Position { stream: this.attempt, frame: this.count });
                     state.in_flight.push_back(Queued { position, ..queued.clone() });
                 }
+            }
+            drop(state);
+
+            // The mark is made after the frames were taken, so it covers all that this node knew when it queued them.
+            // Neither end counts it for receipts.
+            if let Some(mark) = this.marker.as_mut().and_then(Marker::next_frame) {
+                return Poll::Ready(Some(mark));
             }
         }
 

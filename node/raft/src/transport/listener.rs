@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::mpsc;
@@ -30,6 +30,7 @@ use super::connection::{AuthState, Connection, PeerIdentity};
 use super::fragment::{self, Malformed, Reassembly};
 use super::lane::Lane;
 use super::liveness::ProcessId;
+use super::marks::Marker;
 use super::receipt::{self, Position, Receipts};
 use super::relay;
 use super::round_trip;
@@ -280,6 +281,7 @@ impl PeerService {
         let process = ProcessId { incarnation: peer.incarnation, start: peer.start };
         let mut reassembly = Reassembly::default();
         let mut data_at_last_sample = 0;
+        let marker = self.inner.marker(peer.node);
         loop {
             // Stop reading while the lane is throttled. Unread frames fill HTTP/2's window, which stops the sender.
             while self.inner.throttles[lane.number()].get().is_some_and(|throttled| throttled()) {
@@ -327,6 +329,9 @@ impl PeerService {
                 }
             }
             if matches!(frame.kind, Some(frame::Kind::Beat(_) | frame::Kind::Open(_)) | None) {
+                continue;
+            }
+            if marker.as_ref().is_some_and(|marker| marker.record_frame(&frame)) {
                 continue;
             }
 
@@ -444,6 +449,13 @@ impl Peer for PeerService {
             .try_acquire_owned()
             .map_err(|_| Status::resource_exhausted("too many calls at once"))?;
 
+        let mut marker = match &caller {
+            Caller::Node { node, .. } => {
+                self.inner.marker(*node).filter(|marker| marker.record_header(request.metadata()))
+            }
+            Caller::Client | Caller::Local => None,
+        };
+
         // Run the call on the main runtime, because a long call would hold up a peer thread.
         let CallRequest { method, payload } = request.into_inner();
         let (replies, stream) = Replies::channel();
@@ -460,6 +472,11 @@ impl Peer for PeerService {
                 () = stop.cancelled() => {}
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+        let marked = ReceiverStream::new(stream).flat_map(move |reply| {
+            let has_payload = reply.as_ref().is_ok_and(|reply| !reply.payload.is_empty());
+            let mark = marker.as_mut().filter(|_| has_payload).and_then(Marker::next_reply);
+            futures_util::stream::iter(mark.map(Ok).into_iter().chain([reply]))
+        });
+        Ok(Response::new(Box::pin(marked)))
     }
 }

@@ -25,6 +25,7 @@ mod inline;
 mod lane;
 mod listener;
 mod liveness;
+mod marks;
 mod pauses;
 mod peer_status;
 mod receipt;
@@ -70,6 +71,7 @@ pub use call::{CallError, CallHandler, CallReplies, CallTarget, Caller, Incoming
 pub use config::{BASE_WINDOW, Incompatibility, Introduction, TransportConfig};
 pub use lane::Lane;
 pub use liveness::{BEAT_INTERVAL, PeerStatus, Suspicion};
+pub use marks::{Marks, SentMarks};
 pub use peer_status::PeerEvent;
 pub use socket_path::SocketPath;
 #[cfg(feature = "test-service")]
@@ -164,6 +166,7 @@ pub(crate) struct Inner {
     receive_window: u32,
     throttles: [std::sync::OnceLock<Throttle>; 4],
     call_handler: RwLock<Option<Arc<dyn CallHandler>>>,
+    marks: RwLock<Option<Arc<dyn Marks>>>,
     #[cfg(feature = "test-service")]
     /// Serves the requests of the consistency tests.
     tested: std::sync::OnceLock<tested::TestHandler>,
@@ -242,6 +245,7 @@ impl Transport {
             receive_window: config.receive_window,
             throttles: Default::default(),
             call_handler: RwLock::default(),
+            marks: RwLock::default(),
             #[cfg(feature = "test-service")]
             tested: std::sync::OnceLock::new(),
             calls: Arc::new(Semaphore::new(MAX_CALLS)),
