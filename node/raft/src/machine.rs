@@ -226,8 +226,13 @@ pub trait StateMachine: Send + 'static {
     fn apply(&mut self, entry: Applied, cx: &GroupCx<'_>);
 
     /// Whether a committed entry may be applied before this member's own disk has it. After a crash the member's log
-    /// can then end before that entry, so applying must leave nothing on disk.
+    /// can then end before that entry, so a restart must cope with whatever applying has left on disk.
     fn applies_unsynced(&self) -> bool {
+        false
+    }
+
+    /// Whether an encoded batch is an exception to [`applies_unsynced`](Self::applies_unsynced).
+    fn waits_for_disk(&self, _batch: &Bytes) -> bool {
         false
     }
 

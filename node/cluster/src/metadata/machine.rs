@@ -123,6 +123,17 @@ impl StateMachine for MetaMachine {
         }
     }
 
+    /// A node that has forgotten entries in a power cut catches up before it starts, creates or quarantines any queue.
+    fn applies_unsynced(&self) -> bool {
+        true
+    }
+
+    /// The switch of a migration retires the legacy tables. A node that then forgot the switch, and was forced to boot
+    /// alone, would have neither store.
+    fn waits_for_disk(&self, batch: &Bytes) -> bool {
+        Batch::parse(batch.clone()).is_ok_and(|batch| batch.iter().any(|command| migration::Command::matches(&command)))
+    }
+
     fn is_small(request: &Bytes) -> bool {
         request.len() <= BRIEF_BATCH
     }

@@ -77,5 +77,8 @@ pub(in crate::driver) fn next_entries(replica: &Replica<impl StateMachine>, shar
 
     // A change of members or of the version waits for the disk, so that a restart does not undo it.
     let entries = log.try_read(applied + 1, replica.commit() + 1, room.min(shared.config.max_apply_bytes));
-    entries.into_iter().flatten().take_while(|entry| wire::entry_from_raft(entry).kind == EntryKind::Commands).collect()
+    let may_apply = |entry: &eraftpb::Entry| {
+        wire::entry_from_raft(entry).kind == EntryKind::Commands && !replica.state.machine.waits_for_disk(&entry.data)
+    };
+    entries.into_iter().flatten().take_while(may_apply).collect()
 }
