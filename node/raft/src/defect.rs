@@ -41,6 +41,8 @@ pub enum Defect {
     StaleRoutes,
     /// Messages travel between nodes without the revisions of their routes.
     NoMarks,
+    /// A prune counts a queue before its replicas have stored the seal.
+    UnsyncedSeal,
 
     // Feature flags.
     /// A node takes a lease while another one is in force.

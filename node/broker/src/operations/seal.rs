@@ -19,6 +19,7 @@ use warren_metastore::tree::MetaError;
 use warren_proto::ids::{GroupId, NodeId, Reference};
 use warren_queue_host::error::{BrokerError, Unavailable};
 use warren_queue_host::queue::protocol::QueueStats;
+use warren_raft::defect::Defect;
 
 use super::rules::ATTEMPTS;
 use super::{Topology, write_failed};
@@ -33,8 +34,8 @@ pub(super) type Seals = HashMap<GroupId, Reference>;
 pub(super) enum Deletion<'a> {
     /// A client's `if-empty`, which has to work with a majority of the replicas.
     IfEmpty,
-    /// A deletion by a tool, which needs the seal on every replica. A replica without the seal could return, be elected
-    /// and confirm a publish between the count and the deletion.
+    /// A deletion by a tool, which needs the seal on every replica's disk. A replica that restarts without the seal
+    /// could be elected, and confirm a publish between the count and the deletion.
     Prune,
     /// Like `Prune`, for the holding queue of the named exchange. The exchange is deleted with it.
     PruneExchange(&'a str),
@@ -93,7 +94,11 @@ impl Topology {
             let mut nodes: Vec<NodeId> = record.members.iter().map(|member| member.node).collect();
             nodes.extend(target.sole_node());
             let replicas = nodes.len();
-            let informed = self.metadata.await_revision(nodes, record.mod_revision, timeout).await.map_err(failed)?;
+            let informed = if deletion == Deletion::IfEmpty || Defect::UnsyncedSeal.is_injected() {
+                self.metadata.await_revision(nodes, record.mod_revision, timeout).await.map_err(failed)?
+            } else {
+                self.metadata.await_stored(nodes, timeout).await.map_err(failed)?
+            };
             if deletion != Deletion::IfEmpty && informed.len() < replicas {
                 return Err(unavailable("a replica is unreachable"));
             }
