@@ -15,6 +15,8 @@ pub enum Defect {
     AckBeforeSync,
     /// A member counts its own entries as persisted when they are only handed to the writer.
     CountUnsynced,
+    /// A follower's receipt for an unsynced entry counts towards the majority.
+    CountReceipts,
     /// Changes of peer status do not wake hibernating groups.
     IgnorePeerStatus,
     /// A member accepts any commit index, even beyond the end of its log.

@@ -231,6 +231,12 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
+    /// Whether clients wait until their own node's member has applied an entry. The leader then announces every commit
+    /// at once, and a follower with a slow disk sends receipts to keep the entries coming.
+    fn needs_current_followers(&self) -> bool {
+        false
+    }
+
     /// Whether an encoded batch is an exception to [`applies_unsynced`](Self::applies_unsynced).
     fn waits_for_disk(&self, _batch: &Bytes) -> bool {
         false

@@ -163,6 +163,10 @@ impl StateMachine for Member {
         each!(self, m => m.tick(out, cx));
     }
 
+    fn needs_current_followers(&self) -> bool {
+        self.applies_unsynced()
+    }
+
     fn applies_unsynced(&self) -> bool {
         matches!(self, Member::Shelf(_))
     }

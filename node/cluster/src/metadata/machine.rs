@@ -134,6 +134,10 @@ impl StateMachine for MetaMachine {
         Batch::parse(batch.clone()).is_ok_and(|batch| batch.iter().any(|command| migration::Command::matches(&command)))
     }
 
+    fn needs_current_followers(&self) -> bool {
+        self.shared.has_warren_0_7()
+    }
+
     fn is_small(request: &Bytes) -> bool {
         request.len() <= BRIEF_BATCH
     }

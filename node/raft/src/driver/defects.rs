@@ -11,6 +11,7 @@ pub(super) fn is_any_injected() -> bool {
         Defect::VoteBeforeSync,
         Defect::AckBeforeSync,
         Defect::CountUnsynced,
+        Defect::CountReceipts,
         Defect::IgnorePeerStatus,
         Defect::TrustCommitIndex,
         Defect::VoteAfterLostWrites,

@@ -462,6 +462,7 @@ impl<M: StateMachine> Driver<M> {
                 let from = shared.messages.len();
                 let unfinished = group.run(shared);
                 group.writes.report_applied(&group.replica, from, shared);
+                group.writes.send_receipts(&group.replica, shared);
                 group.snapshot_if_wanted(shared);
                 unfinished
             });

@@ -12,6 +12,7 @@ use crate::driver::members::versions::may_lead;
 use crate::driver::output::{Event, StopReason};
 use crate::driver::replication::full_disk::{has_room_for_state, has_room_to_stage};
 use crate::driver::replication::probe::{intercept_probe_ack, is_stale_rejection, probe_after_drop};
+use crate::driver::replication::receipts::{is_receipt, on_receipt};
 use crate::driver::replication::verified_prefix::{VerifiedPrefix, reset_progress};
 use crate::driver::shared::Shared;
 use crate::driver::wire;
@@ -68,6 +69,10 @@ impl<M: StateMachine> Group<M> {
 
         if message.applied > 0 {
             self.replica.state.machine.applied_by(from, message.applied);
+        }
+        if is_receipt(&message) {
+            on_receipt(&mut self.replica, &message);
+            return;
         }
         let Some(mut message) = wire::message_from_wire(message) else {
             shared.events.push(Event::Malformed { group: self.replica.id, from });
@@ -142,7 +147,7 @@ impl<M: StateMachine> Group<M> {
             | RaftMessageKind::RaftHibernate
             | RaftMessageKind::RaftHibernateResponse
             | RaftMessageKind::RaftWake => member.is_some(),
-            RaftMessageKind::RaftUnspecified => false,
+            RaftMessageKind::RaftUnspecified => is_receipt(message) && member.is_some(),
         }
     }
 

@@ -5,9 +5,11 @@ use std::ops::Range;
 
 use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
+use super::unsynced;
 use crate::driver::defects;
 use crate::driver::output::Outgoing;
 use crate::driver::replica::Replica;
+use crate::driver::replication::receipts;
 use crate::driver::shared::Shared;
 use crate::log_store::{HardState, Write};
 use crate::machine::StateMachine;
@@ -18,6 +20,8 @@ pub(crate) struct PendingWrites {
     pending: VecDeque<PendingReady>,
     /// Messages that wait for a write.
     held: Vec<(u64, Outgoing)>,
+    /// How many messages at the end of `held` were not yet considered for a receipt.
+    unreceipted: usize,
     /// The range of [`Shared::messages`] that a durable write has released from `held` in this round.
     released: Range<usize>,
     hard: HardState,
@@ -29,6 +33,8 @@ pub(crate) struct PendingWrites {
 struct PendingReady {
     write: u64,
     ready: u64,
+    /// When the write was handed to the disk.
+    since_ms: u64,
     /// Last entry that the write holds.
     last: Option<(u64, u64)>,
 }
@@ -36,7 +42,15 @@ struct PendingReady {
 impl PendingWrites {
     /// For a member whose disk has this hard state.
     pub fn new(hard: HardState) -> Self {
-        PendingWrites { pending: VecDeque::new(), held: Vec::new(), released: 0..0, hard, last_write: 0, vote_write: 0 }
+        PendingWrites {
+            pending: VecDeque::new(),
+            held: Vec::new(),
+            unreceipted: 0,
+            released: 0..0,
+            hard,
+            last_write: 0,
+            vote_write: 0,
+        }
     }
 
     /// Whether anything that was handed to the disk is not reported durable yet.
@@ -103,7 +117,12 @@ impl PendingWrites {
                 back.ready = number;
                 back.last = last.or(back.last);
             }
-            (Some(last), _) => self.pending.push_back(PendingReady { write: shared.number, ready: number, last }),
+            (Some(last), _) => self.pending.push_back(PendingReady {
+                write: shared.number,
+                ready: number,
+                since_ms: shared.now_ms,
+                last,
+            }),
             // This `Ready` has nothing to write, so it counts as durable as soon as the previous one is.
             (None, Some(back)) => back.ready = number,
             (None, None) => replica.raw.on_persist_ready(number),
@@ -122,9 +141,9 @@ impl PendingWrites {
             // could make the leader step down. It does wait if the disk has stalled, so that a group with a stalled
             // majority is reported as unavailable.
             RaftMessageKind::RaftHeartbeatResponse => !shared.stalled && !message.reject,
-            RaftMessageKind::RaftPreVote | RaftMessageKind::RaftPreVoteResponse | RaftMessageKind::RaftReadIndex => {
-                true
-            }
+            RaftMessageKind::RaftPreVote | RaftMessageKind::RaftPreVoteResponse => true,
+            // A request for a read index does not even carry a term.
+            RaftMessageKind::RaftReadIndex => return 0,
             _ => false,
         };
         if promises_no_entry { self.vote_write } else { self.last_write }
@@ -143,8 +162,33 @@ impl PendingWrites {
         let Some(out) = replica.address(to, message) else { return };
         if after > shared.persisted && !defects::sends_unsynced(kind) {
             self.held.push((after, out));
+            self.unreceipted += 1;
         } else {
             shared.messages.push(out);
+        }
+    }
+
+    /// Sends [`receipts`] for the responses that a slow write holds back, while there is memory for more entries.
+    pub fn send_receipts(&mut self, replica: &Replica<impl StateMachine>, shared: &mut Shared) {
+        let is_slow = self.pending.front().is_some_and(|oldest| oldest.since_ms + receipts::DELAY_MS <= shared.now_ms);
+        if self.unreceipted == 0 || !is_slow || !replica.state.machine.needs_current_followers() {
+            return;
+        }
+        // The backlog also counts the entries that cannot be applied yet, such as those behind a change of members.
+        if unsynced::room(replica, shared) == 0 || shared.backlog.used() >= shared.config.max_unsynced_bytes {
+            return;
+        }
+
+        let first = self.held.len().saturating_sub(std::mem::take(&mut self.unreceipted));
+        for (after, response) in self.held.split_off(first) {
+            let receipt = receipts::receipt_for(&response.message, replica.state.applied);
+            let is_rejection = receipt.as_ref().is_some_and(|receipt| receipt.reject);
+            shared.messages.extend(receipt.map(|message| Outgoing { to: response.to, lane: response.lane, message }));
+
+            // The receipt replaces a rejection. Arriving after the stall, that would make the leader start over.
+            if !is_rejection {
+                self.held.push((after, response));
+            }
         }
     }
 
@@ -170,6 +214,7 @@ impl PendingWrites {
             let from = if self.released.is_empty() { shared.messages.len() } else { self.released.start };
             shared.messages.extend(self.held.extract_if(.., |(after, _)| *after <= number).map(|(_, out)| out));
             self.released = from..shared.messages.len();
+            self.unreceipted = self.unreceipted.min(self.held.len());
         }
     }
 

@@ -59,6 +59,14 @@ impl Unsynced {
     }
 }
 
+/// Bytes that the member may still apply ahead of the disk.
+pub(super) fn room(replica: &Replica<impl StateMachine>, shared: &Shared) -> u64 {
+    // Followers may use only half of the limit. The rest is reserved for leaders, because clients on other nodes wait
+    // for them.
+    let limit = shared.config.max_unsynced_bytes / if replica.is_raft_leader() { 1 } else { 2 };
+    limit.saturating_sub(shared.unsynced.bytes) as u64
+}
+
 /// The next committed entries that may be applied ahead of the disk. Raft must have handed out all that it has.
 pub(in crate::driver) fn next_entries(replica: &Replica<impl StateMachine>, shared: &Shared) -> Vec<eraftpb::Entry> {
     let log = replica.raw.store();
@@ -67,10 +75,7 @@ pub(in crate::driver) fn next_entries(replica: &Replica<impl StateMachine>, shar
         return Vec::new();
     }
 
-    // Followers may use only half of the limit. The rest is reserved for leaders, because clients on other nodes wait
-    // for them.
-    let limit = shared.config.max_unsynced_bytes / if replica.is_raft_leader() { 1 } else { 2 };
-    let room = limit.saturating_sub(shared.unsynced.bytes) as u64;
+    let room = room(replica, shared);
     if room == 0 {
         return Vec::new();
     }

@@ -4,5 +4,6 @@ pub(super) mod catch_up;
 pub(super) mod full_disk;
 pub(super) mod probe;
 pub(super) mod read_quota;
+pub(super) mod receipts;
 pub(super) mod starved;
 pub(super) mod verified_prefix;

@@ -288,7 +288,8 @@ impl<M: StateMachine> Proposals<M> {
     /// Sends all followers the commit index, unless an entry is still on its way.
     pub fn broadcast_commit(&mut self, replica: &mut Replica<M>) {
         let committed = replica.commit();
-        if replica.is_raft_leader() && committed > self.announced && committed == replica.last_index() {
+        let is_due = || committed == replica.last_index() || replica.state.machine.needs_current_followers();
+        if replica.is_raft_leader() && committed > self.announced && is_due() {
             self.announced = committed;
             replica.raw.raft.bcast_append();
         }
