@@ -1,8 +1,9 @@
 //! Starts the two Raft hosts and connects them to the transport.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use warren_cluster::abandon::{EXIT_INTERNAL, abandon};
+use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::MetaMachine;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer;
@@ -10,7 +11,7 @@ use warren_queue_host::budget::{Budget, Part};
 use warren_queue_host::queue::group::GroupContext;
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
-use warren_raft::driver::{Event, OpenError, StopReason};
+use warren_raft::driver::{Event, OpenError, StopReason, TrafficClass};
 use warren_raft::log_store::LogStore;
 use warren_raft::runtime::{Host, HostConfig, HostHooks, PeerSink};
 use warren_raft::transport::{Lane, Transport};
@@ -39,7 +40,8 @@ pub(super) fn start_metadata_host(boot: &Boot, store: Arc<dyn LogStore>) -> Resu
     }
 
     let hooks = hooks("metadata", true, transport.clone());
-    let host = Host::start(settings, store, sink(transport), hooks, move |_, _| metadata.machine())?;
+    let sink = Arc::new(MetadataSink { transport: transport.clone(), flags: Arc::downgrade(&boot.flags) });
+    let host = Host::start(settings, store, sink, hooks, move |_, _| metadata.machine())?;
     if let Some(unopened) = host.unopened().first() {
         return Err(match &unopened.error {
             OpenError::Store(error) => StartError::Store(error.clone()),
@@ -63,7 +65,8 @@ pub(super) fn start_quorum_host(
     #[cfg(feature = "simulation")]
     let settings = super::simulation::tune(settings);
     let hooks = hooks("queues", false, transport.clone());
-    Ok(Host::start(settings, store, sink(transport), hooks, move |_, init| GroupMachine::new(&groups, streams, init))?)
+    let sink = Arc::new(QueueSink(transport.clone()));
+    Ok(Host::start(settings, store, sink, hooks, move |_, init| GroupMachine::new(&groups, streams, init))?)
 }
 
 /// Sizes the queue host's caches and buffers.
@@ -137,20 +140,23 @@ fn hooks(database: &'static str, exit_on_fault: bool, transport: Transport) -> H
     }
 }
 
-fn sink(transport: &Transport) -> Arc<dyn PeerSink> {
-    Arc::new(Sink(transport.clone()))
+fn shared_lane(class: TrafficClass) -> Lane {
+    match class {
+        TrafficClass::Control => Lane::Control,
+        TrafficClass::Append => Lane::Append,
+        TrafficClass::Bulk => Lane::Bulk,
+    }
 }
 
-struct Sink(Transport);
+fn frame(batch: peer::RaftBatch) -> peer::Frame {
+    peer::Frame { kind: Some(peer::frame::Kind::Raft(batch)) }
+}
 
-impl PeerSink for Sink {
-    fn send(&self, to: NodeId, lane: warren_raft::driver::TrafficClass, batch: peer::RaftBatch) -> bool {
-        let lane = match lane {
-            warren_raft::driver::TrafficClass::Control => Lane::Control,
-            warren_raft::driver::TrafficClass::Append => Lane::Append,
-            warren_raft::driver::TrafficClass::Bulk => Lane::Bulk,
-        };
-        self.0.send(to, lane, peer::Frame { kind: Some(peer::frame::Kind::Raft(batch)) }).is_ok()
+struct QueueSink(Transport);
+
+impl PeerSink for QueueSink {
+    fn send(&self, to: NodeId, class: TrafficClass, batch: peer::RaftBatch) -> bool {
+        self.0.send(to, shared_lane(class), frame(batch)).is_ok()
     }
 
     fn window_scale(&self) -> usize {
@@ -158,9 +164,32 @@ impl PeerSink for Sink {
     }
 }
 
+struct MetadataSink {
+    transport: Transport,
+    flags: Weak<FeatureFlags>,
+}
+
+impl PeerSink for MetadataSink {
+    fn send(&self, to: NodeId, class: TrafficClass, batch: peer::RaftBatch) -> bool {
+        // Followers dial the lane too, so that it is ready when they are elected.
+        if self.flags.upgrade().is_some_and(|flags| flags.has_warren_0_7()) {
+            self.transport.enable_metadata_lane();
+        }
+
+        // Appends may overtake each other when the lane opens. Raft recovers from that as it does from a loss.
+        let has_own_lane = class != TrafficClass::Control && self.transport.is_open(to, Lane::Metadata);
+        let lane = if has_own_lane { Lane::Metadata } else { shared_lane(class) };
+        self.transport.send(to, lane, frame(batch)).is_ok()
+    }
+
+    fn window_scale(&self) -> usize {
+        self.transport.window_scale()
+    }
+}
+
 /// Routes incoming frames to the Raft hosts, queues and sessions.
 pub(super) fn receive_frames(transport: &Transport, meta: &Host<MetaMachine>, hosts: &Arc<QueueHosts>) {
-    for lane in [Lane::Control, Lane::Append, Lane::Bulk] {
+    for lane in [Lane::Control, Lane::Append, Lane::Bulk, Lane::Metadata] {
         let meta = meta.clone();
         let queues = hosts.quorum.clone();
         transport.on_frame(

@@ -11,8 +11,7 @@ use warren_proto::peer::{RaftBatch, RaftMessageKind};
 use super::outgoing::entry_bytes;
 use crate::meter::Meter;
 
-/// The longest that intake pauses. The lane also carries the metadata's appends, which a stalled queue disk must not
-/// hold up.
+/// The longest that intake pauses. Until the metadata has a lane of its own, its appends wait too.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// An entry below this size is always copied out of the buffer that it arrived in.
 const SMALL_ENTRY: usize = 64 << 10;

@@ -51,7 +51,7 @@ pub(crate) struct RemotePeer {
     pub node: NodeId,
     pub name: String,
     pub address: String,
-    pub lanes: [Arc<Outbox>; 4],
+    pub lanes: [Arc<Outbox>; Lane::COUNT],
     /// Cuts a backoff short.
     pub redial: Arc<Notify>,
     /// Counts the times that the peer fell silent or did not reply. Each change closes the open lanes, because after a
@@ -210,13 +210,17 @@ struct LaneDialer {
 
 impl LaneDialer {
     async fn run(self) {
+        if self.lane == Lane::Metadata {
+            let _ = self.inner.has_metadata_lane.subscribe().wait_for(|is_enabled| *is_enabled).await;
+        }
+
         let mut backoff = BACKOFF_MIN;
         let mut error_log = ErrorLog::default();
         // A direct connection that is to replace a relayed control lane.
         let mut direct = None;
         let mut broke_at = None;
         loop {
-            // The other lanes wait for the control lane, so that a peer that is away costs one dial, not four.
+            // The other lanes wait for the control lane, so that a peer that is away costs only one dial.
             if self.lane != Lane::Control && self.remote.route.subscribe().wait_for(Option::is_some).await.is_err() {
                 return;
             }
@@ -226,7 +230,9 @@ impl LaneDialer {
             let attempt = async {
                 match self.lane {
                     Lane::Control => self.keep_control(direct.take()).await,
-                    Lane::Append | Lane::Queue | Lane::Bulk => self.follow_route().await.map(|()| None),
+                    Lane::Append | Lane::Queue | Lane::Bulk | Lane::Metadata => {
+                        self.follow_route().await.map(|()| None)
+                    }
                 }
             };
             let ended = tokio::select! {

@@ -28,11 +28,16 @@ pub enum Lane {
     Queue,
     /// Snapshots.
     Bulk,
+    /// The metadata's appends and snapshots. Publishes wait for them, so they must not queue behind messages. This lane
+    /// has to be [enabled](super::Transport::enable_metadata_lane).
+    Metadata,
 }
 
 impl Lane {
+    /// The number of lanes.
+    pub const COUNT: usize = 5;
     /// All lanes, in the order of their numbers on the wire.
-    pub const ALL: [Lane; 4] = [Lane::Control, Lane::Append, Lane::Queue, Lane::Bulk];
+    pub const ALL: [Lane; Lane::COUNT] = [Lane::Control, Lane::Append, Lane::Queue, Lane::Bulk, Lane::Metadata];
 
     pub(crate) fn number(self) -> usize {
         match self {
@@ -40,6 +45,7 @@ impl Lane {
             Lane::Append => 1,
             Lane::Queue => 2,
             Lane::Bulk => 3,
+            Lane::Metadata => 4,
         }
     }
 
@@ -55,7 +61,7 @@ impl Lane {
     fn bounds(self) -> Bounds {
         match self {
             Lane::Control => Bounds { frames: 16 << 10, bytes: 16 << 20 },
-            Lane::Append => Bounds { frames: 64 << 10, bytes: 64 << 20 },
+            Lane::Append | Lane::Metadata => Bounds { frames: 64 << 10, bytes: 64 << 20 },
             Lane::Queue => Bounds { frames: 64 << 10, bytes: 64 << 20 },
             Lane::Bulk => Bounds { frames: 1 << 10, bytes: 32 << 20 },
         }

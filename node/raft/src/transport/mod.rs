@@ -1,4 +1,4 @@
-//! Connections between nodes: four [lanes](Lane) to each peer (control, append, queue and bulk), heartbeats, and calls.
+//! Connections between nodes: the [lanes](Lane) to each peer, heartbeats, and calls.
 //!
 //! A [`Transport`] listens on the peer port (and on the admin socket) and dials every peer it was told of. Frames flow
 //! from the dialer to the listener, so a pair of nodes has two connections per lane. A lane keeps order; a frame is
@@ -158,15 +158,17 @@ pub(crate) struct Inner {
     contenders: Mutex<duplicate::Contenders>,
     /// When this node recently stood still, or a peer was suspected.
     pauses: Mutex<pauses::Pauses>,
-    handlers: RwLock<[Option<FrameHandler>; 4]>,
+    handlers: RwLock<[Option<FrameHandler>; Lane::COUNT]>,
     /// Bytes that may wait in the lanes of all peers together.
     waiting_limit: AtomicUsize,
     /// See [`Transport::window_scale`].
     window_scale: AtomicUsize,
     receive_window: u32,
-    throttles: [std::sync::OnceLock<Throttle>; 4],
+    throttles: [std::sync::OnceLock<Throttle>; Lane::COUNT],
     call_handler: RwLock<Option<Arc<dyn CallHandler>>>,
     marks: RwLock<Option<Arc<dyn Marks>>>,
+    /// Whether [`Lane::Metadata`] is dialled.
+    has_metadata_lane: watch::Sender<bool>,
     #[cfg(feature = "test-service")]
     /// Serves the requests of the consistency tests.
     tested: std::sync::OnceLock<tested::TestHandler>,
@@ -239,13 +241,14 @@ impl Transport {
             detectors: Mutex::default(),
             contenders: Mutex::default(),
             pauses: Mutex::new(pauses::Pauses::new(Instant::now())),
-            handlers: RwLock::new([const { None }; 4]),
+            handlers: RwLock::new([const { None }; Lane::COUNT]),
             waiting_limit: AtomicUsize::new(usize::MAX),
             window_scale: AtomicUsize::new(1),
             receive_window: config.receive_window,
             throttles: Default::default(),
             call_handler: RwLock::default(),
             marks: RwLock::default(),
+            has_metadata_lane: watch::Sender::new(false),
             #[cfg(feature = "test-service")]
             tested: std::sync::OnceLock::new(),
             calls: Arc::new(Semaphore::new(MAX_CALLS)),

@@ -58,13 +58,25 @@ impl Transport {
         outbox.push(frame, on_break)
     }
 
+    /// Starts dialling [`Lane::Metadata`], which all peers must know by now.
+    pub fn enable_metadata_lane(&self) {
+        if !*self.inner.has_metadata_lane.borrow() {
+            self.inner.has_metadata_lane.send_replace(true);
+        }
+    }
+
+    /// Whether a lane to a peer has a connection.
+    pub fn is_open(&self, peer: NodeId, lane: Lane) -> bool {
+        self.inner.remote(peer).is_some_and(|remote| remote.lanes[lane.number()].is_open())
+    }
+
     /// Gives up the retained frames that a peer has not acknowledged.
     pub fn take_retained(&self, peer: NodeId) -> Vec<Frame> {
         self.inner.remote(peer).map(|remote| remote.lanes[Lane::Queue.number()].take_retained()).unwrap_or_default()
     }
 
     /// Bytes that wait for each peer on each lane, in the order of [`Lane::ALL`].
-    pub fn waiting(&self) -> Vec<(NodeId, [usize; 4])> {
+    pub fn waiting(&self) -> Vec<(NodeId, [usize; Lane::COUNT])> {
         let remotes = self.inner.remotes.read();
         remotes
             .values()

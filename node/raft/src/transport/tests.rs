@@ -101,7 +101,7 @@ fn pair() -> (Transport, Transport, SocketAddr, SocketAddr) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_arrive_once_and_in_order_on_every_lane_under_load() {
     let (a, b, ..) = pair();
-    let got: Arc<[AtomicU64; 4]> = Arc::default();
+    let got: Arc<[AtomicU64; Lane::COUNT]> = Arc::default();
     for lane in Lane::ALL {
         let got = got.clone();
         b.on_frame(

@@ -354,6 +354,7 @@ fn of_peers(page: &mut Page, broker: &Broker) {
         Lane::Append => "append",
         Lane::Queue => "queue",
         Lane::Bulk => "bulk",
+        Lane::Metadata => "metadata",
     };
     let up = transport
         .peers()
