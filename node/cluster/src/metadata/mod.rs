@@ -410,12 +410,6 @@ impl Metadata {
         let mut resends = Resends::default();
         let mut next_round = Instant::now();
         let mut ask_peers_at = Some(next_round + VISIBILITY_QUERY_DELAY);
-        if self.shared.visibility.get().is_some_and(Visibility::has_slow_peer) {
-            // With a slow peer, do not wait for the leader's report that all nodes have applied the write. Ask the
-            // peers directly once the write is applied here.
-            ask_peers_at = None;
-            self.shared.pending.lock().stop_waiting(seq);
-        }
 
         let outcome = loop {
             if Instant::now() >= next_round {

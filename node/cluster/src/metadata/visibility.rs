@@ -9,9 +9,9 @@
 //! | call | the other node | the reply waits for it |
 //! |---|---|---|
 //! | [`ANNOUNCE`] | answers at once, and [holds its publishes](super::lag) until it has caught up | while the node is reachable |
-//! | [`APPLIED`] | answers once it has applied the write | for [`DEFAULT_WAIT`], unless the node is known to be slow |
+//! | [`APPLIED`] | answers once it has applied the write | for [`DEFAULT_WAIT`] |
 //!
-//! If `metadata_store.visibility_wait` is set, the reply waits that long at most for both, and for slow nodes too.
+//! If `metadata_store.visibility_wait` is set, the reply waits that long at most for both.
 //! Without `warren_0.6.0` nothing is announced.
 
 use std::collections::HashMap;
@@ -41,10 +41,7 @@ pub const ANNOUNCE: Method<Bytes, ()> = Method::new("metadata.announce", Codec::
 /// How long a reply waits for other nodes to apply its write, so that listings and logins on those nodes reflect the
 /// write too.
 pub const DEFAULT_WAIT: Duration = Duration::from_millis(50);
-/// A node is slow if it takes longer than this to apply what the writer has.
-const SLOW_APPLY: Duration = Duration::from_millis(25);
-/// How long a node then counts as slow. A single quick answer says little, since its sync may have been nearly done.
-const SLOW_PERIOD: Duration = Duration::from_secs(2);
+
 /// After this long an announcement is repeated. It outlasts the round trip of any link that works.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a reply checks that the node it waits for is still reachable.
@@ -65,7 +62,7 @@ pub(super) struct Visibility {
     lag: Arc<Lag>,
     /// Whether all nodes know [`ANNOUNCE`].
     may_announce: Box<dyn Fn() -> bool + Send + Sync>,
-    /// This node's applied index. A leader with a slow disk applies entries after its followers.
+    /// This node's applied index.
     applied: AtomicU64,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
     /// On the leader: the nodes that recently forwarded commands.
@@ -87,14 +84,6 @@ struct Progress {
     applied: watch::Sender<u64>,
     /// The revision up to which it has heard of all changes of routes.
     heard: watch::Sender<u64>,
-    /// When it was last slow to apply a write.
-    slow_at: Mutex<Option<Instant>>,
-}
-
-impl Progress {
-    fn is_slow(&self) -> bool {
-        self.slow_at.lock().is_some_and(|at| at.elapsed() < SLOW_PERIOD)
-    }
 }
 
 struct Waiting {
@@ -168,16 +157,6 @@ impl Visibility {
         }
     }
 
-    /// Whether a reachable node is so slow that replies do not wait for it to apply their writes.
-    pub fn has_slow_peer(&self) -> bool {
-        let has_any = self.peers.lock().iter().any(|(node, peer)| peer.known.is_slow() && self.transport.is_up(*node));
-        has_any && self.skips_slow_peers()
-    }
-
-    fn skips_slow_peers(&self) -> bool {
-        self.wait.is_none() && (self.may_announce)()
-    }
-
     /// Those of `nodes` that are up and not known to have applied `index`.
     fn behind(&self, index: u64, nodes: &[NodeId]) -> Vec<(NodeId, Arc<Peer>)> {
         let up = nodes.iter().filter(|node| self.transport.is_up(**node));
@@ -187,21 +166,15 @@ impl Visibility {
     /// Waits until `nodes` have applied `index`, or for as long as a reply may be held back for that.
     pub async fn await_applied(&self, index: u64, nodes: &[NodeId]) {
         let deadline = Instant::now() + self.wait.unwrap_or(DEFAULT_WAIT);
-        let mut behind = self.behind(index, nodes);
+        let behind = self.behind(index, nodes);
 
-        // Ask all peers before awaiting the first reply, so that the calls overlap. Ask slow peers too, to find out
-        // whether they are still slow.
+        // Ask all peers before awaiting the first reply, so that the calls overlap.
         for (_, peer) in &behind {
             raise(&peer.wanted, index);
         }
-        if self.skips_slow_peers() {
-            behind.retain(|(_, peer)| !peer.known.is_slow());
-        }
 
         for (_, peer) in behind {
-            if tokio::time::timeout_at(deadline, reach(&peer.known.applied, index)).await.is_err() {
-                *peer.known.slow_at.lock() = Some(Instant::now());
-            }
+            let _ = tokio::time::timeout_at(deadline, reach(&peer.known.applied, index)).await;
         }
     }
 
@@ -278,13 +251,9 @@ async fn ask(node: NodeId, transport: Transport, known: Arc<Progress>, mut wante
             Err(_) => return,
         };
 
-        let asked_at = Instant::now();
         match query_applied(&transport, node, index).await {
             Some(told) => {
                 raise(&known.applied, told);
-                if asked_at.elapsed() > SLOW_APPLY {
-                    *known.slow_at.lock() = Some(Instant::now());
-                }
             }
             None => tokio::time::sleep(PAUSE).await,
         }
