@@ -61,6 +61,16 @@ pub enum Defect {
     StaleRoutes,
     /// A leader counts itself for an entry that its disk has not synced
     CountUnsynced,
+    /// The metadata's leader counts a follower for an entry that the follower has not synced
+    CountReceipts,
+    /// Messages travel between nodes without the revisions of their routes
+    NoMarks,
+    /// The metadata's appends queue behind those of the queues
+    NoMetadataLane,
+    /// A prune counts a queue before its replicas have stored the seal
+    UnsyncedSeal,
+    /// A leader reports a removal before it has stored the new membership
+    UnsyncedMembership,
 }
 
 impl Defect {
@@ -91,6 +101,11 @@ impl Defect {
             Defect::StaleAlarms => NodeDefect::StaleAlarms.inject_in_process(),
             Defect::StaleRoutes => NodeDefect::StaleRoutes.inject_in_process(),
             Defect::CountUnsynced => NodeDefect::CountUnsynced.inject_in_process(),
+            Defect::CountReceipts => NodeDefect::CountReceipts.inject_in_process(),
+            Defect::NoMarks => NodeDefect::NoMarks.inject_in_process(),
+            Defect::NoMetadataLane => NodeDefect::NoMetadataLane.inject_in_process(),
+            Defect::UnsyncedSeal => NodeDefect::UnsyncedSeal.inject_in_process(),
+            Defect::UnsyncedMembership => NodeDefect::UnsyncedMembership.inject_in_process(),
             Defect::Unmarked => NodeDefect::UnmarkedRedelivery.inject_in_process(),
             Defect::SendRefused => NodeDefect::SendRefused.inject_in_process(),
             Defect::SettleDeadLetters => NodeDefect::SettleDeadLetters.inject_in_process(),

@@ -32,6 +32,7 @@ mod plan;
 mod planned;
 mod process;
 mod replicas;
+mod routes;
 mod run;
 mod scripts;
 mod standby;

@@ -203,6 +203,7 @@ async fn set_up(world: Rc<World>) {
     if world.plan.is_grey() {
         crate::grey::start(&world).await;
     }
+    crate::routes::start(&world).await;
     tokio::join!(bystanders::start(&world, Cast::draw(&world)), workloads::start(Rc::clone(&world)));
 }
 

@@ -23,6 +23,7 @@ use crate::careless;
 use crate::clients::{Queue, connect_without_heartbeats as connect, mqtt, publisher, short};
 use crate::faults::{Fault, Order};
 use crate::node::{Status, ip, name};
+use crate::routes;
 use crate::system::now;
 use crate::trace::violation;
 use crate::world::{Attempt, PROGRESS_BOUND_MS, World};
@@ -121,6 +122,20 @@ pub enum Script {
     Qos0ToSilentNode,
     /// A message for many classic queues on another node crosses the network once
     FanOut,
+    /// A publisher on a node whose disk stalls waits for none of the declarations meanwhile
+    DeclarationsInStall,
+    /// A node that was paused or suspected routes the reply to a request that it has delivered
+    ReplyAfterAbsence,
+    /// The metadata overtakes the messages on a narrow link, so a publisher behind that link does not wait for them
+    MetadataOnNarrowLink,
+    /// An answered declaration survives although both followers lose power while their disks stall
+    FollowersLosePower,
+    /// A node loses power after it has created and deleted queues from metadata that it had not synced
+    AppliedMetadataForgotten,
+    /// A replica that restarts during a prune confirms no message that the prune then deletes
+    RestartAmidPrune,
+    /// A queue keeps a leader that loses power just after it has removed the only other replica
+    PowerLossAfterRemoval,
 }
 
 impl Script {
@@ -174,6 +189,13 @@ impl Script {
             Script::FiveToThree => careless::relocation::five_to_three(&world).await,
             Script::Qos0ToSilentNode => absence::qos_0_to_silent_node(&world).await,
             Script::FanOut => crate::costs::fan_out(&world).await,
+            Script::DeclarationsInStall => routes::scripts::declarations_in_stall(&world).await,
+            Script::ReplyAfterAbsence => routes::scripts::reply_after_absence(&world).await,
+            Script::MetadataOnNarrowLink => routes::scripts::metadata_on_narrow_link(&world).await,
+            Script::FollowersLosePower => routes::scripts::followers_lose_power(&world).await,
+            Script::AppliedMetadataForgotten => routes::scripts::applied_metadata_forgotten(&world).await,
+            Script::RestartAmidPrune => routes::scripts::restart_amid_prune(&world).await,
+            Script::PowerLossAfterRemoval => careless::scripts::power_loss_after_removal(&world).await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");

@@ -259,8 +259,46 @@ fn a_majority_of_disks_sets_the_pace_of_quorum_and_mirrored_queues() {
 #[test]
 fn a_node_with_a_slow_disk_follows_declarations_and_paces_none() {
     passes("run 1 --script replies-to-new-queues");
-    let failure = simulate("run 1 --script replies-to-new-queues --defect stale-routes").unwrap_err();
-    assert!(failure.contains("has no route"), "{failure}");
+    passes("run 1 --script declarations-in-stall");
+}
+
+/// Checks that a script passes, and that each defect fails it with a violation that contains `sign`.
+fn guards_against(script: &str, defects: &[&str], sign: &str) {
+    passes(&format!("run 1 --script {script}"));
+    for defect in defects {
+        let outcome = simulate(&format!("run 1 --script {script} --defect {defect}"));
+        assert!(outcome.as_ref().is_err_and(|line| line.contains(sign)), "{defect}: {outcome:?}");
+    }
+}
+
+#[test]
+fn a_node_that_returns_routes_the_reply_to_what_it_delivers() {
+    guards_against("reply-after-absence", &["no-marks", "stale-routes"], "has no route");
+}
+
+#[test]
+fn the_metadata_overtakes_messages_on_a_narrow_link() {
+    guards_against("metadata-on-narrow-link", &["no-metadata-lane"], "a local queue took");
+}
+
+#[test]
+fn unsynced_metadata_counts_towards_no_majority() {
+    guards_against("followers-lose-power", &["count-receipts"], "declaration is lost");
+}
+
+#[test]
+fn a_node_recovers_the_metadata_that_it_applied_and_forgot() {
+    passes("run 1 --script applied-metadata-forgotten");
+}
+
+#[test]
+fn a_replica_remembers_the_seal_of_a_prune() {
+    guards_against("restart-amid-prune", &["unsynced-seal"], "deleted a confirmed message");
+}
+
+#[test]
+fn a_leader_remembers_the_removal_that_it_has_reported() {
+    guards_against("power-loss-after-removal", &["unsynced-membership"], "has no leader");
 }
 
 #[test]

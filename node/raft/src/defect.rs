@@ -17,6 +17,8 @@ pub enum Defect {
     CountUnsynced,
     /// A follower's receipt for an unsynced entry counts towards the majority.
     CountReceipts,
+    /// A leader reports a change of members before it has stored the new membership.
+    UnsyncedMembership,
     /// Changes of peer status do not wake hibernating groups.
     IgnorePeerStatus,
     /// A member accepts any commit index, even beyond the end of its log.
@@ -43,6 +45,8 @@ pub enum Defect {
     StaleRoutes,
     /// Messages travel between nodes without the revisions of their routes.
     NoMarks,
+    /// The metadata's appends share the lane of the queues' appends.
+    NoMetadataLane,
     /// A prune counts a queue before its replicas have stored the seal.
     UnsyncedSeal,
 

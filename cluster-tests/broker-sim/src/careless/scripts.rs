@@ -12,6 +12,7 @@ use warren_proto::amqp091::ConfirmSelect;
 use super::{add, drain, newest_membership, remove, revive};
 use crate::clients::{Queue, connect_without_heartbeats as connect, publisher};
 use crate::faults::{Fault, Order};
+use crate::grey::scripts::{await_repair, inject};
 use crate::scripts::confirmed;
 use crate::world::{Attempt, World};
 
@@ -78,4 +79,26 @@ pub async fn addition_amid_removal(world: &World) -> Attempt {
         sleep(Duration::from_secs(1)).await;
     }
     Ok(())
+}
+
+pub async fn power_loss_after_removal(world: &World) -> Attempt {
+    set_up().await?;
+    remove(world, 2, QUEUE, 2).await?;
+
+    // The follower delays the commit until the leader, which has synced the entry, can store nothing more.
+    inject(world, Fault::StalledDisk, 1, 800).await;
+    let faults = async {
+        sleep(Duration::from_millis(500)).await;
+        inject(world, Fault::StalledDisk, 0, 2_000).await;
+        sleep(Duration::from_millis(1_500)).await;
+        inject(world, Fault::PowerLoss, 0, 1_000).await;
+    };
+    // The removal may fail or succeed, as long as the queue survives it.
+    let _ = tokio::join!(remove(world, 2, QUEUE, 1), faults);
+    await_repair(world).await;
+
+    let mut client = connect(2).await?;
+    client.call(ConfirmSelect::default()).await?;
+    publisher::publish(&mut client, "", QUEUE, &Bytes::from("order"));
+    tokio::time::timeout(Duration::from_secs(4), confirmed(&mut client)).await.map_err(|_| "the queue has no leader")?
 }

@@ -53,10 +53,7 @@ pub async fn start(world: &Rc<World>) {
     for queue in probes::QUEUES {
         world.spawn_duty(probes::keep_sending(Rc::clone(world), queue));
     }
-    // Declarations keep a slow node behind, which excuses the publishes through it.
-    if world.one_in(2) {
-        world.spawn_duty(probes::keep_declaring(Rc::clone(world)));
-    }
+    world.spawn_duty(probes::keep_declaring(Rc::clone(world)));
 }
 
 /// How long the writes of each node's disk have taken.

@@ -40,8 +40,7 @@ const OTHER_INCIDENTS: [Incident; 3] = [Incident::Down, Incident::PowerLoss, Inc
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OwnDisk {
     Always,
-    /// While the node knows that its routes are out of date.
-    IfBehind,
+    Never,
 }
 
 pub async fn declare_queues(world: &World, leader: usize) -> Attempt {
@@ -62,10 +61,6 @@ fn has_only_slow_disks(world: &World, began: u64) -> bool {
     health.drained.is_empty() && !health.had(&OTHER_INCIDENTS, None, began.saturating_sub(PROGRESS_BOUND_MS), now())
 }
 
-fn is_behind(world: &World, node: usize) -> bool {
-    world.nodes[node].borrow().broker().is_some_and(|(broker, _)| broker.metadata().route_barrier("/").is_closed())
-}
-
 /// Runs a request of a client of `node`. It is a violation if that takes longer than the disks explain.
 async fn paced<T>(
     world: &World,
@@ -76,12 +71,11 @@ async fn paced<T>(
 ) -> Attempt<T> {
     let began = now();
     let mut request = pin!(request);
-    let mut needs_own_disk = own_disk == OwnDisk::Always;
+    let needs_own_disk = own_disk == OwnDisk::Always;
     loop {
         if let Ok(result) = timeout(POLL, &mut request).await {
             return result;
         }
-        needs_own_disk |= is_behind(world, node);
 
         let worst_ms = |node| world.disks.worst_ms(node, began.saturating_sub(AFTERMATH_MS));
         let mut disks: Vec<u64> = (0..world.plan.nodes).map(worst_ms).collect();
@@ -113,7 +107,7 @@ impl Messenger {
         // It outranks any predecessor that the queue has not dropped yet, which would take half of the messages.
         let arguments = FieldTable::new().with("x-priority", world.new_id() as i64);
         let consume = BasicConsume { queue: short(queue), arguments, ..Default::default() };
-        paced(world, queue, node, OwnDisk::IfBehind, async { Ok(client.call(consume).await?) }).await?;
+        paced(world, queue, node, OwnDisk::Never, async { Ok(client.call(consume).await?) }).await?;
         Ok(Messenger { client, node, queue, published: 0 })
     }
 
@@ -123,7 +117,7 @@ impl Messenger {
         let body = Bytes::from(world.new_id().to_string());
         publisher::publish(&mut self.client, "", self.queue, &body);
         let served = confirms_and_delivery(&mut self.client, [self.published].into(), &body);
-        paced(world, self.queue, self.node, OwnDisk::IfBehind, served).await
+        paced(world, self.queue, self.node, OwnDisk::Never, served).await
     }
 }
 

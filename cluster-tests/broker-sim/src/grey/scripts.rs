@@ -23,17 +23,17 @@ const SLOW_MS: u64 = 700;
 const DECLARATION_BYTES: u64 = 4_000;
 
 /// Returns once the fault is in effect.
-async fn inject(world: &World, fault: Fault, node: usize, lasts_ms: u64) {
+pub async fn inject(world: &World, fault: Fault, node: usize, lasts_ms: u64) {
     world.disks.ordered_ms.set(Some(SLOW_MS));
     world.order.set(Some(Order { fault, node, lasts_ms }));
     sleep(Duration::from_millis(2 * world.plan.step_ms)).await;
 }
 
-fn is_sound(world: &World) -> bool {
+pub fn is_sound(world: &World) -> bool {
     world.health.borrow().condition().is_sound()
 }
 
-async fn await_repair(world: &World) {
+pub async fn await_repair(world: &World) {
     while !is_sound(world) {
         sleep(TICK).await;
     }
@@ -41,7 +41,7 @@ async fn await_repair(world: &World) {
 }
 
 /// Fails if a request takes as long as a slow write.
-async fn unhindered(what: &str, request: impl Future<Output = Attempt>) -> Attempt {
+pub async fn unhindered(what: &str, request: impl Future<Output = Attempt>) -> Attempt {
     let began = now();
     request.await?;
     match now() - began {
@@ -97,7 +97,7 @@ pub async fn all_disks_slow(world: &World) -> Attempt {
     Ok(())
 }
 
-fn metadata_leader(world: &World) -> Attempt<usize> {
+pub fn metadata_leader(world: &World) -> Attempt<usize> {
     let (broker, _) = world.nodes[0].borrow().broker().ok_or("the node is down")?;
     Ok(broker.metadata().leader().and_then(node::number).ok_or("the metadata has no leader")?)
 }

@@ -11,6 +11,7 @@ use warren_queue_host::budget::{Budget, Part};
 use warren_queue_host::queue::group::GroupContext;
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
+use warren_raft::defect::Defect;
 use warren_raft::driver::{Event, OpenError, StopReason, TrafficClass};
 use warren_raft::log_store::LogStore;
 use warren_raft::runtime::{Host, HostConfig, HostHooks, PeerSink};
@@ -172,7 +173,7 @@ struct MetadataSink {
 impl PeerSink for MetadataSink {
     fn send(&self, to: NodeId, class: TrafficClass, batch: peer::RaftBatch) -> bool {
         // Followers dial the lane too, so that it is ready when they are elected.
-        if self.flags.upgrade().is_some_and(|flags| flags.has_warren_0_7()) {
+        if self.flags.upgrade().is_some_and(|flags| flags.has_warren_0_7()) && !Defect::NoMetadataLane.is_injected() {
             self.transport.enable_metadata_lane();
         }
 

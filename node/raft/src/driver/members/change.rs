@@ -6,6 +6,7 @@ use warren_proto::ids::{MachineVersion, MemberUid};
 use super::membership::{conf_change, encode_change};
 use super::removal::{HeldRemoval, Removal};
 use super::versions::MemberVersions;
+use crate::defect::Defect;
 use crate::driver::output::{ChangeError, Event, MemberChange};
 use crate::driver::replica::Replica;
 use crate::driver::shared::Shared;
@@ -132,7 +133,8 @@ impl Changes {
     /// Reports the decided changes if the writes up to `durable` include the membership.
     pub fn report(&mut self, replica: &Replica<impl StateMachine>, durable: u64, shared: &mut Shared) {
         // A leader that has lost its own vote steps down at once, and its disk no longer matters to the group.
-        if self.membership_write > durable && replica.state.membership.voters().any(|voter| voter.uid == replica.me) {
+        let votes = || replica.state.membership.voters().any(|voter| voter.uid == replica.me);
+        if self.membership_write > durable && votes() && !Defect::UnsyncedMembership.is_injected() {
             return;
         }
 
