@@ -9,6 +9,20 @@
 //! Reply queues come and go all the time, and a lease ends with its queue. But such a queue is an *origin*: no other
 //! queue passes messages to it. Origins are opened first, so a message that has left one is found in a queue that is
 //! opened later.
+//!
+//! The cut is not assured in the following cases, so the backup then ends with a warning. The *first round* is the time
+//! until all scans are open.
+//!
+//! - During the first round, a durable queue gains a dead-letter exchange, or a durable queue that both gets and passes
+//!   on dead letters is deleted.
+//! - The backup stalls for more than ten seconds in the first round.
+//! - A shovel or link with the `ack-mode` `on-publish` or `no-ack` has taken messages that its destination does not
+//!   confirm within `TRANSIT_TIMEOUT`.
+//! - A shovel or link fails or is stopped, and cannot wait for the end of the round to acknowledge what it has moved.
+//! - The outbox of a queue that was deleted earlier does not drain within `DRAIN_TIMEOUT`.
+//! - The only node or most nodes of a deleted durable queue are down, and no earlier backup or standby has seen that
+//!   queue drained. This ends when those nodes return or are forgotten. A node that stops in order reports its drained
+//!   classic queues.
 
 mod legacy;
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! Follows the primary in rounds. Each reads its metadata and its queues at once, so that it takes one round trip.
+//!
+//! The link carries only changes. After a failed request, an election on the primary or the deletion of a replicated
+//! queue, the standby asks once about every queue.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
