@@ -6,6 +6,7 @@ mod local_cluster;
 mod maintenance;
 mod operators;
 mod perf;
+mod planned;
 mod probes;
 mod rolling_restart;
 mod runbook;

@@ -25,11 +25,12 @@ class DrillFailed(Exception):
 class Node:
     """Takes three ports. `warren` and `rabbitmq` below set its commands and its environment."""
 
+    prefix = "drill"
     server: list[str]
     tools: dict[str, list[str]]
 
     def __init__(self, directory: Path, first_port: int, index: int) -> None:
-        self.name = f"drill{index}@localhost"
+        self.name = f"{self.prefix}{index}@localhost"
         self.amqp, self.http, self.peer = (first_port + 3 * index + offset for offset in range(3))
         self.home = directory / self.name
         self.data = self.home / "data"

@@ -1,0 +1,150 @@
+"""Nodes that serve all protocols, and a virtual host for each case."""
+
+import base64
+import json
+import math
+import re
+import secrets
+import socket
+from collections.abc import Callable
+from contextlib import ExitStack
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+from urllib.request import Request, urlopen
+
+import pika
+from drill import nodes
+from scenario import HOST, eventually
+
+FIRST_PORT = 20_000
+# Seconds after which a request or a wait counts as stuck.
+TIMEOUT = 90
+# The node on which queues are declared unless a case names another.
+HOME = 0
+# MQTT sessions that begin on this node get quorum queues. The other nodes give them classic queues.
+QUORUM_SESSIONS = 1
+
+
+def wait_for(what: str, condition: Callable[[], object]) -> None:
+    assert eventually(condition, TIMEOUT, every=0.2), f"timed out waiting for {what}"
+
+
+class Node(nodes.Node):
+    prefix = "w"
+
+    def __init__(self, directory: Path, index: int) -> None:
+        super().__init__(directory, FIRST_PORT, index)
+        self.mqtt, self.stomp, self.stream, self.metrics = (self.amqp + offset for offset in (100, 200, 300, 400))
+
+    def api(self, method: str, path: str, body: object = None) -> Any:
+        headers = {"Authorization": f"Basic {base64.b64encode(b'guest:guest').decode()}", "Content-Type": "application/json"}
+        data = None if body is None else json.dumps(body).encode()
+        with urlopen(Request(f"http://{HOST}:{self.http}/api/{path}", data, headers, method=method), timeout=TIMEOUT) as reply:
+            return json.loads(reply.read() or "null")
+
+    def metric(self, name: str) -> int:
+        """The sum of the metric's series."""
+        with urlopen(f"http://{HOST}:{self.metrics}/metrics", timeout=TIMEOUT) as reply:
+            return sum(map(int, re.findall(rf"^{name}\b.* (\d+)$", reply.read().decode(), re.MULTILINE)))
+
+    def accepts_clients(self) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex((HOST, self.amqp)) == 0
+
+    def log(self) -> list[str]:
+        return (self.home / "console").read_text().splitlines()
+
+    def times_of(self, message: str) -> list[float]:
+        """The Unix times at which the node has logged this message."""
+        return [datetime.fromisoformat(line.partition(" [")[0]).timestamp() for line in self.log() if message in line]
+
+    def boots(self) -> list[float]:
+        return self.times_of("Server startup complete")
+
+    def was_restarting(self, start: float, end: float) -> bool:
+        """Whether some moment from `start` to `end` lies in the node's turn of a rolling restart."""
+        turns = [time for time in self.times_of("restarting with the installed binary") if time <= end]
+        return bool(turns) and start <= min((time for time in self.boots() if time > turns[-1]), default=math.inf)
+
+
+class Cluster(ExitStack):
+    """Kills its nodes when it is closed."""
+
+    def __init__(self, binary: Path, directory: Path) -> None:
+        super().__init__()
+        self.binary = str(binary)
+        self.directory = directory
+        self.secret = secrets.token_hex()
+        self.nodes: list[Node] = []
+
+    def grow_to(self, size: int) -> None:
+        added = [Node(self.directory, index) for index in range(len(self.nodes), size)]
+        self.nodes += added
+        for node in added:
+            self.configure(node)
+            self.callback(node.close)
+        self.start(*added)
+
+    def start(self, *stopped: Node) -> None:
+        for node in stopped:
+            node.start()
+        for node in stopped:
+            node.await_listeners()
+            node.run("ctl", "await_startup")
+        for node in self.nodes:
+            node.run("ctl", "await_online_nodes", str(len(self.nodes)))
+
+    def configure(self, node: Node) -> None:
+        node.configure(
+            *(f"cluster_formation.classic_config.nodes.{n} = {seed.name}:{seed.peer}" for n, seed in enumerate(self.nodes, 1)),
+            f"peer.ip = {HOST}",
+            f"peer.port = {node.peer}",
+            f"mqtt.listeners.tcp.1 = {HOST}:{node.mqtt}",
+            f"stomp.listeners.tcp.1 = {HOST}:{node.stomp}",
+            f"stream.listeners.tcp.1 = {HOST}:{node.stream}",
+            f"prometheus.tcp.ip = {HOST}",
+            f"prometheus.tcp.port = {node.metrics}",
+            f"mqtt.durable_queue_type = {'quorum' if node is self.nodes[QUORUM_SESSIONS] else 'classic'}",
+        )
+        plugins = ",".join(f"rabbitmq_{name}" for name in ("management", "prometheus", "mqtt", "stomp", "stream"))
+        (node.home / "plugins").write_text(f"[{plugins}].\n")
+        node.server = [self.binary, "server", "--config", str(node.home / "node.conf"), "--node", node.name]
+        node.tools = {tool: [self.binary, tool] for tool in ("ctl", "queues", "upgrade")}
+        node.environment |= {"WARREN_DATA_DIR": str(node.data), "WARREN_ERLANG_COOKIE": self.secret}
+
+
+class Vhost:
+    """A new virtual host, which mirrors the classic queues that have `mirrored` in their names."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.nodes = cluster.nodes
+        self.name = secrets.token_hex(4)
+        # No case stops this node, except in a rolling restart.
+        self.api = self.nodes[2].api
+        self.api("PUT", f"vhosts/{self.name}", {})
+        self.api("PUT", f"permissions/{self.name}/guest", dict.fromkeys(("configure", "write", "read"), ".*"))
+        mirrors = {"ha-mode": "exactly", "ha-params": 3, "ha-sync-mode": "automatic"}
+        self.api("PUT", f"policies/{self.name}/mirrors", {"pattern": "mirrored", "definition": mirrors})
+        # Changes are applied in order, so a node that lists the policy also admits the user.
+        wait_for("the virtual host", lambda: all(self.is_known_to(node) for node in self.nodes))
+
+    def is_known_to(self, node: Node) -> bool:
+        return any(policy["vhost"] == self.name for policy in node.api("GET", "policies"))
+
+    def connect(self, node: int) -> pika.BlockingConnection:
+        parameters = pika.ConnectionParameters(HOST, self.nodes[node].amqp, self.name, heartbeat=0, stack_timeout=TIMEOUT)
+        return pika.BlockingConnection(parameters)
+
+    def declare(self, queue: str, kind: str, node: int = HOME, arguments: dict[str, str] | None = None) -> None:
+        """Declares a durable queue that `node` holds or leads."""
+        assert ("mirrored" in queue) == (kind == "mirrored")
+        typed = {"x-queue-type": "classic" if kind == "mirrored" else kind, **(arguments or {})}
+        with self.connect(node) as connection:
+            connection.channel().queue_declare(queue, durable=True, arguments=typed)
+
+    def queues(self) -> dict[str, dict[str, Any]]:
+        return {row["name"]: row for row in self.api("GET", f"queues/{self.name}")}
+
+    def delete(self) -> None:
+        self.api("DELETE", f"vhosts/{self.name}")

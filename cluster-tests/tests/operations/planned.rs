@@ -1,0 +1,36 @@
+//! What planned maintenance guarantees to clients. The cases in `clients/python/maintenance` start their own nodes.
+
+use warren_cluster_tests::{Pytest, isolated, warren_binary};
+
+fn pass(selection: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    Pytest::new("maintenance", selection)
+        .arg("--warren", warren_binary().display())
+        .arg("--basetemp", directory.path().display())
+        .pass();
+}
+
+#[test]
+fn traffic_of_all_protocols_outlasts_each_operation() {
+    isolated(|| pass("under_load"));
+}
+
+#[test]
+fn a_shared_subscription_waits_for_its_queue() {
+    isolated(|| pass("stops:shared_subscription"));
+}
+
+#[test]
+fn a_drain_or_a_stop_lets_a_commit_finish() {
+    isolated(|| pass("stops:commit"));
+}
+
+#[test]
+fn a_stored_qos_0_subscription_ties_no_client_to_its_node() {
+    isolated(|| pass("stops:qos_0"));
+}
+
+#[test]
+fn a_transient_queues_consumer_is_cancelled_only_when_its_node_has_ended() {
+    isolated(|| pass("stops:transient"));
+}
