@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 use warren_jepsen::host::directory::DirectoryDisk;
 use warren_jepsen::host::image::{FileSystem, ImageDisk};
-use warren_jepsen::host::runs::Claim;
+use warren_jepsen::host::runs::RunIdLock;
 use warren_jepsen::host::{Ability, Disk, DiskFault, clean, fault};
 
 /// Removes everything of a run at the end of a test, even if it fails.
-struct Run(Claim);
+struct Run(RunIdLock);
 
 impl Run {
     fn new() -> Run {
-        Run(Claim::take().unwrap())
+        Run(RunIdLock::acquire().unwrap())
     }
 
     fn library(&self) -> Arc<Path> {

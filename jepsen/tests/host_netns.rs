@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use warren_jepsen::host::netns::NetnsNetwork;
-use warren_jepsen::host::runs::{Claim, RunId};
+use warren_jepsen::host::runs::{RunId, RunIdLock};
 use warren_jepsen::host::{Cut, Network, NetworkState, Wanted, clean, open};
 use warren_jepsen::options::{DiskKind, NetKind};
 
@@ -47,7 +47,7 @@ async fn hosts_of_five_nodes_leave_nothing_behind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exactly_what_is_cut_fails_in_exactly_that_direction() {
-    let run = Run(Claim::take().unwrap());
+    let run = Run(RunIdLock::acquire().unwrap());
     let network = NetnsNetwork::create(run.0.run, 3).unwrap();
     for how in [Cut::Drop, Cut::Reject] {
         let mut links = NetworkState::default();
@@ -85,7 +85,7 @@ fn connect_from(network: &NetnsNetwork, from: usize, to: usize) -> (String, Dura
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_that_refuse_each_other_get_connection_refused() {
-    let run = Run(Claim::take().unwrap());
+    let run = Run(RunIdLock::acquire().unwrap());
     let network = NetnsNetwork::create(run.0.run, 2).unwrap();
     assert_eq!(connect_from(&network, 0, 1).0, "");
     let mut links = NetworkState::default();
@@ -99,7 +99,7 @@ async fn two_nodes_that_refuse_each_other_get_connection_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn loss_bandwidth_and_resets_have_their_effects() {
-    let run = Run(Claim::take().unwrap());
+    let run = Run(RunIdLock::acquire().unwrap());
     let network = NetnsNetwork::create(run.0.run, 2).unwrap();
     let listener = TcpListener::bind((run.0.run.harness(), 0)).unwrap();
     let at = listener.local_addr().unwrap();

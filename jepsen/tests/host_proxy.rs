@@ -5,14 +5,14 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use warren_jepsen::host::proxy::ProxyNetwork;
-use warren_jepsen::host::runs::Claim;
+use warren_jepsen::host::runs::RunIdLock;
 use warren_jepsen::host::{Ability, Cut, Network, NetworkState, PathState, Shape, Wanted, open};
 use warren_jepsen::options::{DiskKind, NetKind};
 
 use crate::place::{Run, failing};
 
 fn network(nodes: usize) -> (Run, ProxyNetwork) {
-    let run = Run(Claim::take().unwrap());
+    let run = Run(RunIdLock::acquire().unwrap());
     let network = ProxyNetwork::create(run.0.run, nodes).unwrap();
     (run, network)
 }

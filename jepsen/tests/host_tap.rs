@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use warren_jepsen::host::runs::Claim;
+use warren_jepsen::host::runs::RunIdLock;
 use warren_jepsen::host::tap::TapNetwork;
 use warren_jepsen::host::{Cut, Network, NetworkState, PathState, Shape, clean};
 
@@ -71,7 +71,7 @@ fn median(mut times: Vec<f64>) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delay_of_20_ms_each_way_makes_a_round_trip_of_40() {
-    let run = Run(Claim::take().unwrap());
+    let run = Run(RunIdLock::acquire().unwrap());
     let network = TapNetwork::create(run.0.run, 3).unwrap();
     let both = [(0, 1), (1, 0)];
     let delay = |ms| shaped(&both, Shape { delay: Duration::from_millis(ms), ..Shape::default() });
@@ -92,7 +92,7 @@ async fn a_delay_of_20_ms_each_way_makes_a_round_trip_of_40() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exactly_what_is_cut_fails_in_exactly_that_direction() {
-    let run = Run(Claim::take().unwrap());
+    let run = Run(RunIdLock::acquire().unwrap());
     let network = TapNetwork::create(run.0.run, 5).unwrap();
     assert_eq!(failing(&network.probe().await.unwrap()), []);
     for how in [Cut::Drop, Cut::Reject] {
@@ -143,7 +143,7 @@ fn datagrams(network: &TapNetwork, from: usize, to: usize) -> Vec<u32> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn frames_are_lost_doubled_overtaken_and_corrupted_as_often_as_asked_for() {
-    let run = Run(Claim::take().unwrap());
+    let run = Run(RunIdLock::acquire().unwrap());
     let network = TapNetwork::create(run.0.run, 2).unwrap();
     let try_shape = async |shape| {
         network.apply(&shaped(&[(0, 1)], shape)).await.unwrap();
@@ -165,7 +165,7 @@ async fn frames_are_lost_doubled_overtaken_and_corrupted_as_often_as_asked_for()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_switch_carries_bulk_traffic_intact() {
-    let run = Run(Claim::take().unwrap());
+    let run = Run(RunIdLock::acquire().unwrap());
     let network = TapNetwork::create(run.0.run, 2).unwrap();
     let _echo = Echo::start(&network, 0);
     let at = SocketAddr::new(network.address(0), 9000);

@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 use super::image::{FileSystem, ImageDisk};
 use super::netns::NetnsNetwork;
 use super::probe::PROBE_PORT;
-use super::runs::{Claim, RunId};
+use super::runs::{RunId, RunIdLock};
 use super::{Cut, Disk, DiskFault, Network, NetworkState, Probes, clean, fault, sys, tool};
 use crate::nemesis::clock;
 
@@ -46,9 +46,9 @@ type Tried = io::Result<&'static str>;
 
 /// Tries everything. It takes a few seconds.
 pub async fn examine() -> io::Result<Vec<Row>> {
-    let claim = Claim::take()?;
+    let lock = RunIdLock::acquire()?;
     let ground = tool::aside({
-        let run = claim.run;
+        let run = lock.run;
         move || {
             let library: io::Result<Arc<Path>> = fault::compile(&run.directory()).map(Arc::from);
             let disk = |node, system| ImageDisk::create(run, node, system, library.as_ref().ok().cloned());
@@ -61,7 +61,7 @@ pub async fn examine() -> io::Result<Vec<Row>> {
     let mut rows = network_rows(&ground).await;
     rows.extend(process_rows(&ground).await);
     rows.extend(disk_rows(&ground).await);
-    tool::aside(move || clean::remove(claim.run)).await?;
+    tool::aside(move || clean::remove(lock.run)).await?;
     Ok(rows)
 }
 

@@ -33,7 +33,7 @@ use crate::options::{DiskKind, NetKind};
 use directory::DirectoryDisk;
 use image::{FileSystem, ImageDisk};
 use netns::NetnsNetwork;
-use runs::{Claim, RunId};
+use runs::{RunId, RunIdLock};
 
 /// A node's number in its run, from 0.
 pub type NodeIndex = usize;
@@ -191,16 +191,16 @@ pub struct Host {
 
 /// Removes what was made for a run when it is dropped.
 struct Guard {
-    claim: Claim,
+    lock: RunIdLock,
     keeps: std::sync::atomic::AtomicBool,
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
         if !self.keeps.load(std::sync::atomic::Ordering::Relaxed)
-            && let Err(error) = clean::remove(self.claim.run)
+            && let Err(error) = clean::remove(self.lock.run)
         {
-            eprintln!("run {} leaves something behind: {error}", self.claim.run.0);
+            eprintln!("run {} leaves something behind: {error}", self.lock.run.0);
         }
     }
 }
@@ -212,8 +212,8 @@ pub fn is_root() -> bool {
 
 /// Makes a network and disks. An error says what the host lacks.
 pub async fn open(wanted: &Wanted) -> io::Result<Host> {
-    let guard = Guard { claim: Claim::take()?, keeps: false.into() };
-    let run = guard.claim.run;
+    let guard = Guard { lock: RunIdLock::acquire()?, keeps: false.into() };
+    let run = guard.lock.run;
     let wanted = wanted.clone();
     let runtime = tokio::runtime::Handle::current();
     let make = move || {

@@ -86,17 +86,17 @@ impl RunId {
     }
 }
 
-/// A number that belongs to this process until it is dropped.
+/// Reserves a run's number for this process. While it is held, `warren-jepsen clean` leaves that run alone.
 #[derive(Debug)]
-pub struct Claim {
-    /// The number.
+pub struct RunIdLock {
+    /// The reserved number, from which the names of all that the run creates follow.
     pub run: RunId,
     _lock: File,
 }
 
-impl Claim {
+impl RunIdLock {
     /// Takes a free number and makes its scratch directory.
-    pub fn take() -> io::Result<Claim> {
+    pub fn acquire() -> io::Result<RunIdLock> {
         let mut counter = File::options()
             .create(true)
             .truncate(false)
@@ -119,7 +119,7 @@ impl Claim {
         counter.set_len(0)?;
         io::Seek::rewind(&mut counter)?;
         writeln!(counter, "{}", run.0)?;
-        Ok(Claim { run, _lock: lock })
+        Ok(RunIdLock { run, _lock: lock })
     }
 }
 
@@ -157,9 +157,9 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_number_is_alive_until_it_is_dropped_and_given_once() {
-        let one = Claim::take().unwrap();
-        let two = Claim::take().unwrap();
+    fn a_locked_number_is_alive_until_it_is_dropped_and_given_once() {
+        let one = RunIdLock::acquire().unwrap();
+        let two = RunIdLock::acquire().unwrap();
         assert_ne!(one.run.0 % NETWORKS, two.run.0 % NETWORKS);
         let run = one.run;
         assert!(run.is_alive() && two.run.is_alive());

@@ -1,10 +1,10 @@
 //! What tests of networks have in common.
 
-use warren_jepsen::host::runs::Claim;
+use warren_jepsen::host::runs::RunIdLock;
 use warren_jepsen::host::{Probes, clean};
 
 /// Removes everything of a run at the end of a test, even if it fails.
-pub struct Run(pub Claim);
+pub struct Run(pub RunIdLock);
 
 impl Drop for Run {
     fn drop(&mut self) {
