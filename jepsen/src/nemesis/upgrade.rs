@@ -21,7 +21,7 @@ use crate::host::NodeIndex;
 const MIXED_VERSIONS_DURATION: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Keeps quorum queues at the newest machine version of the old program.
-const VERSION_LIMIT: &str = "quorum_queue.machine_version_limit = 6\n";
+const VERSION_LIMIT: &str = "quorum_queue.machine_version_limit = 7\n";
 
 /// Whether a node's configuration lets the old program take over again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ enum Rollback {
 }
 
 /// Commands of `warren ctl` that ask for what the old program lacks.
-const NEW_FEATURES: [&[&str]; 2] = [&["rebalance", "all", "--replicas", "--dry-run"], &["enable_feature_flag", FLAG]];
+const NEW_FEATURES: [&[&str]; 1] = [&["enable_feature_flag", FLAG]];
 
 /// Runs to its end even if that is after the time limit: only new nodes can show their state to the recovery gate.
 pub(super) async fn upgrade(action: &mut Action, order: &[NodeIndex]) -> Result<(), Stop> {
