@@ -101,3 +101,29 @@ fn a_wrapper_around_the_systems_rabbitmq_is_never_run() {
     }
     assert!(!wrapper.with_extension("ran").exists());
 }
+
+#[test]
+fn root_without_iptables_and_images_gets_proxies_and_directories() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    for tool in ["iptables-restore", "mkfs.ext4"] {
+        fs::write(path.join(tool), format!("#!/bin/sh\necho {tool}: not found >&2\nexit 127\n")).unwrap();
+        fs::set_permissions(path.join(tool), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let run = |net: &str| {
+        let arguments = "run --workload classic --nemesis partition-random-node --seed 1 --rate 5 --max-faults 1 \
+                         --time-before-partition 1 --partition-duration 1 --time-limit 4 --calm 0 --net";
+        let mut command = Command::new(env!("CARGO_BIN_EXE_warren-jepsen"));
+        command.env("PATH", format!("{}:{}", path.display(), std::env::var("PATH").unwrap()));
+        command.args(arguments.split_whitespace()).arg(net).current_dir(path).output().unwrap()
+    };
+
+    let refused = run("netns");
+    assert_eq!(refused.status.code(), Some(77), "{refused:?}");
+    assert!(!path.join("store/latest/history.jsonl").exists(), "no load has begun");
+
+    let passed = run("auto");
+    assert_eq!(passed.status.code(), Some(0), "{passed:?}");
+    let test: Value = fs::read_to_string(path.join("store/latest/test.json")).unwrap().parse().unwrap();
+    assert_eq!([&test["host"]["net"], &test["host"]["disk"]], ["proxy", "dir"]);
+}

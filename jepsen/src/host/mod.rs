@@ -226,7 +226,13 @@ pub async fn open(wanted: &Wanted) -> io::Result<Host> {
 
 fn make_network(wanted: &Wanted, run: RunId) -> io::Result<(&'static str, Arc<dyn Network>)> {
     let kind = match wanted.net {
-        NetKind::Auto if is_root() => NetKind::Netns,
+        NetKind::Auto if is_root() => match netns::check_support() {
+            Ok(()) => NetKind::Netns,
+            Err(error) => {
+                eprintln!("Using proxies between the nodes, because this host cannot filter packets: {error}");
+                NetKind::Proxy
+            }
+        },
         NetKind::Auto => NetKind::Proxy,
         NetKind::Userns if userns::is_within() => NetKind::Netns,
         kind => kind,
@@ -266,7 +272,14 @@ fn make_disks(wanted: &Wanted, run: RunId) -> io::Result<(&'static str, Vec<Arc<
             ("dir", nodes.map(|node| directory(node, &wanted.directory.join("disks"))).collect())
         }
     };
-    Ok((name, disks?))
+    match disks {
+        // The root of a container usually has no loop devices.
+        Err(error) if wanted.disk == DiskKind::Auto && kind == DiskKind::Ext4 => {
+            eprintln!("Using directories as disks, because this host cannot mount images: {error}");
+            make_disks(&Wanted { disk: DiskKind::Dir, ..wanted.clone() }, run)
+        }
+        disks => Ok((name, disks?)),
+    }
 }
 
 impl Host {

@@ -14,6 +14,21 @@ use super::{Ability, Network, NetworkState, NodeIndex, Probes, clean, tool};
 /// What namespaces can do. Nothing in the kernel of every host delays packets: that takes a switch of our own.
 const ABILITIES: [Ability; 5] = [Ability::Cut, Ability::CutClients, Ability::Reject, Ability::Loss, Ability::Bandwidth];
 
+/// A shell script that uses each tool and kernel feature that a partition needs. It must run in a new network namespace.
+pub(super) const SUPPORT_PROBE: &str = "ip link add probe0 type bridge && ip link add probe1 type veth peer name probe2 \
+    && printf '*filter\\n-A INPUT -j DROP\\nCOMMIT\\n' | iptables-restore";
+
+/// Checks that this process can create such a network and cut its links. Being root is not enough: a container may
+/// withhold the privileges, and a new host may lack the tools.
+pub(crate) fn check_support() -> io::Result<()> {
+    let output = Command::new("unshare").args(["--net", "--mount", "sh", "-c", SUPPORT_PROBE]).output();
+    let output = output.map_err(|error| io::Error::new(error.kind(), format!("unshare: {error}")))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()))
+}
+
 /// A namespace for each node and one for the bridge between them, whose filter is nobody else's.
 pub struct NetnsNetwork {
     spaces: Spaces,

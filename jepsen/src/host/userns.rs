@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use super::tool;
+use super::{netns, tool};
 use crate::options::NetKind;
 
 /// Set where this program lives in namespaces of its own: who started it.
@@ -23,12 +23,13 @@ pub(super) fn user() -> String {
 
 /// Whether a run with that network needs namespaces that this process does not have yet.
 pub fn is_needed(net: NetKind) -> bool {
-    let possible =
-        || tool::run("unshare", &["-Urnm", "sh", "-c", "command -v ip && command -v iptables-restore"]).is_ok();
+    let probe = format!("mount -t tmpfs tmpfs /run && {}", netns::SUPPORT_PROBE);
+    let possible = || tool::run("unshare", &["-Urnm", "sh", "-c", &probe]).is_ok();
+    let is_privileged = || super::is_root() && netns::check_support().is_ok();
     !is_within()
         && match net {
             NetKind::Userns => true,
-            NetKind::Auto => !super::is_root() && possible(),
+            NetKind::Auto => !is_privileged() && possible(),
             NetKind::Netns | NetKind::Tap | NetKind::Proxy => false,
         }
 }

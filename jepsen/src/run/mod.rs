@@ -25,7 +25,7 @@ use crate::cluster::tls::require_peer_tls;
 use crate::cluster::{Cluster, Program, Settings, is_program};
 use crate::context::Context;
 use crate::history::Recorder;
-use crate::host::{self, Host, doctor};
+use crate::host::{self, Ability, Host, doctor, netns};
 use crate::nemesis::{self, Driver};
 use crate::options::{Options, OptionsError};
 use crate::random::Streams;
@@ -173,6 +173,24 @@ pub(crate) fn workloads(options: &Options) -> Result<Vec<Arc<dyn Workload>>, Fai
     options.workload.iter().map(find).collect()
 }
 
+/// Fails before any node starts if the host cannot inject one of the run's faults.
+fn check_abilities(host: &Host, options: &Options) -> Result<(), Failure> {
+    let needed = nemesis::needs(&options.nemesis);
+    let lacking: Vec<_> = needed.iter().filter(|ability| !host.can(**ability)).collect();
+    if !lacking.is_empty() {
+        return Err(Failure::Lacking(format!("the host cannot do {lacking:?} with {} and {}", host.net, host.disk)));
+    }
+
+    // Namespaces that `--net` asks for can be created without iptables, which only the first fault would miss.
+    let filtered = [Ability::Cut, Ability::CutClients, Ability::Reject, Ability::Loss];
+    if host.net != "proxy" && needed.iter().any(|ability| filtered.contains(ability)) {
+        netns::check_support().map_err(|error| {
+            Failure::Lacking(format!("the host cannot filter packets ({error}): install iptables, or use --net proxy"))
+        })?;
+    }
+    Ok(())
+}
+
 async fn on_host(
     options: Options,
     subject: Subject,
@@ -182,10 +200,7 @@ async fn on_host(
     directory: &std::path::Path,
     host: &Host,
 ) -> Result<Results, Failure> {
-    let lacking: Vec<_> = nemesis::needs(&options.nemesis).into_iter().filter(|ability| !host.can(*ability)).collect();
-    if !lacking.is_empty() {
-        return Err(Failure::Lacking(format!("the host cannot do {lacking:?} with {} and {}", host.net, host.disk)));
-    }
+    check_abilities(host, &options)?;
     let Subject { program, configuration: mut lines, definitions, skipped } = subject;
     if program == Program::RabbitMq && host.net == "proxy" {
         return Err(Failure::Lacking("RabbitMQ nodes need network namespaces".to_owned()));
