@@ -354,7 +354,7 @@ fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'sta
         "sac" => queue(vec![
             ("single-active", queue_records::single_active(records, faults)),
             ("order-of-all", single_active_rules::order_of_all(records, faults)),
-            ("liveness", single_active_rules::liveness(records, faults)),
+            ("liveness", single_active_rules::liveness(records, conditions, faults)),
             ("late-answers", single_active_rules::late_settlements(records)),
         ]),
         "log" => vec![("offsets", crate::check::log::check(records)), failovers(false)],
@@ -366,10 +366,10 @@ fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'sta
         "register" | "register-local" => registers(records),
         "meta-append" => vec![("append", append::check(records))],
         "meta-set" => vec![("set-full", set_full::check(records, faults))],
-        "propagation" => vec![("propagation", propagation::check(test.options.nodes, records, faults))],
+        "propagation" => vec![("propagation", propagation::check(records, conditions, faults))],
         "unique-create" => vec![("unique-create", unique_create::check(records))],
         "meta-refs" => vec![("references", references::check(records))],
-        "exclusive" => vec![("ownership", ownership::check(records))],
+        "exclusive" => vec![("ownership", ownership::check(records, conditions))],
         "flag-enable" => {
             let mut outcome = flags::check(records, faults);
             outcome.tell("refused-for-missing-nodes", flags::refused(records));

@@ -196,7 +196,8 @@ impl Overview {
         let is_thin = |judged| judged * 2 < self.seconds || self.judged_faults() * 2 < self.faults.len();
         if self.judged_seconds.is_some_and(is_thin) {
             let advice = if self.stalled_seconds * 4 > self.seconds {
-                "Use a host that is less busy."
+                "The host could not carry the load: lower --nodes, --concurrency or --rate, use an optimised build, or \
+                 stop other work."
             } else {
                 "Faults must leave a majority, and last or be apart for more than 5 s: see --fault-duration and --fault-spacing."
             };

@@ -2,6 +2,9 @@
 //!
 //! Time is cut into ticks. Whatever is uncertain is rounded in the broker's favour, so that a wait which is judged is
 //! one that no fault and no stall of the host explains.
+//!
+//! All checkers of waits share one rule for stalls: a wait counts without the ticks in which a stall was measured.
+//! The checkers of losses, copies and order do not know of stalls.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,6 +23,8 @@ pub const FLAGS_OFF: &str = "flags-off";
 
 /// The length of a tick, in ns.
 pub(crate) const TICK_NS: u64 = 100_000_000;
+/// The harness measures stalls once in this many ticks. Stalls that are closer together are one stall.
+const STALL_SAMPLE_TICKS: usize = 5;
 /// How long a node may take to serve again after its fault, counted while it can reach a majority.
 const RETURN_TICKS: usize = 120;
 /// How long a leader may take to notice that its disk has failed, beyond the limit of any other failover.
@@ -84,6 +89,7 @@ impl Conditions {
             }
         }
         history.iter().filter(|record| !record.is_client()).for_each(|record| conditions.mark_note(record));
+        conditions.join_stalls();
         conditions.mark_returns(history);
         conditions
     }
@@ -131,6 +137,15 @@ impl Conditions {
                 self.span_mut(since("took_ms"), record.time).iter_mut().for_each(|tick| tick.down.extend(all.clone()));
             }
             _ => {}
+        }
+    }
+
+    /// A sample has only the longest wait of any one thread, but a request passes through several threads, which wait at
+    /// different moments. On a host that stalls in every sample, the rest of each is no time in which work got done.
+    fn join_stalls(&mut self) {
+        let stalled: Vec<usize> = (0..self.ticks.len()).filter(|tick| self.is_stalled(*tick)).collect();
+        for pair in stalled.windows(2).filter(|pair| pair[1] - pair[0] < STALL_SAMPLE_TICKS) {
+            self.ticks[pair[0]..pair[1]].iter_mut().for_each(|tick| tick.is_stalled = true);
         }
     }
 
@@ -234,6 +249,11 @@ impl Conditions {
     /// For how long the host stalled between two times, in ns.
     pub fn stalled_ns(&self, from_ns: u64, to_ns: u64) -> u64 {
         self.range(from_ns, to_ns).filter(|tick| self.is_stalled(*tick)).count() as u64 * TICK_NS
+    }
+
+    /// How much of a wait between two times counts against the cluster, in ns.
+    pub fn unstalled_ns(&self, from_ns: u64, to_ns: u64) -> u64 {
+        to_ns.saturating_sub(from_ns).saturating_sub(self.stalled_ns(from_ns, to_ns))
     }
 
     /// From when until when clients worked, in ns.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::conditions::Conditions;
 use super::outcome::CheckResult;
 use super::spans::text;
 use crate::record::{Kind, Record};
@@ -24,7 +25,7 @@ struct Owned {
 }
 
 /// Whether queues lived as long as their owners, and served them.
-pub fn check(records: &[&Record]) -> CheckResult {
+pub fn check(records: &[&Record], conditions: &Conditions) -> CheckResult {
     let mut outcome = CheckResult::new();
     let mut queues: BTreeMap<&str, Owned> = BTreeMap::new();
     let last_ns = records.last().map_or(0, |record| record.time);
@@ -37,14 +38,14 @@ pub fn check(records: &[&Record]) -> CheckResult {
             ("gone", Kind::Ok) => queue.told_ns = Some(record.time),
             ("owner_end", _) => queue.ended_ns = queue.ended_ns.or(Some(record.time)),
             ("heard", Kind::Fail) => outcome.wrong(format!("{name} does not serve its owner"), record.index),
-            ("exists", Kind::Ok) => exists(name, queue, record, &mut outcome),
+            ("exists", Kind::Ok) => exists(name, queue, record, conditions, &mut outcome),
             _ => {}
         }
         if (record.f.as_str(), record.kind) == ("own", Kind::Ok) {
             outcome.add("owned", 1);
         }
     }
-    queues.iter().for_each(|(name, queue)| was_told(name, queue, last_ns, &mut outcome));
+    queues.iter().for_each(|(name, queue)| was_told(name, queue, last_ns, conditions, &mut outcome));
     if outcome.count("owned") == 0 {
         outcome.unsure("nobody owned a queue");
     } else if outcome.count("looks") == 0 {
@@ -53,7 +54,7 @@ pub fn check(records: &[&Record]) -> CheckResult {
     outcome
 }
 
-fn exists(name: &str, queue: &mut Owned, record: &Record, outcome: &mut CheckResult) {
+fn exists(name: &str, queue: &mut Owned, record: &Record, conditions: &Conditions, outcome: &mut CheckResult) {
     outcome.add("looks", 1);
     let over = [queue.ended_ns, queue.told_ns].into_iter().flatten().min();
     let found = record.value["found"] == true;
@@ -63,6 +64,9 @@ fn exists(name: &str, queue: &mut Owned, record: &Record, outcome: &mut CheckRes
         }
         Some(over) if found && record.time >= over.saturating_add(FREE_NS - SLACK_NS) => {
             let seconds = (record.time - over) / 1_000_000_000;
+            if conditions.unstalled_ns(over, record.time) < FREE_NS - SLACK_NS {
+                return outcome.unsure(format!("{name} outlasts its owner, but the host stalled meanwhile"));
+            }
             outcome.add("stays", 1);
             outcome.wrong(format!("{name} is there {seconds} s after its owner ended"), record.index);
         }
@@ -70,13 +74,13 @@ fn exists(name: &str, queue: &mut Owned, record: &Record, outcome: &mut CheckRes
     }
 }
 
-fn was_told(name: &str, queue: &Owned, last_ns: u64, outcome: &mut CheckResult) {
+fn was_told(name: &str, queue: &Owned, last_ns: u64, conditions: &Conditions, outcome: &mut CheckResult) {
     let Some((missed_ns, at)) = queue.missing else { return };
     outcome.add("vanished", 1);
-    let limit = missed_ns.saturating_add(TOLD_NS + SLACK_NS);
+    let limit = TOLD_NS + SLACK_NS;
     match queue.told_ns {
-        Some(told) if told <= limit => {}
-        None if queue.ended_ns.is_none() && last_ns < limit => {
+        Some(told) if conditions.unstalled_ns(missed_ns, told) <= limit => {}
+        None if queue.ended_ns.is_none() && conditions.unstalled_ns(missed_ns, last_ns) < limit => {
             outcome.unsure(format!("{name} vanished, and the history ends before its owner must be told"));
         }
         _ => outcome.wrong(format!("{name} vanished while its owner lived, and the owner was not told"), at),

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use super::conditions::Conditions;
 use super::faults::Faults;
 use super::outcome::CheckResult;
 use super::run_rules::is_settled;
@@ -16,7 +17,8 @@ use crate::record::Record;
 pub const PROPAGATION_NS: u64 = 2_000_000_000;
 
 /// Whether each node routes by the last confirmed change, wherever no fault explains that it does not.
-pub fn check(nodes: usize, records: &[&Record], faults: &Faults) -> CheckResult {
+pub fn check(records: &[&Record], conditions: &Conditions, faults: &Faults) -> CheckResult {
+    let nodes = conditions.nodes();
     let mut outcome = CheckResult::new();
     let mut changes: BTreeMap<&str, Vec<Span<'_>>> = BTreeMap::new();
     for change in spans(records, &["bind", "unbind"]) {
@@ -33,9 +35,15 @@ pub fn check(nodes: usize, records: &[&Record], faults: &Faults) -> CheckResult 
         if !due || !is_settled(nodes, asked.time, replied.time, faults) || !faults.connects(nodes, node, asked.time) {
             continue;
         }
+
+        let is_stale = replied.value["routed"] != (change.asked.f == "bind");
+        if is_stale && conditions.unstalled_ns(change.last().time, asked.time) < PROPAGATION_NS {
+            outcome.add("stale-after-a-stall", 1);
+            continue;
+        }
         outcome.add("judged", 1);
         outcome.add("judged-during-a-cut", u64::from(faults.at(asked.time).any(|fault| !fault.cut.is_empty())));
-        if replied.value["routed"] != (change.asked.f == "bind") {
+        if is_stale {
             outcome.wrong(format!("node {} routes as before the {} of {key}", node + 1, change.asked.f), replied.index);
         }
     }

@@ -22,7 +22,10 @@ pub fn recovery(history: &[Record]) -> CheckResult {
         None => outcome.unsure("the run ended before the recovery gate"),
         Some(gate) => {
             outcome.tell("seconds", gate.value["seconds"].clone());
-            if gate.value["passed"] != true {
+            if gate.value["stalled"] == true {
+                outcome
+                    .unsure(format!("the host stalled too long to judge the recovery: {}", text(&gate.value, "why")));
+            } else if gate.value["passed"] != true {
                 outcome.wrong(format!("not well when the time was over: {}", text(&gate.value, "why")), gate.index);
             }
             digests(gate, &mut outcome);
@@ -154,7 +157,7 @@ pub fn served_within(
             for pair in moments.windows(2).filter(|pair| !others(pair[0], pair[1])) {
                 let silence = Duration::from_nanos(pair[1].saturating_sub(pair[0]));
                 longest = longest.max(silence.as_millis() as u64);
-                if silence > limit + Duration::from_nanos(conditions.stalled_ns(pair[0], pair[1])) {
+                if Duration::from_nanos(conditions.unstalled_ns(pair[0], pair[1])) > limit {
                     let at = records.iter().find(|record| record.time >= pair[0]).map(|record| record.index);
                     outcome.wrong(format!("queue {queue} confirms nothing for {silence:.1?} of {}", fault.id), at);
                 }

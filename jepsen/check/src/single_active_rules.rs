@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::conditions::Conditions;
 use super::faults::{Fault, Faults};
 use super::history::{Consumer, Event, Value};
 use super::order::Order;
@@ -83,7 +84,7 @@ struct Known {
 
 /// A queue with messages and a consumer goes on, soon after the end of the consumer before, and when all is well again
 /// the consumer with the highest priority is served.
-pub fn liveness(records: &[&Record], faults: &Faults) -> CheckResult {
+pub fn liveness(records: &[&Record], conditions: &Conditions, faults: &Faults) -> CheckResult {
     let mut outcome = CheckResult::new();
     let mut queues: BTreeMap<u64, Known> = BTreeMap::new();
     let mut gaps = Vec::new();
@@ -95,7 +96,7 @@ pub fn liveness(records: &[&Record], faults: &Faults) -> CheckResult {
         }
         let Some(number) = number(&record.value, "queue") else { continue };
         let known = queues.entry(number).or_default();
-        if let Some(waited) = known.waited(record.time, faults) {
+        if let Some(waited) = known.waited(record.time, conditions, faults) {
             let seconds = waited / 1_000_000_000;
             outcome.wrong(
                 format!(
@@ -105,7 +106,7 @@ pub fn liveness(records: &[&Record], faults: &Faults) -> CheckResult {
             );
             known.idle_since = Some(record.time);
         }
-        if let Some(better) = known.passed_over(record, well_since) {
+        if let Some(better) = known.passed_over(record, well_since, conditions) {
             outcome.wrong(
                 format!("queue {number}: a message goes past consumer {better}, which has a higher priority"),
                 record.index,
@@ -119,7 +120,7 @@ pub fn liveness(records: &[&Record], faults: &Faults) -> CheckResult {
             continue;
         }
         gaps.push(gap);
-        if gap > limit {
+        if conditions.unstalled_ns(since, record.time) > limit {
             let seconds = gap as f64 / 1e9;
             let what = format!("queue {number}: {seconds:.1} s pass from the end of a consumer to the next delivery");
             outcome.wrong(what, record.index);
@@ -140,23 +141,23 @@ struct Gap {
 
 impl Known {
     /// How long nothing was delivered without an excuse.
-    fn waited(&self, now: u64, faults: &Faults) -> Option<u64> {
+    fn waited(&self, now: u64, conditions: &Conditions, faults: &Faults) -> Option<u64> {
         if faults.at(now).next().is_some() {
             return None;
         }
-        let waited = now.saturating_sub(self.idle_since?.max(faults.last_change(now).unwrap_or(0)));
+        let waited = conditions.unstalled_ns(self.idle_since?.max(faults.last_change(now).unwrap_or(0)), now);
         (waited > STANDSTILL_TIMEOUT_NS).then_some(waited)
     }
 
     /// The consumer that a delivery should have gone to. One that makes way for a better one gets no more either.
-    fn passed_over(&self, record: &Record, well_since: u64) -> Option<u64> {
+    fn passed_over(&self, record: &Record, well_since: u64, conditions: &Conditions) -> Option<u64> {
         if record.f != "dequeue" || record.kind != Kind::Ok || record.time < well_since {
             return None;
         }
         let served = self.consumers.get(&number(&record.value, "consumer")?)?;
         let better = |(other, present): &(&u64, &Present)| {
             present.priority > served.priority
-                && present.since_ns.saturating_add(TAKEOVER_NS) < record.time
+                && conditions.unstalled_ns(present.since_ns, record.time) > TAKEOVER_NS
                 && !self.late.contains(other)
         };
         self.consumers.iter().find(better).map(|(other, _)| *other)

@@ -78,8 +78,7 @@ fn if_drained(records: &[&Record], check: impl FnOnce() -> CheckResult) -> Check
 
 /// Finds the outages of more than `limit` seconds, not counting time in which the clients' host stalled.
 fn outages_within(limit: f64, history: &[Record], faults: &Faults, conditions: &Conditions) -> CheckResult {
-    let running_seconds =
-        |from_ns: u64, to_ns: u64| to_ns.saturating_sub(from_ns + conditions.stalled_ns(from_ns, to_ns)) as f64 / 1e9;
+    let running_seconds = |from_ns: u64, to_ns: u64| conditions.unstalled_ns(from_ns, to_ns) as f64 / 1e9;
     let mut outages = overview::outages(history, faults);
     outages.retain(|outage| running_seconds(outage.from_ns, outage.to_ns) > limit);
     outages.sort_by_key(|outage| std::cmp::Reverse(outage.ms()));

@@ -8,13 +8,15 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use warren_proto::test_service::Group;
 
-use super::{progress, remains};
+use super::{progress, remains, stalls};
 use crate::context::Context;
 use crate::host::NodeIndex;
 use crate::workload::Workload;
 
 /// Pause between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Stalls of the host extend the wait for a recovery to at most this many times its limit.
+const MOST_LIMITS: u32 = 3;
 
 /// A group as its members see it.
 #[derive(Default)]
@@ -67,6 +69,13 @@ fn trouble(context: &Context, states: &[(NodeIndex, Vec<Group>)], digests: bool)
     None
 }
 
+/// Whether two members of a group have different states at the same index, which no stall of the host excuses.
+fn has_diverged(context: &Context, states: &[(NodeIndex, Vec<Group>)]) -> bool {
+    let differ = |a: &Group, b: &Group| a.applied_index == b.applied_index && a.digest != b.digest;
+    let groups = by_group(states, &context.cluster.members());
+    groups.values().any(|seen| seen.members.values().any(|a| seen.members.values().any(|b| differ(a, b))))
+}
+
 /// Not every group had a leader in time.
 #[derive(Debug, thiserror::Error)]
 #[error("the cluster did not start: {finding}")]
@@ -90,7 +99,10 @@ pub(super) async fn leaders(context: &Arc<Context>, limit: Duration) -> Result<(
 /// Waits until all is well, and records how long that took or what was not well at the end.
 pub(super) async fn pass(context: &Arc<Context>, workloads: &[Arc<dyn Workload>]) -> bool {
     let began = Instant::now();
-    let deadline = began + Duration::from_secs(context.options.recovery_limit);
+    let began_ns = context.recorder.now();
+    let limit = Duration::from_secs(context.options.recovery_limit);
+    let mut deadline = began + limit;
+    let mut is_stalled = false;
     let why = loop {
         let states = context.cluster.groups(true).await;
         let what = match trouble(context, &states, true) {
@@ -99,7 +111,17 @@ pub(super) async fn pass(context: &Arc<Context>, workloads: &[Arc<dyn Workload>]
         };
         match what {
             None => break None,
-            Some(what) if Instant::now() > deadline => break Some(what),
+            Some(what) if Instant::now() > deadline => {
+                let left = limit.saturating_sub(stalls::unstalled_since(context, began_ns));
+                if left.is_zero() || has_diverged(context, &states) {
+                    break Some(what);
+                }
+                is_stalled = began.elapsed() >= limit * MOST_LIMITS;
+                if is_stalled {
+                    break Some(what);
+                }
+                deadline = Instant::now() + left;
+            }
             Some(_) => sleep(POLL_INTERVAL).await,
         }
     };
@@ -108,7 +130,7 @@ pub(super) async fn pass(context: &Arc<Context>, workloads: &[Arc<dyn Workload>]
         None => progress::say(context, &format!("all was well after {seconds:.1} s")),
         Some(why) => progress::say(context, &format!("not well after {seconds:.1} s: {why}")),
     }
-    context.note("gate", json!({"passed": why.is_none(), "seconds": seconds, "why": why}));
+    context.note("gate", json!({"passed": why.is_none(), "seconds": seconds, "why": why, "stalled": is_stalled}));
     why.is_none()
 }
 

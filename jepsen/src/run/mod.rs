@@ -300,7 +300,6 @@ async fn phases(
     stop_clients(context, clients).await;
     shown.abort();
     kept.abort();
-    watched.abort();
     phase(context, "heal");
     driver.heal().await?;
     phase(context, "gate");
@@ -313,6 +312,7 @@ async fn phases(
             Err(_) => context.note("unfinished", json!({"workload": workload.name()})),
         }
     }
+    watched.abort();
     if well {
         remains::record(context).await;
     }

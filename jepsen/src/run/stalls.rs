@@ -10,7 +10,8 @@ use serde_json::json;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-use crate::check::conditions::STALL;
+use crate::check::conditions::{Conditions, STALL};
+use crate::check::faults::Faults;
 use crate::context::Context;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -44,9 +45,16 @@ pub(crate) fn watch(context: Arc<Context>) -> AbortHandle {
     tokio::spawn(watching).abort_handle()
 }
 
-/// How long each thread of the nodes has been ready to run without running.
+/// The time since a moment of the history, without stalls, as the checkers will count it.
+pub(super) fn unstalled_since(context: &Context, from_ns: u64) -> Duration {
+    let conditions = context.recorder.look(|history| Conditions::of(0, history, &Faults::of(history)));
+    Duration::from_nanos(conditions.unstalled_ns(from_ns, context.recorder.now()))
+}
+
+/// How long each thread of the nodes and of the clients has been ready to run without running.
 fn run_queue_waits(context: &Context) -> HashMap<PathBuf, Duration> {
-    let processes = context.cluster.nodes.iter().filter_map(|node| node.pid());
+    let processes = context.cluster.nodes.iter().filter_map(|node| node.pid()).map(|pid| pid.to_string());
+    let processes = processes.chain(["self".to_owned()]);
     let threads = processes.filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok()).flatten().flatten();
     let wait_of = |thread: PathBuf| {
         let counts = fs::read_to_string(thread.join("schedstat")).ok()?;

@@ -183,6 +183,18 @@ fn a_stall_of_the_host_is_no_outage_and_is_not_counted_as_judged() {
 }
 
 #[test]
+fn a_host_that_stalls_in_every_sample_excuses_publishers_and_bystanders_alike() {
+    let verdicts = |every: usize| {
+        let samples = (20..=100).step_by(every).map(|sample| f64::from(sample) / 2.0);
+        let starved = samples.fold(story(), |story, second| story.note(second, STALL, json!({"ms": 260})));
+        let publishers = starved.clone().clients(PUBLISH, &[0, 1, 2], 10.0..50.0).availability();
+        [publishers.valid, starved.clients(ROUND_TRIP, &[0], 10.0..50.0).neighbours().valid]
+    };
+    assert_eq!(verdicts(1), [Validity::Valid; 2]);
+    assert_eq!(verdicts(2), [Validity::Invalid; 2], "the samples without a stall still count");
+}
+
+#[test]
 fn a_fault_that_passes_during_a_stall_is_not_judged() {
     let faults = story().isolate_node_0(10.0..20.0).isolate_node_0(30.0..40.0).note(18.0, STALL, json!({"ms": 7000}));
     let outcome = faults.clients(PUBLISH, &[], 0.0..0.0).availability();

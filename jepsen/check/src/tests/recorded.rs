@@ -32,6 +32,15 @@ pub(super) fn refs(records: &[Record]) -> Vec<&Record> {
     records.iter().collect()
 }
 
+pub(super) fn conditions(history: &[Record]) -> Conditions {
+    Conditions::of(3, history, &Faults::of(history))
+}
+
+/// The host has stalled for the last so many seconds.
+fn stall(seconds: u64) -> (u64, Kind, &'static str, Json) {
+    (99, Kind::Info, STALL, json!({"ms": seconds * 1000}))
+}
+
 fn message(n: u64) -> Json {
     json!({"queue": 0, "value": format!("1-{n}"), "consumer": 5, "redelivered": false, "acquired": 0})
 }
@@ -172,7 +181,7 @@ fn idle(seconds: usize) -> Vec<(u64, Kind, &'static str, Json)> {
 
 fn lively(parts: &[&[(u64, Kind, &'static str, Json)]]) -> CheckResult {
     let history = told_by(&parts.concat());
-    single_active_rules::liveness(&refs(&history), &Faults::of(&history))
+    single_active_rules::liveness(&refs(&history), &conditions(&history), &Faults::of(&history))
 }
 
 #[test]
@@ -293,6 +302,7 @@ fn a_gate_that_was_not_passed_and_states_that_differ_are_found() {
     );
     assert_eq!(verdict_for(json!({"passed": true, "digests": {"q": {"0": "a", "1": "b"}}})), Validity::Invalid);
     assert_eq!(verdict_for(json!({"passed": false, "why": "no leader"})), Validity::Invalid);
+    assert_eq!(verdict_for(json!({"passed": false, "why": "no leader", "stalled": true})), Validity::Unknown);
     assert_eq!(recovery(&[]).valid, Validity::Unknown);
 }
 
@@ -316,7 +326,7 @@ fn a_connected_node_that_routes_by_old_bindings_is_found() {
         ];
         let mut history = told_by(&parts.concat());
         history.iter_mut().for_each(|record| record.node = Some(if record.f == "route" { 2 } else { 0 }));
-        crate::propagation::check(3, &refs(&history), &Faults::of(&history)).valid
+        crate::propagation::check(&refs(&history), &conditions(&history), &Faults::of(&history)).valid
     };
     let bridge = json!([[0, 2], [2, 0]]);
     let isolated = json!([[0, 2], [1, 2]]);
@@ -349,4 +359,34 @@ fn a_queue_that_is_not_served_again_in_time_while_nodes_restart_is_found() {
     assert_eq!(verdict_for(vec![ok(1), start.clone(), idle(12), stall, ok(2), stop.clone()]), Validity::Valid);
     let excused = vec![ok(1), start.clone(), fault(true).to_vec(), idle(12), ok(2), stop.clone()];
     assert_eq!((verdict_for(excused), verdict_for(vec![start, stop])), (Validity::Valid, Validity::Unknown));
+}
+
+#[test]
+fn a_stall_excuses_only_its_own_length_of_a_consumers_wait() {
+    let verdict_for = |stalled| {
+        let served = [stall(stalled), does(5, "dequeue", 1, 0)];
+        lively(&[&[consumer(5, json!({}))], &publishes(1..=1), &idle(14), &served]).valid
+    };
+    assert_eq!((verdict_for(8), verdict_for(2)), (Validity::Valid, Validity::Invalid));
+}
+
+#[test]
+fn a_stall_excuses_only_its_own_length_of_a_late_binding() {
+    let verdict_for = |stalled| {
+        let call = |f| [Kind::Invoke, Kind::Ok].map(|kind| (1, kind, f, json!({"key": "k", "routed": false}))).to_vec();
+        let history = told_by(&[call("bind"), idle(3), vec![stall(stalled)], call("route")].concat());
+        crate::propagation::check(&refs(&history), &conditions(&history), &Faults::of(&history)).valid
+    };
+    assert_eq!((verdict_for(4), verdict_for(1)), (Validity::Unknown, Validity::Invalid));
+}
+
+#[test]
+fn a_stall_excuses_only_its_own_length_of_an_owners_wait() {
+    let verdict_for = |stalled| {
+        let event = |f| (1, Kind::Ok, f, json!({"name": "e", "found": false}));
+        let parts = [vec![event("own"), event("exists")], idle(40), vec![stall(stalled), event("gone")]];
+        let history = told_by(&parts.concat());
+        crate::ownership::check(&refs(&history), &conditions(&history)).valid
+    };
+    assert_eq!((verdict_for(20), verdict_for(5)), (Validity::Valid, Validity::Invalid));
 }

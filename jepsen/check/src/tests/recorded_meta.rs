@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 
-use super::recorded::{refs, told, told_by};
+use super::recorded::{conditions, refs, told, told_by};
 use crate::faults::Faults;
 use crate::outcome::{CheckResult, Validity};
 use crate::record::{Kind, Record};
@@ -233,7 +233,8 @@ fn a_queue_lives_as_long_as_its_owner_or_the_owner_is_told() {
     let idle = |seconds| vec![(Kind::Ok, "nothing", json!({"name": "other"})); seconds];
     let verdict_for = |parts: Vec<Vec<(Kind, &'static str, Json)>>| {
         let own = vec![(Kind::Ok, "own", of.clone())];
-        ownership::check(&refs(&told(&[own, parts.concat()].concat())))
+        let history = told(&[own, parts.concat()].concat());
+        ownership::check(&refs(&history), &conditions(&history))
     };
     let event = |f| vec![(Kind::Ok, f, of.clone())];
     assert_eq!(
