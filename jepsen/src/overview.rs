@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::analysis::Results;
-use crate::check::availability::{self, Outage};
+use crate::check::availability::{self, MAJORITY_OUTAGE, Outage};
 use crate::check::conditions::Conditions;
 use crate::check::faults::{Fault, Faults};
 use crate::check::user_queues::{self, UserQueue};
@@ -33,6 +33,8 @@ pub struct Overview {
     pub repeated: usize,
     /// The longest time in which a queue of a workload confirmed nothing. `None` if no workload publishes.
     pub longest_outage: Option<Gap>,
+    /// The longest outage of publishers whose nodes were with a majority. `None` if majorities are not checked.
+    pub longest_outage_with_majority: Option<Gap>,
     /// For how long clients worked.
     pub seconds: u64,
     /// In how many of those seconds an outage would have failed the run. `None` if no workload checks availability.
@@ -115,6 +117,12 @@ pub(crate) fn outages(history: &[Record], faults: &Faults) -> Vec<Outage> {
     availability::outages(history.iter().filter(|record| record.workload != user_queues::WORKLOAD), faults)
 }
 
+fn longest_with_majority(results: &Results) -> Option<Gap> {
+    let lengths =
+        results.named("availability").filter_map(|(_, outcome)| outcome.counts.get(MAJORITY_OUTAGE)?.as_u64());
+    lengths.max().map(|ms| Gap { ms, is_open: false })
+}
+
 /// The shortest time for which a workload's availability was judged. `queue-three` counts only if it is alone: it is
 /// owed nothing while two nodes are away, which is when the others are tested.
 fn judged_seconds(results: &Results) -> Option<u64> {
@@ -135,6 +143,7 @@ impl Overview {
             lost,
             repeated,
             longest_outage: longest(&outages),
+            longest_outage_with_majority: longest_with_majority(results),
             seconds: clients.end.saturating_sub(clients.start) / 1_000_000_000,
             judged_seconds: judged_seconds(results),
             stalled_seconds: conditions.stalled_ns(clients.start, clients.end) / 1_000_000_000,
@@ -354,10 +363,11 @@ impl fmt::Display for Overview {
         if self.confirmed > 0 {
             let Overview { confirmed, lost, repeated, .. } = self;
             let outage = or_dash(self.longest_outage);
-            writeln!(
-                f,
-                "Messages: {confirmed} confirmed, {lost} lost, {repeated} repeated. Longest outage: {outage}."
-            )?;
+            write!(f, "Messages: {confirmed} confirmed, {lost} lost, {repeated} repeated. Longest outage: {outage}.")?;
+            if let Some(outage) = self.longest_outage_with_majority {
+                write!(f, " With a majority: {outage}.")?;
+            }
+            writeln!(f)?;
         }
         let lost_at_risk: u64 = self.queues.iter().filter(|row| row.risk.is_some()).map(|row| row.lost).sum();
         if lost_at_risk > 0 {

@@ -16,6 +16,8 @@ use crate::waits::{self, Request};
 const SECOND_NS: u64 = 1_000_000_000;
 /// A wait of this length is an outage that no failover explains, in ns.
 pub const FAILOVER_NS: u64 = 5 * SECOND_NS;
+/// The count that has the longest outage of publishers whose nodes were with a majority, in ms. Stalls are included.
+pub const MAJORITY_OUTAGE: &str = "longest-outage-with-majority-ms";
 
 /// What is known of the queues that are judged.
 #[derive(Debug, Clone, Copy)]
@@ -78,7 +80,28 @@ pub fn failovers(records: &[&Record], queues: Queues, conditions: &Conditions, f
     outcome.tell("seconds", seconds_from(0)).tell("seconds-after-the-first-fault", seconds_from(broken));
     outcome.tell(waits::JUDGED_FAULTS, waits::judged_faults(&periods, FAILOVER_NS, conditions, faults));
     outcome.tell(waits::BY_FAULT, waits::longest_by_fault(&requests, &periods, FAILOVER_NS, faults));
+    if let Some(ns) = longest_majority_outage_ns(&requests, queues.replicas, conditions, faults) {
+        outcome.tell(MAJORITY_OUTAGE, ns / 1_000_000);
+    }
     outcome
+}
+
+/// Only a publish whose node kept its majority until the reply begins such an outage, and any confirm ends it.
+fn longest_majority_outage_ns(
+    requests: &[Request<'_>],
+    replicas: usize,
+    conditions: &Conditions,
+    faults: &Faults,
+) -> Option<u64> {
+    let owed = requests
+        .iter()
+        .filter(|request| conditions.kept_majority(request.node, replicas, request.asked.time, request.ended_ns()));
+    let mut records: Vec<&Record> = owed.map(|request| request.asked).collect();
+    records.extend(requests.iter().filter_map(|request| request.ended));
+    records.sort_by_key(|record| record.time);
+
+    let outages = outages(records.into_iter(), faults);
+    outages.iter().map(|outage| conditions.longest_majority_ns(replicas, outage.from_ns, outage.to_ns)).max()
 }
 
 fn judge_queue(

@@ -241,6 +241,13 @@ impl Conditions {
         self.ticks[self.range(from_ns, to_ns)].iter().all(|tick| self.has_majority(tick, node, replicas))
     }
 
+    /// The longest stretch between two times in which some node was with a majority, in ns.
+    pub(crate) fn longest_majority_ns(&self, replicas: usize, from_ns: u64, to_ns: u64) -> u64 {
+        let has_none = |tick: &Tick| (0..self.nodes).all(|node| !self.has_majority(tick, node, replicas));
+        let ticks = self.ticks[self.range(from_ns, to_ns)].split(has_none).map(<[Tick]>::len).max().unwrap_or(0);
+        (ticks as u64 * TICK_NS).min(to_ns - from_ns)
+    }
+
     /// Whether the host stalled in a tick.
     pub(crate) fn is_stalled(&self, tick: usize) -> bool {
         self.ticks[tick].is_stalled

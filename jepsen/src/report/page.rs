@@ -19,7 +19,7 @@ main{max-width:1040px;margin:0 auto;padding:24px 28px 60px}
 h1{font-size:21px;margin:0 0 2px}h2{font-size:16px;margin:34px 0 10px}
 .meta{color:#666;margin:0 0 18px}
 .verdict{display:flex;align-items:center;gap:14px;padding:14px 18px;border-radius:8px;color:#fff;font-size:16px;font-weight:600;margin:14px 0;overflow-wrap:anywhere}
-.figures{display:grid;grid-template-columns:repeat(auto-fit,minmax(190px,1fr));gap:12px}
+.figures{display:grid;grid-template-columns:repeat(auto-fit,minmax(160px,1fr));gap:12px}
 .figures div{background:#fff;border:1px solid #e2e0dc;border-radius:8px;padding:10px 16px;font-weight:600}
 .figures b{display:block;font-size:30px;line-height:1.2}.figures small{display:block;font-weight:400;color:#666}
 .bad{color:#c9302c}table+.meta{margin-top:8px;font-size:13px}

@@ -10,7 +10,7 @@ use crate::overview::{QueueRow, or_dash};
 /// Findings that stand under the verdict. The details have the others.
 const MOST_FINDINGS: usize = 5;
 
-/// The four figures, the verdict, and the warnings.
+/// The figures, the verdict, and the warnings.
 pub(super) fn head(run: &Run<'_>, page: &mut String) {
     let overview = &run.results.overview;
     let figures = [
@@ -19,8 +19,11 @@ pub(super) fn head(run: &Run<'_>, page: &mut String) {
         ("repeated", overview.repeated.to_string(), "acknowledged more than once", false),
         ("longest outage", or_dash(overview.longest_outage), "a test queue confirmed nothing", false),
     ];
+    let with_majority = overview
+        .longest_outage_with_majority
+        .map(|outage| ("outage with a majority", outage.to_string(), "on nodes that kept a majority", false));
     page.push_str("<div class=\"figures\">\n");
-    for (name, figure, meaning, is_bad) in figures {
+    for (name, figure, meaning, is_bad) in figures.into_iter().chain(with_majority) {
         let class = if is_bad { " class=\"bad\"" } else { "" };
         let _ = writeln!(page, "<div><b{class}>{figure}</b>{name}<small>{meaning}</small></div>");
     }

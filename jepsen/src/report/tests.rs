@@ -105,7 +105,7 @@ fn pages_need_nothing_else_and_name_faults_and_what_is_wrong() {
 }
 
 #[test]
-fn the_page_opens_with_four_figures_and_a_timeline_and_folds_the_checkers_away() {
+fn the_page_opens_with_its_figures_and_a_timeline_and_folds_the_checkers_away() {
     let directory = directory();
     let overview = write(directory.path()).unwrap().overview;
     assert_eq!((overview.lost, overview.repeated, overview.faults.len()), (1, 0, 3));
@@ -118,6 +118,7 @@ fn the_page_opens_with_four_figures_and_a_timeline_and_folds_the_checkers_away()
         ">1</b>lost",
         "</b>repeated",
         "</b>longest outage",
+        "</b>outage with a majority",
         "FAILED",
         "Confirms and faults",
         "<details>",

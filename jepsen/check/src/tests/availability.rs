@@ -129,6 +129,15 @@ fn only_the_nodes_with_a_majority_are_owed_confirms() {
 }
 
 #[test]
+fn the_outage_with_a_majority_leaves_out_the_pause_of_a_majority() {
+    let outage_ms = |targets| {
+        let held = story().stop("pause", targets, 10.0..21.0).clients(PUBLISH, &[0, 1, 2], 10.0..21.0);
+        held.availability().count(availability::MAJORITY_OUTAGE)
+    };
+    assert_eq!((outage_ms(&[0, 1]), outage_ms(&[0])), (10, 11_000));
+}
+
+#[test]
 fn a_queue_with_fewer_replicas_may_have_lost_its_majority() {
     let held = story().stop("kill", &[0], 10.0..20.0).clients(PUBLISH, &[0, 1, 2], 10.0..20.0);
     assert_eq!(held.clone().availability_with(3).valid, Validity::Invalid);
