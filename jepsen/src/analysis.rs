@@ -25,7 +25,7 @@ use crate::coverage;
 use crate::history::Record;
 use crate::options::{Expect, Options};
 use crate::overview::Overview;
-use crate::workload::QUEUE_THREE;
+use crate::workload::{QUEUE_PREFIX, QUEUE_THREE};
 
 /// Words in a node's log that must not be there.
 const ALARMS: [&str; 4] = ["panicked at", "PANIC", "assertion", "FATAL"];
@@ -138,6 +138,16 @@ impl Results {
             self.valid = self.valid.max(outcome.valid);
             self.checkers.insert(name, outcome);
         }
+    }
+
+    /// Adds the result of a workload's checker. Checkers know queues only by number, so this puts in their names.
+    pub(crate) fn add_of_workload(&mut self, prefix: &str, workload: &str, checker: &str, mut outcome: CheckResult) {
+        for text in outcome.examples.iter_mut().map(|example| &mut example.what).chain(&mut outcome.unknown) {
+            if let Some(rest) = text.strip_prefix("queue ").filter(|rest| rest.starts_with(char::is_numeric)) {
+                *text = format!("queue {prefix}{workload}.{rest}");
+            }
+        }
+        self.add(format!("{workload}/{checker}"), outcome);
     }
 
     /// All examples of what is wrong, the gravest first.
@@ -281,7 +291,7 @@ pub fn analyse(test: &TestInfo, history: &[Record], logs: &[LogLine]) -> Results
     let records_of = |workload: &str| history.iter().filter(|record| record.workload == workload).collect::<Vec<_>>();
     for workload in &test.options.workload {
         for (name, outcome) in of_workload(workload, &records_of(workload), &run) {
-            results.add(format!("{workload}/{name}"), outcome);
+            results.add_of_workload(QUEUE_PREFIX, workload, name, outcome);
         }
     }
     if let Some(queues) = user_queues::listed(history) {

@@ -26,6 +26,7 @@ pub struct Attachment {
 
 /// Judges an attached run.
 pub(crate) fn analyse(attachment: &Attachment, options: &Options, history: &[Record]) -> Results {
+    let prefix = &attachment.prefix;
     let faults = Faults::of(history);
     let conditions = Conditions::of(0, history, &faults);
     let mut results = Results::default();
@@ -38,7 +39,7 @@ pub(crate) fn analyse(attachment: &Attachment, options: &Options, history: &[Rec
     results.add("nemesis-effect", run_rules::nemesis_effect(expected, history, &faults));
     results.add("duration", run_rules::duration(history, &faults));
     if let Some(limit) = attachment.max_outage {
-        results.add("availability", outages_within(limit, history, &faults, &conditions));
+        results.add("availability", outages_within(limit, prefix, history, &faults, &conditions));
     }
 
     for workload in &options.workload {
@@ -46,12 +47,12 @@ pub(crate) fn analyse(attachment: &Attachment, options: &Options, history: &[Rec
         if workload == "dead-letter" {
             skip(&mut results, "copies of dead letters", "RabbitMQ may make them, as may Warren without warren_0.4.0");
             let check = || dead_letter::check(&records, Strategy::AtLeastOnce);
-            results.add("dead-letter/dead-letter", if_drained(&records, check));
+            results.add_of_workload(prefix, workload, "dead-letter", if_drained(&records, check));
         } else {
             let check = || queue_records::total_queue(&records, &faults);
-            results.add(format!("{workload}/total-queue"), if_drained(&records, check));
-            results.add(format!("{workload}/redelivery"), queue_records::redelivery(&records, &faults));
-            results.add(format!("{workload}/order"), queue_records::order(&records, &faults));
+            results.add_of_workload(prefix, workload, "total-queue", if_drained(&records, check));
+            results.add_of_workload(prefix, workload, "redelivery", queue_records::redelivery(&records, &faults));
+            results.add_of_workload(prefix, workload, "order", queue_records::order(&records, &faults));
         }
     }
 
@@ -77,7 +78,13 @@ fn if_drained(records: &[&Record], check: impl FnOnce() -> CheckResult) -> Check
 }
 
 /// Finds the outages of more than `limit` seconds, not counting time in which the clients' host stalled.
-fn outages_within(limit: f64, history: &[Record], faults: &Faults, conditions: &Conditions) -> CheckResult {
+fn outages_within(
+    limit: f64,
+    prefix: &str,
+    history: &[Record],
+    faults: &Faults,
+    conditions: &Conditions,
+) -> CheckResult {
     let running_seconds = |from_ns: u64, to_ns: u64| conditions.unstalled_ns(from_ns, to_ns) as f64 / 1e9;
     let mut outages = overview::outages(history, faults);
     outages.retain(|outage| running_seconds(outage.from_ns, outage.to_ns) > limit);
@@ -87,10 +94,13 @@ fn outages_within(limit: f64, history: &[Record], faults: &Faults, conditions: &
     for outage in outages {
         let length = outage.ms() as f64 / 1000.0;
         let second = outage.from_ns / 1_000_000_000;
-        let at = history.partition_point(|record| record.time < outage.from_ns) as u64;
+        let later = &history[history.partition_point(|record| record.time < outage.from_ns)..];
+        let publish = later.iter().find(|record| record.f == "enqueue" && record.kind == Kind::Invoke);
+        let name = |publish: &Record| format!("queue {prefix}{}.{}", publish.workload, publish.value["queue"]);
+        let queue = publish.map_or_else(|| "a queue".to_owned(), name);
         let what =
-            format!("a queue confirms nothing for {length:.1} s from second {second}, and --max-outage is {limit}");
-        outcome.wrong(what, at);
+            format!("{queue} confirms nothing for {length:.1} s from second {second}, and --max-outage is {limit}");
+        outcome.wrong(what, publish.map(|publish| publish.index));
     }
 
     let clients = conditions.clients_ns();
@@ -117,7 +127,7 @@ mod tests {
             ..Record::new(Actor::Process(1), kind, f, json!({"queue": 0, "value": "1-1", "consumer": 2}))
         };
         let history: Vec<Record> = (0..).zip(steps).map(record).collect();
-        let attachment = Attachment { uris: Vec::new(), prefix: String::new(), max_outage };
+        let attachment = Attachment { uris: Vec::new(), prefix: "jepsen.7.".to_owned(), max_outage };
         analyse(&attachment, &crate::sets::parse("--workload queue"), &history)
     }
 
@@ -146,5 +156,12 @@ mod tests {
     fn a_second_copy_fails_the_run() {
         let twice = [(Kind::Ok, "dequeue"), (Kind::Ok, "ack"), (Kind::Ok, "dequeue"), (Kind::Ok, "drain")];
         assert_eq!(results(None, &twice).verdict_of("redelivery"), Some(Validity::Invalid));
+    }
+
+    #[test]
+    fn findings_name_their_queue() {
+        let found = results(Some(1.0), &[(Kind::Ok, "drain")]).to_string();
+        assert!(found.contains("queue jepsen.7.queue.0: message 1-1 is lost"), "{found}");
+        assert!(found.contains("queue jepsen.7.queue.0 confirms nothing for 7.0 s"), "{found}");
     }
 }

@@ -60,6 +60,8 @@ pub use unique_create::UniqueCreate;
 pub const METADATA: &str = "metadata";
 /// The workload whose queue has three replicas in a cluster of any size.
 pub const QUEUE_THREE: &str = "queue-three";
+/// Begins the names of the workloads' queues in a cluster that the run has started.
+pub(crate) const QUEUE_PREFIX: &str = "jepsen.";
 
 /// Something that clients do. Records carry its name.
 pub trait Workload: Send + Sync {

@@ -9,7 +9,7 @@ use rand::{Rng, RngExt};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::Broken;
+use super::{Broken, QUEUE_PREFIX};
 use crate::client::amqp::{self, PublishResult, Session, SessionError, Settlement};
 use crate::context::Context;
 use crate::history::{Actor, Kind, Record, Settle};
@@ -22,7 +22,7 @@ const RETRY: Duration = Duration::from_millis(200);
 
 /// The name of a workload's queue in a cluster of the run's own.
 pub fn name(workload: &str, queue: usize) -> String {
-    format!("jepsen.{workload}.{queue}")
+    format!("{QUEUE_PREFIX}{workload}.{queue}")
 }
 
 /// The same in whichever cluster the run uses.
