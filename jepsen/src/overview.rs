@@ -1,5 +1,6 @@
 //! What a run cost its clients, in an operator's terms. The terminal, the report and `results.json` all show this.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,8 @@ const AFTERMATH_NS: u64 = 3_000_000_000;
 const MOST_NAMED: usize = 10;
 /// A shorter wait for a confirm is not listed as an outage.
 const SHORTEST_OUTAGE_MS: u64 = 1000;
+/// The count by which a checker says that queues were not drained, so that it could not look for losses.
+pub(crate) const UNDRAINED: &str = "undrained";
 
 /// The figures of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -29,6 +32,8 @@ pub struct Overview {
     pub confirmed: usize,
     /// Confirmed messages that no consumer settled, and no rule of their queue explains.
     pub lost: u64,
+    /// Whether a queue was not drained, so that `lost` is only a lower bound.
+    pub has_unknown_losses: bool,
     /// Acknowledgements of a message beyond its first.
     pub repeated: usize,
     /// The longest time in which a queue of a workload confirmed nothing. `None` if no workload publishes.
@@ -117,6 +122,15 @@ pub(crate) fn outages(history: &[Record], faults: &Faults) -> Vec<Outage> {
     availability::outages(history.iter().filter(|record| record.workload != user_queues::WORKLOAD), faults)
 }
 
+/// Imported queues are left out, because a warning of their own names those that were not drained.
+fn has_unknown_losses(history: &[Record], results: &Results) -> bool {
+    let drains = history.iter().filter(|record| record.f == "drain" && record.workload != user_queues::WORKLOAD);
+    let last_drains: BTreeMap<&str, Kind> = drains.map(|record| (record.workload.as_str(), record.kind)).collect();
+    last_drains.values().any(|kind| *kind != Kind::Ok)
+        || history.iter().any(|record| record.f == "unfinished")
+        || results.checkers.values().any(|outcome| outcome.count(UNDRAINED) > 0)
+}
+
 fn longest_with_majority(results: &Results) -> Option<Gap> {
     let lengths =
         results.named("availability").filter_map(|(_, outcome)| outcome.counts.get(MAJORITY_OUTAGE)?.as_u64());
@@ -141,6 +155,7 @@ impl Overview {
         Overview {
             confirmed,
             lost,
+            has_unknown_losses: has_unknown_losses(history, results),
             repeated,
             longest_outage: longest(&outages),
             longest_outage_with_majority: longest_with_majority(results),
@@ -151,6 +166,15 @@ impl Overview {
             queues: queues.into_iter().map(|queue| QueueRow::of(queue, history, faults, results)).collect(),
             outages: OutageRow::all(outages),
             is_attached: false,
+        }
+    }
+
+    /// The number of lost messages, such as `0` or `at least 3`. `None` if none was found but some may be lost.
+    pub(crate) fn known_losses(&self) -> Option<String> {
+        match (self.has_unknown_losses, self.lost) {
+            (false, lost) => Some(lost.to_string()),
+            (true, 0) => None,
+            (true, lost) => Some(format!("at least {lost}")),
         }
     }
 
@@ -361,9 +385,10 @@ impl fmt::Display for Overview {
             writeln!(f)?;
         }
         if self.confirmed > 0 {
-            let Overview { confirmed, lost, repeated, .. } = self;
+            let Overview { confirmed, repeated, .. } = self;
+            let lost = self.known_losses().map_or("losses unknown".to_owned(), |lost| format!("{lost} lost"));
             let outage = or_dash(self.longest_outage);
-            write!(f, "Messages: {confirmed} confirmed, {lost} lost, {repeated} repeated. Longest outage: {outage}.")?;
+            write!(f, "Messages: {confirmed} confirmed, {lost}, {repeated} repeated. Longest outage: {outage}.")?;
             if let Some(outage) = self.longest_outage_with_majority {
                 write!(f, " With a majority: {outage}.")?;
             }

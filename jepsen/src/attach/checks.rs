@@ -73,6 +73,7 @@ fn if_drained(records: &[&Record], check: impl FnOnce() -> CheckResult) -> Check
 
     let why = drain.and_then(|record| record.error.as_deref()).unwrap_or("interrupted");
     let mut outcome = CheckResult::new();
+    outcome.tell(overview::UNDRAINED, 1);
     outcome.unsure(format!("a queue was not drained, so its losses are unknown ({why})"));
     outcome
 }
@@ -149,6 +150,7 @@ mod tests {
         for undrained in [results(None, &[(Kind::Info, "drain")]), results(None, &[])] {
             assert_eq!(undrained.valid, Validity::Unknown);
             assert!(undrained.verdict().contains("losses are unknown"), "{}", undrained.verdict());
+            assert!(undrained.overview.to_string().contains("1 confirmed, losses unknown,"), "{}", undrained.overview);
         }
     }
 

@@ -13,9 +13,10 @@ const MOST_FINDINGS: usize = 5;
 /// The figures, the verdict, and the warnings.
 pub(super) fn head(run: &Run<'_>, page: &mut String) {
     let overview = &run.results.overview;
+    let lost = overview.known_losses().unwrap_or_else(|| "unknown".to_owned());
     let figures = [
         ("confirmed", overview.confirmed.to_string(), "accepted by the cluster", false),
-        ("lost", overview.lost.to_string(), "confirmed, and never consumed", overview.lost > 0),
+        ("lost", lost, "confirmed, and never consumed", overview.lost > 0),
         ("repeated", overview.repeated.to_string(), "acknowledged more than once", false),
         ("longest outage", or_dash(overview.longest_outage), "a test queue confirmed nothing", false),
     ];
