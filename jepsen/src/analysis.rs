@@ -24,7 +24,8 @@ use crate::check::{
 use crate::coverage;
 use crate::history::Record;
 use crate::options::{Expect, Options};
-use crate::overview::Overview;
+use crate::overview::{Overview, UNDRAINED};
+use crate::run::warm_up;
 use crate::workload::{QUEUE_PREFIX, QUEUE_THREE};
 
 /// Words in a node's log that must not be there.
@@ -38,6 +39,9 @@ const DISK_LIMIT: Duration = Duration::from_secs(17);
 const SHOWN: usize = 300;
 /// Lines of logs that are kept.
 const MOST_LINES: usize = 1000;
+/// The checkers whose findings hold without the recovery and the last reads.
+const WITHOUT_LAST_READS: [&str; 8] =
+    ["availability", "duration", "linearizable", "logs", "neighbours", "order", "redelivery", "repeats"];
 
 /// What a run left out, such as `workload register` or `checker leaks`, with the reason or the details.
 pub type Skipped = BTreeMap<String, String>;
@@ -179,7 +183,7 @@ impl Results {
             Validity::Valid => "PASSED: the cluster kept every guarantee that was checked, and recovered.".to_owned(),
             Validity::Unknown => {
                 // A failed fault or drain is also why other checkers have seen too little.
-                let causes = self.named("nemesis-effect").chain(self.named("total-queue"));
+                let causes = ["warm-up", "nemesis-effect", "total-queue"].into_iter().flat_map(|name| self.named(name));
                 let outcomes = causes.map(|(_, outcome)| outcome).chain(self.checkers.values());
                 let why = outcomes.flat_map(|outcome| &outcome.unknown).next().cloned().unwrap_or_default();
                 format!("INCONCLUSIVE: nothing wrong was found, but the run shows too little: {why}.")
@@ -305,7 +309,26 @@ pub fn analyse(test: &TestInfo, history: &[Record], logs: &[LogLine]) -> Results
     if !bystanders.is_empty() {
         results.add("bystanders/neighbours", neighbours::check(&bystanders, &conditions, &faults));
     }
+    if let Some(failure) = history.iter().find(|record| record.f == warm_up::FAILED) {
+        results = after_failed_warm_up(results, failure);
+    }
     results.overview = Overview::of(history, &faults, &conditions, &results);
+    results
+}
+
+/// The results of a run that ended before its first fault. It cannot pass, and it fails if no stall explains the waits.
+fn after_failed_warm_up(all: Results, failure: &Record) -> Results {
+    let mut results = Results { skipped: all.skipped, ..Results::default() };
+    for (name, outcome) in all.checkers {
+        if name.split('/').any(|part| WITHOUT_LAST_READS.contains(&part)) {
+            results.add(name, outcome);
+        }
+    }
+
+    let mut outcome = CheckResult::new();
+    outcome.tell(UNDRAINED, 1);
+    outcome.unsure(failure.value["why"].as_str().unwrap_or_default());
+    results.add("warm-up", outcome);
     results
 }
 

@@ -127,3 +127,18 @@ fn root_without_iptables_and_images_gets_proxies_and_directories() {
     let test: Value = fs::read_to_string(path.join("store/latest/test.json")).unwrap().parse().unwrap();
     assert_eq!([&test["host"]["net"], &test["host"]["disk"]], ["proxy", "dir"]);
 }
+
+#[test]
+fn a_run_whose_clients_cannot_work_ends_before_its_first_fault() {
+    let directory = tempfile::tempdir().unwrap();
+    // The alarm blocks all publishers.
+    fs::write(directory.path().join("my.conf"), "disk_free_limit.absolute = 1000000GB\n").unwrap();
+    let (status, output) = harness(directory.path(), "run --disk dir --config my.conf --nodes 1 --rate 1");
+
+    // The run is inconclusive only if the host has stalled throughout.
+    assert!(matches!(status, Some(1 | 2)), "{output}");
+    for expected in ["ending before the first fault", "node 1 never served its bystander", "Faults injected: 0."] {
+        assert!(output.contains(expected), "{expected}: {output}");
+    }
+    assert!(!output.contains("phase faults") && !output.contains("is lost"), "{output}");
+}

@@ -9,6 +9,7 @@ mod remains;
 mod skip;
 pub(crate) mod stalls;
 mod user_files;
+pub(crate) mod warm_up;
 
 use std::io;
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::analysis::{Results, Skipped, TestInfo};
@@ -281,12 +282,18 @@ async fn phases(
         gate::leaders(context, READY_LIMIT).await.map_err(|error| Failure::Harness(error.to_string()))?;
         gate::save_state(context, "before").await;
     }
+
     phase(context, "quiet");
     let clients = start_clients(context, workloads)?;
     let shown = progress::show(context.clone());
     let kept = metrics::keep(context.clone());
     let watched = stalls::watch(context.clone());
-    sleep(QUIET).await;
+    if !warm_up::pass(context).await {
+        stop_clients(context, clients).await;
+        [shown, kept, watched].iter().for_each(AbortHandle::abort);
+        return Ok(());
+    }
+
     phase(context, "faults");
     set_failpoints(context).await?;
     let mut driver = Driver::new(plan, context.clone())?;
@@ -300,6 +307,7 @@ async fn phases(
     stop_clients(context, clients).await;
     shown.abort();
     kept.abort();
+
     phase(context, "heal");
     driver.heal().await?;
     phase(context, "gate");
