@@ -2,6 +2,7 @@
 // Definitions, users and the cluster view.
 
 const assert = require('node:assert/strict');
+const amqp = require('amqplib');
 const { buffer } = require('node:stream/consumers');
 const { VHOST, QUEUE } = require('./driver');
 
@@ -121,5 +122,15 @@ module.exports = {
       await ui.sees(/warren /, ui.card('Cluster health').locator('code'));
     }
     await ui.fitsPhone();
+  },
+
+  async 'publishes for the queue of a dead node show as dropped'(ui) {
+    const connection = await amqp.connect(`amqp://127.0.0.1:${ui.ports[1]}`);
+    const withoutConfirms = await connection.createChannel();
+    for (const body of ['a', 'b', 'c']) withoutConfirms.sendToQueue('stranded', Buffer.from(body));
+    await ui.open('queues', '/', 'stranded');
+    await ui.seesStat('Dropped', 3);
+    await ui.sees('Published while the queue was unavailable', ui.card('Dropped messages'));
+    await ui.sees('It dropped 3 messages that arrived while it was unavailable');
   },
 };

@@ -41,7 +41,7 @@ pub enum Problem {
     Unavailable,
     /// The virtual host is at its quota, so its publishers are blocked.
     QuotaReached,
-    /// Messages left the queue unconsumed and reached no other queue.
+    /// Messages were dropped on their way to the queue, or left it unconsumed and reached no other queue.
     Dropping,
     /// Consumers keep returning one message.
     RedeliveryLoop,

@@ -11,7 +11,7 @@ use warren_proto::ids::GroupId;
 use super::{CONSUMED, FINDINGS, Finding, LED, MAY_BE_RETRY, Problem, Thresholds, rules};
 use crate::health::{Health, Outage};
 use crate::queues::{self, QueueState};
-use crate::stats::{Report, drops};
+use crate::stats::{Report, Row, drops};
 use crate::{Process, Result, peers};
 
 pub struct Verdict<'a> {
@@ -32,10 +32,19 @@ impl<'a> Verdict<'a> {
     }
 
     pub fn on(&self, queue: &QueueTarget) -> Vec<Finding> {
-        if let Some(reason) = self.outage(queue) {
-            return vec![Finding::new(queue, Problem::Unavailable, reason.to_owned())];
-        }
-        let Some(row) = self.report.rows.get(&queue.group.0.to_string()) else { return Vec::new() };
+        let row = self.report.rows.get(&queue.group.0.to_string());
+        let mut findings = match self.outage(queue) {
+            Some(reason) => vec![Finding::new(queue, Problem::Unavailable, reason.to_owned())],
+            None => row.map(|row| self.leader_findings(queue, row)).unwrap_or_default(),
+        };
+
+        // The publishers' nodes count drops too, so an unavailable queue may have some.
+        let dropping = row.and_then(|row| rules::dropping(&drops::of(row), self.thresholds));
+        findings.extend(dropping.map(|reason| Finding::new(queue, Problem::Dropping, reason)));
+        findings
+    }
+
+    fn leader_findings(&self, queue: &QueueTarget, row: &Row) -> Vec<Finding> {
         // Decode each finding separately, so that an unknown problem from a newer node does not hide the others.
         let reported = row.fields.get(FINDINGS).and_then(Value::as_array).into_iter().flatten();
         let mut findings: Vec<Finding> = reported.filter_map(|one| serde_json::from_value(one.clone()).ok()).collect();
@@ -44,8 +53,6 @@ impl<'a> Verdict<'a> {
         if row.fields.get(MAY_BE_RETRY) == Some(&Value::Bool(true)) && !self.consumed.contains(&queue.group.0) {
             findings.retain(|finding| matches!(finding.problem, Problem::Growing | Problem::Paused));
         }
-        let dropping = rules::dropping(&drops::of(row), self.thresholds);
-        findings.extend(dropping.map(|reason| Finding::new(queue, Problem::Dropping, reason)));
         findings
     }
 

@@ -1,5 +1,5 @@
-//! The messages that queues dropped. Each node reports the drops that happened while it led a queue. They are
-//! [`Reading`]s, so merging the nodes' rows adds them up.
+//! The messages that queues dropped. Each node reports the drops that happened while it led a queue, and the publishes
+//! of its clients that did not reach a queue. They are [`Reading`]s, so merging the nodes' rows adds them up.
 
 use serde::Serialize;
 use serde_json::json;
@@ -13,6 +13,8 @@ use super::{Kind, Query, Reading, Row};
 
 /// The prefix of a reading's name. The reason for the drop follows it.
 const PREFIX: &str = "dropped:";
+/// The field that has a queue's drops for all reasons.
+const TOTAL: &str = "messages_dropped";
 
 /// One queue's drops for one reason.
 #[derive(Debug, Serialize)]
@@ -44,11 +46,21 @@ pub fn of(row: &Row) -> Vec<Dropped> {
     row.readings.iter().filter_map(dropped).collect()
 }
 
-/// Fills in a merged row's `messages_dropped`, if the queue's leader reported that field.
+/// Whether a query asks for `messages_dropped`.
+pub fn are_wanted(query: &Query) -> bool {
+    matches!(query.kind, Kind::Queues | Kind::QueueDetails)
+        && query.fields.as_ref().is_none_or(|fields| fields.iter().any(|field| field == TOTAL))
+}
+
+/// Fills in a merged row's `messages_dropped`, also while the queue has no leader.
 pub fn add_up(row: &mut Row, kind: Kind) {
     let drops = of(row);
-    let Some(total) = row.fields.get_mut("messages_dropped") else { return };
-    *total = drops.iter().map(|dropped| dropped.messages).sum::<u64>().into();
+    // Only the leader's reply can show that a queue has dropped nothing.
+    if drops.is_empty() && !row.fields.contains_key(TOTAL) {
+        return;
+    }
+
+    row.fields.insert(TOTAL.to_owned(), drops.iter().map(|dropped| dropped.messages).sum::<u64>().into());
     if kind == Kind::QueueDetails {
         row.fields.insert("drops".to_owned(), json!(drops));
     }

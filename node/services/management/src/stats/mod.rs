@@ -169,6 +169,7 @@ pub async fn gather(process: &dyn Process, query: Query) -> Result<Report> {
     let broker = process.broker()?;
     let mut nodes = peers::all(broker);
     let kind = query.kind;
+    let wants_drops = drops::are_wanted(&query);
     let request = Request::default().with("query", serde_json::to_value(&query).map_err(Error::internal)?);
     let (mut replies, own) =
         tokio::join!(peers::ask::<Vec<Row>>(broker, &nodes, LOCAL_STATS, request), local(process, query));
@@ -178,7 +179,9 @@ pub async fn gather(process: &dyn Process, query: Query) -> Result<Report> {
     for mut row in replies.into_iter().flat_map(|(_, rows)| rows) {
         report.rows.entry(std::mem::take(&mut row.key)).or_default().merge(row);
     }
-    report.rows.values_mut().for_each(|row| drops::add_up(row, kind));
+    if wants_drops {
+        report.rows.values_mut().for_each(|row| drops::add_up(row, kind));
+    }
     Ok(report)
 }
 

@@ -83,7 +83,13 @@ const detailsCard = (queue) =>
     }),
   );
 
-const DROP_REASONS = new Map([...DEATH_REASONS, ["slow_subscriber", "The subscriber was too slow"]]);
+const DROP_REASONS = new Map([
+  ...DEATH_REASONS,
+  ["slow_subscriber", "The subscriber was too slow"],
+  ["unavailable", "Published while the queue was unavailable"],
+  ["full", "Published without confirms while the queue was full"],
+  ["qos0_redelivery", "Possibly sent to the QoS 0 subscriber before"],
+]);
 
 /** @type {Column<Api.Drop>[]} */
 const DROP_COLUMNS = [
