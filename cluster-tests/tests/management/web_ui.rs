@@ -19,6 +19,11 @@ fn operate() {
         .arg("--third-pid", cluster[2].pid().unwrap())
         .arg("--limit", 500)
         .pass();
+
+    // The third node is still down, and its queue has dropped publishes.
+    let findings = cluster[0].ctl_rows(&["list_attention"]).expect("list_attention works while a node is down");
+    let stranded = findings.iter().filter(|finding| finding["name"] == "stranded");
+    assert_eq!(stranded.map(|finding| &finding["problem"]).collect::<Vec<_>>(), ["unavailable", "dropping"]);
 }
 
 #[test]
