@@ -9,8 +9,10 @@ module.exports = {
   async 'every section loads'(ui) {
     const targets = await ui.page.locator('nav a').evaluateAll((links) => links.map((link) => link.hash.slice(2)));
     assert(targets.includes('federation'));
+    const cluster = await ui.api('GET', ['cluster-name']);
     for (const target of targets) {
       await ui.open(target);
+      await ui.sees(cluster.name, ui.page.locator('.topbar'));
       assert.equal(await ui.main.locator('h1').innerText(), await ui.page.locator('[aria-current=page]').innerText());
     }
   },

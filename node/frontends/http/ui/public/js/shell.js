@@ -46,6 +46,7 @@ export const shell = (content) =>
       </nav>
     </div>
     <header class="topbar row">
+      <strong class="cluster-name" title="Cluster ${session.cluster}">${session.cluster}</strong>
       <button class="search" @click=${openSearch}>Search <kbd>/</kbd></button>
       ${picker("Show virtual host", [["", "All virtual hosts"], ...session.vhosts], selectedVhost(), selectVhost)}
       ${picker("Refresh", INTERVALS, String(refreshSeconds()), (seconds) => setPreference("refresh", seconds))}
