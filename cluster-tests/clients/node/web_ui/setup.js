@@ -9,6 +9,7 @@ module.exports = {
   async 'a login leads to the requested page'(ui) {
     const response = await ui.page.goto(`${ui.options.url}#/migration`);
     assert.match(response.headers()['content-security-policy'], /^(?!.*unsafe).*default-src 'self'/);
+    await ui.main.locator('[name=username]:focus').waitFor();
     await ui.logIn('guest', 'wrong');
     await ui.sees('Login failed');
     await ui.logIn('guest');

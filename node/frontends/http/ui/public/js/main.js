@@ -61,7 +61,10 @@ function load() {
 async function showLogin() {
   draw();
   await loadLoginPage();
-  if (!isLoggedIn()) draw();
+  if (isLoggedIn()) return;
+  draw();
+  // The page is also redrawn while the user types, which must not move the focus.
+  if (!document.activeElement?.closest("form")) document.querySelector("input")?.focus();
 }
 
 async function update() {
