@@ -115,6 +115,17 @@ module.exports = {
     await ui.sees('password_hash: [redacted]');
   },
 
+  async 'the list of queues has badges for the settings of arguments and policies'(ui) {
+    const settings = { 'x-message-ttl': 0, 'x-dead-letter-exchange': '' };
+    await ui.api('PUT', ['policies', '/', 'short'], { pattern: '^badged$', definition: { 'max-length': 7 } });
+    await ui.api('PUT', ['queues', '/', 'badged'], { durable: true, arguments: settings });
+    await ui.open('queues');
+    const tooltip = (label) => ui.row('badged').getByText(label, { exact: true }).getAttribute('title');
+    assert.equal(await tooltip('TTL'), 'x-message-ttl: 0');
+    assert.equal(await tooltip('dead-letters'), 'x-dead-letter-exchange: ""');
+    assert.equal(await tooltip('limit'), 'max-length (policy): 7');
+  },
+
   async 'the API reference has every route of the OpenAPI document'(ui) {
     const { paths } = await ui.api('GET', ['openapi.json']);
     await ui.open('api');

@@ -147,14 +147,42 @@ export function bars(values, format = count) {
   return html`<div class="bars">${rows}</div>`;
 }
 
+/** The settings that each badge stands for, by their keys in a policy. An argument has `x-` before its key. */
+const SETTING_BADGES = {
+  TTL: ["message-ttl", "max-age"],
+  expires: ["expires"],
+  "dead-letters": ["dead-letter-exchange"],
+  limit: ["max-length", "max-length-bytes"],
+  "delivery limit": ["delivery-limit"],
+};
+const ARGUMENTS_SHOWN_ELSEWHERE = ["queue-type", ...Object.values(SETTING_BADGES).flat()].map((key) => `x-${key}`);
+
+/** Each badge's tooltip has the values, and where they come from. @param {Api.Queue | Api.Exchange} resource */
+function settingBadges(resource) {
+  const policy = "effective_policy_definition" in resource ? resource.effective_policy_definition : undefined;
+  // A negative delivery limit turns the limit off.
+  /** @type {(name: string, value: unknown) => string[]} */
+  const line = (name, value) =>
+    value === undefined || (typeof value === "number" && value < 0) ? [] : [`${name}: ${JSON.stringify(value)}`];
+
+  return Object.entries(SETTING_BADGES).map(([label, keys]) => {
+    const lines = keys.flatMap((key) => [
+      ...line(`x-${key}`, resource.arguments?.[`x-${key}`]),
+      ...line(`${key} (policy)`, policy?.[key]),
+    ]);
+    return when(lines.length, badge(label, "", lines.join("\n")));
+  });
+}
+
 /** @param {Api.Queue | Api.Exchange} resource */
 export function features(resource) {
-  const names = Object.keys(resource.arguments ?? {}).filter((name) => name !== "x-queue-type");
+  const names = Object.keys(resource.arguments ?? {}).filter((name) => !ARGUMENTS_SHOWN_ELSEWHERE.includes(name));
   return [
     badge(resource.durable ? "durable" : "transient"),
     when(resource.auto_delete, badge("auto-delete")),
     when("exclusive" in resource && resource.exclusive, badge("exclusive")),
     when(resource.internal, badge("internal")),
+    settingBadges(resource),
     when(names.length, badge("arguments", "", names.join(", "))),
     when(resource.policy, badge(`policy: ${resource.policy}`)),
     when("protected_from_deletion" in resource && resource.protected_from_deletion, badge("protected", "good")),

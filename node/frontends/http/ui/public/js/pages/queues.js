@@ -27,7 +27,8 @@ function placement({ node, leader, members = [], online = members }) {
 }
 
 const MIRRORING = ["mirrored", "conversion", "conversion_progress"];
-const FEATURES = ["durable", "auto_delete", "exclusive", "arguments", "policy", "protected_from_deletion"];
+const FEATURES = ["durable", "auto_delete", "exclusive", "protected_from_deletion"];
+const SETTINGS = ["arguments", "policy", "effective_policy_definition"];
 
 /** A phone has no room for the columns of the virtual host and the state. @param {Api.Queue} queue */
 const nameCell = ({ vhost, name, paused, state }) =>
@@ -39,7 +40,7 @@ const COLUMNS = [
   { title: "Name", key: "name", needs: ["paused", "state"], cell: nameCell },
   wide(VHOST),
   wide({ title: "Type", key: "type", needs: MIRRORING, cell: (queue) => [queue.type, " ", mirrorBadge(queue)] }),
-  wide({ title: "Features", needs: FEATURES, cell: features }),
+  wide({ title: "Features", needs: [...FEATURES, ...SETTINGS], cell: features }),
   wide({ title: "Node", key: "node", needs: ["leader", "members", "online"], cell: placement }),
   wide(stateColumn()),
   optional(textColumn("Policy", "policy")),
