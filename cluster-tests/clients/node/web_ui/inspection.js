@@ -126,6 +126,14 @@ module.exports = {
     assert.equal(await tooltip('limit'), 'max-length (policy): 7');
   },
 
+  async 'the list of users has their virtual hosts'(ui) {
+    await ui.api('PUT', ['users', 'newcomer'], { password: 'newcomer', tags: '' });
+    await ui.open('users');
+    await ui.row('guest').getByRole('link', { name: '/', exact: true }).waitFor();
+    await ui.sees('no access', ui.row('newcomer'));
+    await ui.fitsPhone();
+  },
+
   async 'the API reference has every route of the OpenAPI document'(ui) {
     const { paths } = await ui.api('GET', ['openapi.json']);
     await ui.open('api');

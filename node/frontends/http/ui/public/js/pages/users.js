@@ -1,6 +1,6 @@
 // Users of the internal database.
 
-import { create, get, path, put } from "../api.js";
+import { create, get, getCached, path, put } from "../api.js";
 import { deleteButton, openForm } from "../components/dialog.js";
 import { badge, button, heading, link, when } from "../components/display.js";
 import { checkbox, inline, input, nameField } from "../components/fields.js";
@@ -12,10 +12,26 @@ import { permissionCards } from "./permissions.js";
 /** @param {Api.User} user */
 const tagBadges = (user) => user.tags.map((tag) => badge(tag));
 
-/** @type {Column<Api.User>[]} */
-const COLUMNS = [
+/** A row names this many virtual hosts. The user's page has all of them. */
+const VHOSTS_IN_ROW = 10;
+
+/** @type {(user: string, permissions: Api.Permission[]) => View} */
+const vhostLinks = (user, permissions) => {
+  const vhosts = permissions.filter((permission) => permission.user === user).map(({ vhost }) => vhost);
+  if (!vhosts.length) return badge("no access", "warn");
+  const named = vhosts.sort().slice(0, VHOSTS_IN_ROW);
+  const others = vhosts.length - named.length;
+  return [
+    named.map((vhost, at) => [when(at, ", "), link(vhost, "vhosts", vhost)]),
+    when(others, [" and ", link(`${others} more`, "users", user)]),
+  ];
+};
+
+/** @type {(permissions: Api.Permission[]) => Column<Api.User>[]} */
+const columns = (permissions) => [
   { title: "Name", key: "name", cell: ({ name }) => link(name, "users", name) },
   { title: "Tags", key: "tags", cell: tagBadges },
+  { title: "Virtual hosts", cell: ({ name }) => vhostLinks(name, permissions) },
   { title: "Password", needs: ["password_hash"], cell: (user) => (user.password_hash ? "set" : "none") },
 ];
 
@@ -62,7 +78,7 @@ function editUser(user) {
 /** @type {Page} */
 export const usersPage = async () => [
   heading("Users", null, button("Add user", editUser, "primary")),
-  await pagedTable("users", "users", COLUMNS),
+  await pagedTable("users", "users", columns(await getCached("permissions"))),
 ];
 
 /** @type {Page} */
