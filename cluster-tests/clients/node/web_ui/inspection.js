@@ -115,6 +115,16 @@ module.exports = {
     await ui.sees('password_hash: [redacted]');
   },
 
+  async 'the metadata tree unfolds in place'(ui) {
+    await ui.open('metadata');
+    for (const name of [':vhosts', '/', ':queues', QUEUE]) await ui.click(`Unfold ${name}`);
+    await ui.sees('x-queue-type: quorum', ui.row(QUEUE));
+    await ui.row(':users').waitFor();
+    await ui.fitsPhone();
+    await ui.click('Unfold :vhosts');
+    await ui.row(QUEUE).waitFor({ state: 'detached' });
+  },
+
   async 'the list of queues has badges for the settings of arguments and policies'(ui) {
     const settings = { 'x-message-ttl': 0, 'x-dead-letter-exchange': '' };
     await ui.api('PUT', ['policies', '/', 'short'], { pattern: '^badged$', definition: { 'max-length': 7 } });

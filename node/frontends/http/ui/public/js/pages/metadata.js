@@ -1,17 +1,23 @@
 // The metadata tree, read-only.
 
-import { get } from "../api.js";
+import { ApiError, get } from "../api.js";
 import { numberColumn, wide } from "../components/columns.js";
 import { badge, card, facts, heading, note, pairs, sideBySide, when } from "../components/display.js";
 import { pageButton, queryBox } from "../components/query-box.js";
 import { plainTable } from "../components/table.js";
 import { bytes, count } from "../format.js";
-import { href, query } from "../state.js";
+import { href, query, refresh } from "../state.js";
 import { html } from "../vendor.js";
 
 const PAGE_SIZE = 50;
 /** Where the broker's records lie. */
 const START = "/:warren";
+
+/** The paths of the tree nodes that are unfolded on this page. @type {Set<string>} */
+const unfolded = new Set();
+addEventListener("hashchange", () => unfolded.clear());
+
+/** A row of the tree. Only an unfolded one has `opened`. @typedef {Api.TreeNode & {depth: number, opened?: Api.OpenTreeNode}} Row */
 
 /** @type {(label: string, path: string) => View} */
 const pathLink = (label, path) => html`<a href="${href("metadata")}?${new URLSearchParams({ path })}">${label}</a>`;
@@ -35,9 +41,45 @@ function breadcrumbs(path) {
   return html`<p role="group" aria-label="Path">${pathLink("root", "/")}${links}</p>`;
 }
 
-/** @type {Column<Api.TreeNode>[]} */
+/** The rows of a tree node's children, each followed by those unfolded below it. @type {(parent: Api.OpenTreeNode, depth: number) => Promise<Row[]>} */
+const loadRows = async (parent, depth) => {
+  const branches = parent.children.map(async (child) => {
+    const row = { ...child, depth };
+    if (!unfolded.has(child.path)) return [row];
+    try {
+      /** @type {Api.OpenTreeNode} */
+      const opened = await get("metadata", { path: child.path, limit: PAGE_SIZE });
+      return [{ ...row, opened }, ...(await loadRows(opened, depth + 1))];
+    } catch (error) {
+      // The child was deleted after its parent was read.
+      if (ApiError.is(error, 404)) return [];
+      throw error;
+    }
+  });
+  return (await Promise.all(branches)).flat();
+};
+
+/** @param {Row} row */
+function nameCell({ name, path, record, child_list_length: children, depth, opened }) {
+  const label = name || "(empty name)";
+  const toggle = () => {
+    if (!unfolded.delete(path)) unfolded.add(path);
+    refresh();
+  };
+  const rest = pathLink(`The first ${PAGE_SIZE} of ${count(children)} children follow. Browse all`, path);
+  return html`<div class="tree-row">
+    ${Array.from({ length: depth }, () => html`<span></span>`)}
+    <button aria-label="Unfold ${label}" aria-expanded=${Boolean(opened)} ?disabled=${!children && !record} @click=${toggle}></button>
+    <div>
+      ${pathLink(label, path)}${note(record)}${opened?.fields && pairs(opened.fields)}
+      ${when(opened?.has_more, note(rest))}
+    </div>
+  </div>`;
+}
+
+/** @type {Column<Row>[]} */
 const CHILD_COLUMNS = [
-  { title: "Name", cell: ({ name, path, record }) => [pathLink(name || "(empty name)", path), note(record)] },
+  { title: "Name", cell: nameCell },
   numberColumn("Children", "child_list_length"),
   numberColumn("Version", "payload_version"),
   wide(numberColumn("Child list version", "child_list_version")),
@@ -69,7 +111,8 @@ export const metadataPage = async () => {
     ${pageButton("Previous", offset, { offset: String(Math.max(offset - PAGE_SIZE, 0)) })}
     ${pageButton("Next", node.has_more, { offset: String(offset + PAGE_SIZE) })}
   </div>`;
-  const children = [plainTable("children", node.children, CHILD_COLUMNS), when(offset || node.has_more, pager)];
+  const rows = await loadRows(node, 0);
+  const children = [plainTable("children", rows, CHILD_COLUMNS), when(offset || node.has_more, pager)];
 
   return [
     heading("Metadata", `The tree on ${node.node} at revision ${node.revision}, read-only and without secrets`),
