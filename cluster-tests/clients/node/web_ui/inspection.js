@@ -119,6 +119,7 @@ module.exports = {
     await ui.open('metadata');
     for (const name of [':vhosts', '/', ':queues', QUEUE]) await ui.click(`Unfold ${name}`);
     await ui.sees('x-queue-type: quorum', ui.row(QUEUE));
+    await ui.sees(/home: \S+@/, ui.row(QUEUE));
     await ui.row(':users').waitFor();
     await ui.fitsPhone();
     await ui.click('Unfold :vhosts');

@@ -333,6 +333,8 @@ declare namespace Api {
     /** The cluster's node whose copy this is. */
     node: string;
     revision: number;
+    /** The names of the cluster's nodes, by their ids as fields and paths have them. */
+    node_names?: Record<string, string>;
     fields: Table | null;
     children: TreeNode[];
     has_more: boolean;

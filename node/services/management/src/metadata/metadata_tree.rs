@@ -40,8 +40,20 @@ pub fn browse(broker: &Broker, actor: &Actor, path: &str, page: Children<'_>) ->
     shown["has_more"] = rest.next().is_some().into();
     shown["fields"] = json!(node.payload().and_then(fields));
     shown["node"] = broker.name().into();
+    shown["node_names"] = node_names(broker).into();
     shown["revision"] = view.applied().0.into();
     Ok(shown)
+}
+
+/// The names of the cluster's nodes, by both forms that their ids have in the tree: in a field, and as a step of a path.
+fn node_names(broker: &Broker) -> Map<String, Value> {
+    let mut names = Map::new();
+    for node in broker.metadata().nodes().iter() {
+        for id in [node.id.0.to_string(), Component::name(node.id.0.to_be_bytes()).to_string()] {
+            names.insert(id, node.name.to_string().into());
+        }
+    }
+    names
 }
 
 /// A name without the escapes that it has in a path.

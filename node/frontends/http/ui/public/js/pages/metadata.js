@@ -22,6 +22,19 @@ addEventListener("hashchange", () => unfolded.clear());
 /** @type {(label: string, path: string) => View} */
 const pathLink = (label, path) => html`<a href="${href("metadata")}?${new URLSearchParams({ path })}">${label}</a>`;
 
+/** The name of the cluster's node that has this id, if any has. @type {(reply: Api.OpenTreeNode, id: string) => string | undefined} */
+const nodeName = ({ node_names: names = {} }, id) => (Object.hasOwn(names, id) ? names[id] : undefined);
+
+/** A record's fields, with names for the ids of nodes. A node's own record keeps its `id`. @param {Api.OpenTreeNode} node */
+function fieldPairs(node) {
+  const fields = Object.entries(node.fields ?? {}).map(([key, value]) => {
+    if (key === "id" || typeof value !== "string") return [key, value];
+    // The owner of an exclusive queue only begins with the id of its node.
+    return [key, value.replace(/^\d+/, (id) => nodeName(node, id) ?? id)];
+  });
+  return pairs(Object.fromEntries(fields));
+}
+
 /** A name that is not UTF-8 keeps its escapes. @param {string} step */
 function stepLabel(step) {
   try {
@@ -31,12 +44,12 @@ function stepLabel(step) {
   }
 }
 
-/** A slash within a name is escaped, so each one in a path ends an ancestor. @param {string} path */
-function breadcrumbs(path) {
-  const steps = path.split("/").filter(Boolean);
+/** A slash within a name is escaped, so each one in a path ends an ancestor. @param {Api.OpenTreeNode} node */
+function breadcrumbs(node) {
+  const steps = node.path.split("/").filter(Boolean);
   const links = steps.map((step, depth) => [
     " › ",
-    pathLink(stepLabel(step), `/${steps.slice(0, depth + 1).join("/")}`),
+    pathLink(nodeName(node, step) ?? stepLabel(step), `/${steps.slice(0, depth + 1).join("/")}`),
   ]);
   return html`<p role="group" aria-label="Path">${pathLink("root", "/")}${links}</p>`;
 }
@@ -44,7 +57,8 @@ function breadcrumbs(path) {
 /** The rows of a tree node's children, each followed by those unfolded below it. @type {(parent: Api.OpenTreeNode, depth: number) => Promise<Row[]>} */
 const loadRows = async (parent, depth) => {
   const branches = parent.children.map(async (child) => {
-    const row = { ...child, depth };
+    const step = child.path.slice(child.path.lastIndexOf("/") + 1);
+    const row = { ...child, name: nodeName(parent, step) ?? child.name, depth };
     if (!unfolded.has(child.path)) return [row];
     try {
       /** @type {Api.OpenTreeNode} */
@@ -71,7 +85,7 @@ function nameCell({ name, path, record, child_list_length: children, depth, open
     ${Array.from({ length: depth }, () => html`<span></span>`)}
     <button aria-label="Unfold ${label}" aria-expanded=${Boolean(opened)} ?disabled=${!children && !record} @click=${toggle}></button>
     <div>
-      ${pathLink(label, path)}${note(record)}${opened?.fields && pairs(opened.fields)}
+      ${pathLink(label, path)}${note(record)}${opened && fieldPairs(opened)}
       ${when(opened?.has_more, note(rest))}
     </div>
   </div>`;
@@ -88,9 +102,12 @@ const CHILD_COLUMNS = [
 ];
 
 /** @param {Api.OpenTreeNode} node */
-function payloadCard({ record, fields, payload_bytes }) {
+function payloadCard(node) {
+  const { record, fields, payload_bytes } = node;
   if (payload_bytes === null) return null;
-  const body = fields ? pairs(fields) : note("It has no named fields. Its bytes are not shown: they may be a message.");
+  const body = fields
+    ? fieldPairs(node)
+    : note("It has no named fields. Its bytes are not shown: they may be a message.");
   return card("Payload", body, record && badge(record), badge(bytes(payload_bytes)));
 }
 
@@ -116,7 +133,7 @@ export const metadataPage = async () => {
 
   return [
     heading("Metadata", `The tree on ${node.node} at revision ${node.revision}, read-only and without secrets`),
-    breadcrumbs(node.path),
+    breadcrumbs(node),
     sideBySide(payloadCard(node), card("Versions", versions)),
     when(node.child_list_length, card("Children", children, queryBox("Filter children", "filter", "offset"))),
   ];
