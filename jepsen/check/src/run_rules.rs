@@ -33,7 +33,9 @@ pub fn recovery(history: &[Record]) -> CheckResult {
     }
     for record in history.iter().filter(|record| !record.is_client() && record.f == "healed") {
         let missing = record.value["not_ready"].as_array().map_or(0, Vec::len);
-        if missing > 0 {
+        if record.value["stalled"] == true {
+            outcome.unsure(format!("the host stalled too long to judge the return of {}", record.value["not_ready"]));
+        } else if missing > 0 {
             outcome.wrong(format!("nodes {} did not come back", record.value["not_ready"]), record.index);
         }
     }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::field::Field;
 use super::{clock, member, relocation};
 use crate::cluster::Node;
+use crate::run::stalls::RecoveryLimit;
 use crate::workload::Broken;
 
 /// Pause between two looks at a node that is to come back.
@@ -19,6 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn heal(field: &Field) -> Result<(), Broken> {
     let began = Instant::now();
     let deadline = began + Duration::from_secs(field.context.options.recovery_limit);
+    let mut limit = RecoveryLimit::start(&field.context);
     let probed = field.clear_links().await.map_err(Broken::Heal)?;
     if let Some(wrong) = probed.wrong {
         return Err(Broken::NetworkNotHealed { wrong });
@@ -31,13 +33,14 @@ pub(super) async fn heal(field: &Field) -> Result<(), Broken> {
         field.node(index).start().map_err(Broken::Heal)?;
     }
     let unfinished = unfinished.or(relocation::finish(field, deadline).await);
-    let missing = wait_for_all(field, deadline).await.map_err(Broken::Heal)?;
+    let missing = wait_for_all(field, &mut limit).await.map_err(Broken::Heal)?;
     let line = json!({
         "action": "heal", "probes": probed.matrix, "took_ms": began.elapsed().as_millis() as u64,
         "not_ready": missing, "unfinished": unfinished, "time": field.context.recorder.now(),
     });
     field.journal.write(&line).map_err(Broken::Heal)?;
-    field.context.note("healed", json!({"not_ready": missing, "unfinished": unfinished}));
+    let is_stalled = !missing.is_empty() && limit.is_stalled();
+    field.context.note("healed", json!({"not_ready": missing, "unfinished": unfinished, "stalled": is_stalled}));
     Ok(())
 }
 
@@ -62,7 +65,7 @@ async fn mend(node: &Node) -> io::Result<()> {
 }
 
 /// Waits until all members serve clients; the names of those that do not.
-async fn wait_for_all(field: &Field, deadline: Instant) -> io::Result<Vec<String>> {
+async fn wait_for_all(field: &Field, limit: &mut RecoveryLimit) -> io::Result<Vec<String>> {
     let mut started = Instant::now();
     loop {
         let mut missing = Vec::new();
@@ -76,7 +79,7 @@ async fn wait_for_all(field: &Field, deadline: Instant) -> io::Result<Vec<String
                 node.start()?;
             }
         }
-        if missing.is_empty() || Instant::now() > deadline {
+        if missing.is_empty() || limit.has_passed(&field.context) {
             return Ok(missing);
         }
         sleep(POLL_INTERVAL).await;

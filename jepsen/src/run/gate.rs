@@ -8,15 +8,14 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use warren_proto::test_service::Group;
 
-use super::{progress, remains, stalls};
+use super::stalls::RecoveryLimit;
+use super::{progress, remains};
 use crate::context::Context;
 use crate::host::NodeIndex;
 use crate::workload::Workload;
 
 /// Pause between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Stalls of the host extend the wait for a recovery to at most this many times its limit.
-const MOST_LIMITS: u32 = 3;
 
 /// A group as its members see it.
 #[derive(Default)]
@@ -99,9 +98,7 @@ pub(super) async fn leaders(context: &Arc<Context>, limit: Duration) -> Result<(
 /// Waits until all is well, and records how long that took or what was not well at the end.
 pub(super) async fn pass(context: &Arc<Context>, workloads: &[Arc<dyn Workload>]) -> bool {
     let began = Instant::now();
-    let began_ns = context.recorder.now();
-    let limit = Duration::from_secs(context.options.recovery_limit);
-    let mut deadline = began + limit;
+    let mut limit = RecoveryLimit::start(context);
     let mut is_stalled = false;
     let why = loop {
         let states = context.cluster.groups(true).await;
@@ -111,16 +108,9 @@ pub(super) async fn pass(context: &Arc<Context>, workloads: &[Arc<dyn Workload>]
         };
         match what {
             None => break None,
-            Some(what) if Instant::now() > deadline => {
-                let left = limit.saturating_sub(stalls::unstalled_since(context, began_ns));
-                if left.is_zero() || has_diverged(context, &states) {
-                    break Some(what);
-                }
-                is_stalled = began.elapsed() >= limit * MOST_LIMITS;
-                if is_stalled {
-                    break Some(what);
-                }
-                deadline = Instant::now() + left;
+            Some(what) if limit.has_passed(context) => {
+                is_stalled = limit.is_stalled() && !has_diverged(context, &states);
+                break Some(what);
             }
             Some(_) => sleep(POLL_INTERVAL).await,
         }

@@ -17,6 +17,8 @@ use crate::context::Context;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A shorter delay in one interval makes a node at most twice as slow, for which the checkers' limits have room.
 const NOTICEABLE: Duration = Duration::from_millis(250);
+/// Stalls extend the wait for a recovery to at most this many times its limit.
+const MOST_LIMITS: u32 = 3;
 
 /// Watches until it is aborted.
 ///
@@ -49,6 +51,40 @@ pub(crate) fn watch(context: Arc<Context>) -> AbortHandle {
 pub(super) fn unstalled_since(context: &Context, from_ns: u64) -> Duration {
     let conditions = context.recorder.look(|history| Conditions::of(0, history, &Faults::of(history)));
     Duration::from_nanos(conditions.unstalled_ns(from_ns, context.recorder.now()))
+}
+
+/// `--recovery-limit`, counted without stalls.
+pub(crate) struct RecoveryLimit {
+    began: Instant,
+    began_ns: u64,
+    limit: Duration,
+    /// What remained of the limit at `counted_at`.
+    left: Duration,
+    counted_at: Instant,
+}
+
+impl RecoveryLimit {
+    pub(crate) fn start(context: &Context) -> Self {
+        let limit = Duration::from_secs(context.options.recovery_limit);
+        let now = Instant::now();
+        RecoveryLimit { began: now, began_ns: context.recorder.now(), limit, left: limit, counted_at: now }
+    }
+
+    /// Whether to stop waiting.
+    pub(crate) fn has_passed(&mut self, context: &Context) -> bool {
+        let is_too_late = self.began.elapsed() >= self.limit * MOST_LIMITS;
+        // Counting reads the whole history, so it waits until the limit can have passed.
+        if is_too_late || self.counted_at.elapsed() >= self.left {
+            self.left = self.limit.saturating_sub(unstalled_since(context, self.began_ns));
+            self.counted_at = Instant::now();
+        }
+        is_too_late || self.left.is_zero()
+    }
+
+    /// Once the wait is over: whether stalls kept the cluster from having its full time.
+    pub(crate) fn is_stalled(&self) -> bool {
+        !self.left.is_zero()
+    }
 }
 
 /// How long each thread of the nodes and of the clients has been ready to run without running.
