@@ -4,7 +4,7 @@
 //! one that no fault and no stall of the host explains.
 //!
 //! All checkers of waits share one rule for stalls: a wait counts without the ticks in which a stall was measured.
-//! The checkers of losses, copies and order do not know of stalls.
+//! No stall excuses a loss, a second copy or a wrong order.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -42,6 +42,8 @@ struct Tick {
     /// A fault is being injected, or one is in force under which no time is promised for a confirm.
     is_unsettled: bool,
     is_stalled: bool,
+    /// The tick lies in a gap between two stalls that is too short to count.
+    is_between_stalls: bool,
 }
 
 /// A time throughout which the clients of the same nodes were owed service.
@@ -145,7 +147,7 @@ impl Conditions {
     fn join_stalls(&mut self) {
         let stalled: Vec<usize> = (0..self.ticks.len()).filter(|tick| self.is_stalled(*tick)).collect();
         for pair in stalled.windows(2).filter(|pair| pair[1] - pair[0] < STALL_SAMPLE_TICKS) {
-            self.ticks[pair[0]..pair[1]].iter_mut().for_each(|tick| tick.is_stalled = true);
+            self.ticks[pair[0]..pair[1]].iter_mut().for_each(|tick| tick.is_between_stalls = true);
         }
     }
 
@@ -169,7 +171,7 @@ impl Conditions {
             for node in 0..self.nodes {
                 let tick = &self.ticks[at];
                 let has_majority = self.has_majority(tick, node, self.nodes);
-                let passed = usize::from(has_majority && !tick.is_stalled);
+                let passed = usize::from(has_majority && !self.is_stalled(at));
 
                 booting[node] = if tick.down.contains(&node) {
                     boot_ticks
@@ -250,12 +252,17 @@ impl Conditions {
 
     /// Whether the host stalled in a tick.
     pub(crate) fn is_stalled(&self, tick: usize) -> bool {
-        self.ticks[tick].is_stalled
+        self.ticks[tick].is_stalled || self.ticks[tick].is_between_stalls
     }
 
     /// For how long the host stalled between two times, in ns.
     pub fn stalled_ns(&self, from_ns: u64, to_ns: u64) -> u64 {
         self.range(from_ns, to_ns).filter(|tick| self.is_stalled(*tick)).count() as u64 * TICK_NS
+    }
+
+    /// Like [`Self::stalled_ns`], but without the gaps between stalls, which are long enough to keep a connection alive.
+    pub(crate) fn standstill_ns(&self, from_ns: u64, to_ns: u64) -> u64 {
+        self.ticks[self.range(from_ns, to_ns)].iter().filter(|tick| tick.is_stalled).count() as u64 * TICK_NS
     }
 
     /// How much of a wait between two times counts against the cluster, in ns.

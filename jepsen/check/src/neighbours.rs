@@ -42,7 +42,7 @@ pub fn check(records: &[&Record], conditions: &Conditions, faults: &Faults) -> C
             let was_well = periods.iter().any(|period| {
                 period.ticks.contains(&tick_of(since_ns)) && period.ticks.contains(&(tick_of(failure.time) + 1))
             });
-            if was_well && conditions.stalled_ns(since_ns, failure.time) < HARMFUL_STALL_NS {
+            if was_well && conditions.standstill_ns(since_ns, failure.time) < HARMFUL_STALL_NS {
                 let why = failure.error.as_deref().unwrap_or_default();
                 outcome.wrong(format!("a bystander on node {}, which is well, fails: {why}", node + 1), failure.index);
             }

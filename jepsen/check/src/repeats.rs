@@ -30,7 +30,7 @@ pub fn check(records: &[&Record], replicas: usize, conditions: &Conditions) -> C
         let since_ns = held.time.saturating_sub(AFTERMATH_NS);
         with_timeout.contains(&holder)
             || ends.get(&holder).is_some_and(|end| *end <= again.time + END_DELAY_NS)
-            || conditions.stalled_ns(held.time, again.time + END_DELAY_NS) >= END_DELAY_NS
+            || conditions.standstill_ns(held.time, again.time + END_DELAY_NS) >= END_DELAY_NS
             || !conditions.kept_majority(held.node.unwrap_or(0), replicas, since_ns, again.time)
     };
 

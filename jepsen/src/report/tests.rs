@@ -105,6 +105,19 @@ fn pages_need_nothing_else_and_name_faults_and_what_is_wrong() {
 }
 
 #[test]
+fn a_loss_fails_a_run_whose_host_stalled_throughout() {
+    let mut history = story();
+    let time = history.last().unwrap().time;
+    let stall =
+        Record::new(Actor::Nemesis, Kind::Info, crate::check::conditions::STALL, json!({"ms": time / 1_000_000}));
+    history.push(Record { index: history.len() as u64, time, ..stall });
+
+    let results = crate::analysis::analyse(&TestInfo::read(directory().path()).unwrap(), &history, &[]);
+    assert_eq!(results.overview.judged_seconds, Some(0));
+    assert!(results.verdict().starts_with("FAILED") && results.verdict().contains("message 0-700 is lost"));
+}
+
+#[test]
 fn the_page_opens_with_its_figures_and_a_timeline_and_folds_the_checkers_away() {
     let directory = directory();
     let overview = write(directory.path()).unwrap().overview;
