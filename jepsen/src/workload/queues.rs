@@ -83,24 +83,28 @@ async fn declare_once(context: &Context, workload: &str, queues: &[FieldTable]) 
     Ok(())
 }
 
-/// Which node a client talks to: first one by its slot, then any.
+/// Which node a client talks to: first one by its slot, then any. In an attached run it takes the URIs in turn, as
+/// applications do, so that it does not add to an outage by choosing a dead node again.
 #[derive(Debug)]
 pub struct Place {
-    first: Option<usize>,
+    /// The position of the next endpoint, unless that is chosen at random.
+    next: Option<usize>,
 }
 
 impl Place {
     /// That of the client in a slot.
     pub fn new(slot: usize) -> Self {
-        Place { first: Some(slot) }
+        Place { next: Some(slot) }
     }
 
     /// The node to connect to now.
     pub fn choose(&mut self, context: &Context, random: &mut impl Rng) -> NodeIndex {
         let members = context.endpoints();
-        match self.first.take() {
+        let position = self.next;
+        self.next = position.filter(|_| context.remote.is_some()).map(|position| position + 1);
+        match position {
             _ if members.is_empty() => 0,
-            Some(slot) => members[slot % members.len()],
+            Some(position) => members[position % members.len()],
             None => members[random.random_range(0..members.len())],
         }
     }
