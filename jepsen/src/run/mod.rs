@@ -183,8 +183,12 @@ fn check_abilities(host: &Host, options: &Options) -> Result<(), Failure> {
     }
 
     // Namespaces that `--net` asks for can be created without iptables, which only the first fault would miss.
-    let filtered = [Ability::Cut, Ability::CutClients, Ability::Reject, Ability::Loss];
-    if host.net != "proxy" && needed.iter().any(|ability| filtered.contains(ability)) {
+    let filtered: &[Ability] = match host.net {
+        "proxy" => &[],
+        "tap" => &[Ability::Reject],
+        _ => &[Ability::Cut, Ability::CutClients, Ability::Reject, Ability::Loss],
+    };
+    if needed.iter().any(|ability| filtered.contains(ability)) {
         netns::check_support().map_err(|error| {
             Failure::Lacking(format!("the host cannot filter packets ({error}): install iptables, or use --net proxy"))
         })?;
