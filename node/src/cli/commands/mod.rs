@@ -87,6 +87,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_commands_that_released_nodes_forward_are_served() {
+        assert_eq!([warren_management::wire::AREA, warren_backup::METHOD], ["admin/", "backup/1"]);
+        for name in warren_management::wire::peer_commands() {
+            assert!(served_as(name).is_some(), "`{name}` was renamed or removed");
+        }
+    }
+
+    #[test]
     fn names_are_unique_and_tools_have_their_commands() {
         for (index, command) in all().enumerate() {
             // If two commands share a name, the later one needs a tool that the earlier one is not in.
