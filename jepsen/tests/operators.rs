@@ -132,8 +132,8 @@ fn root_without_iptables_and_images_gets_proxies_and_directories() {
 fn a_run_whose_clients_cannot_work_ends_before_its_first_fault() {
     let directory = tempfile::tempdir().unwrap();
     // The alarm blocks all publishers.
-    fs::write(directory.path().join("my.conf"), "disk_free_limit.absolute = 1000000GB\n").unwrap();
-    let (status, output) = harness(directory.path(), "run --disk dir --config my.conf --nodes 1 --rate 1");
+    let arguments = "run --disk dir --nodes 1 --rate 2 --node-setting disk_free_limit.absolute=1000000GB";
+    let (status, output) = harness(directory.path(), arguments);
 
     // The run is inconclusive only if the host has stalled throughout.
     assert!(matches!(status, Some(1 | 2)), "{output}");
