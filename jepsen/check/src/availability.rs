@@ -9,7 +9,7 @@ use crate::conditions::{Conditions, Period, TICK_NS, tick_of};
 use crate::faults::Faults;
 use crate::outcome::CheckResult;
 use crate::record::{Kind, Record};
-use crate::run_rules::is_settled;
+use crate::run_rules::{is_settled, slows};
 use crate::spans::number;
 use crate::waits::{self, Request};
 
@@ -93,6 +93,12 @@ fn longest_majority_outage_ns(
     conditions: &Conditions,
     faults: &Faults,
 ) -> Option<u64> {
+    // A rolling restart or a slow network counts all its nodes as away although a majority runs, so the figure would
+    // leave out the very outages that it is meant to show.
+    if faults.all.iter().any(slows) {
+        return None;
+    }
+
     let owed = requests
         .iter()
         .filter(|request| conditions.kept_majority(request.node, replicas, request.asked.time, request.ended_ns()));

@@ -135,6 +135,9 @@ fn the_outage_with_a_majority_leaves_out_the_pause_of_a_majority() {
         held.availability().count(availability::MAJORITY_OUTAGE)
     };
     assert_eq!((outage_ms(&[0, 1]), outage_ms(&[0])), (10, 11_000));
+
+    let rolling = story().stop("rolling-upgrade", &[0, 1, 2], 10.0..21.0).clients(PUBLISH, &[0, 1, 2], 10.0..12.0);
+    assert!(!rolling.availability().counts.contains_key(availability::MAJORITY_OUTAGE));
 }
 
 #[test]
