@@ -171,13 +171,13 @@ fn declare_classic(node: &Node) {
 #[test]
 fn a_lone_node_restarts_with_consent_and_names_the_flags_to_enable() {
     let mut cluster = Setup::new().lay_out(1);
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.6.0");
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.7.0");
     cluster.start_all();
     declare_classic(&cluster[0]);
 
     assert_fails(&cluster[0], &["--dry-run"], 69, "--accept-pause");
     let done: Value = cluster[0].ctl_ok(&["rolling_restart", "--accept-pause", "--formatter", "json"]).parse().unwrap();
-    assert_eq!(done["feature_flags"], json!(["warren_0.6.0"]));
+    assert_eq!(done["feature_flags"], json!(["warren_0.7.0"]));
     assert!(done["warnings"].to_string().contains("queue 'lone'"), "{done}");
     assert_eq!(boots(&cluster), [2]);
 
