@@ -1,4 +1,4 @@
-//! The runbook in docs/guides/operating.md does what it says.
+//! The procedures in the operators' guides do what they say.
 
 use warren_cluster_tests::{PortBlock, Program, warren_binary};
 

@@ -1,4 +1,4 @@
-"""Runs every block of docs/guides/operating.md on five hosts that are directories, and checks what each task promises."""
+"""Runs the manual's procedures on five hosts that are directories, and checks what each task promises."""
 
 import argparse
 import contextlib
@@ -12,30 +12,48 @@ import sys
 import tempfile
 import textwrap
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pika
 from scenario import CheckFailed, Scenario, run
 
 HERE = Path(__file__).resolve().parent
-PAGE = HERE.parents[3] / "docs/guides/operating.md"
+GUIDES = HERE.parents[3] / "docs/guides"
 HOSTS = [f"host{number}" for number in range(1, 6)]
 FIRST_THREE = {f"{host}@localhost" for host in HOSTS[:3]}
 QUEUES = {"orders": "quorum", "invoices": "quorum", "events": "stream"}
+# The heading of each procedure with its page, in the order in which they run.
+TASKS = {
+    "Form a cluster": "clustering.md",
+    "Add a node": "resizing.md",
+    "Remove a node": "resizing.md",
+    "Replace a lost node": "resizing.md",
+    "Change a setting": "operating.md",
+    "Upgrade": "upgrades.md",
+    "Restart through systemd": "operating.md",
+    "Change the secret": "clustering.md",
+    "Renew a certificate": "security.md",
+    "The cluster has no quorum": "recovery.md",
+}
 # The hosts that are lost before a block, by its heading and its index there.
 LOSSES = {
     ("Remove a node", 1): ["host4"],
     ("Replace a lost node", 0): ["host2"],
-    ("Recover from the loss of the majority", 0): ["host2", "host3"],
+    ("The cluster has no quorum", 0): ["host2", "host3"],
 }
 
 
-def sections() -> Iterator[tuple[str, list[str]]]:
-    """Each heading of the page with its blocks of commands."""
-    for section in re.split(r"^#+ ", PAGE.read_text(), flags=re.MULTILINE)[1:]:
-        blocks = re.findall(r"(?:^    .*\n)+", section, flags=re.MULTILINE)
-        yield section.splitlines()[0], [textwrap.dedent(block) for block in blocks]
+def host_blocks(text: str) -> list[str]:
+    """The indented blocks of commands that use `ssh`."""
+    blocks = re.findall(r"(?:^    .*\n)+", text, flags=re.MULTILINE)
+    return [textwrap.dedent(block) for block in blocks if "ssh " in block]
+
+
+def procedure(task: str) -> list[str]:
+    """The blocks below the task's heading, including the blocks of its subsections."""
+    _, level, rest = re.split(rf"^(#+) {task}$", (GUIDES / TASKS[task]).read_text(), flags=re.MULTILINE)
+    return host_blocks(re.split(rf"^#{{1,{len(level)}}} ", rest, flags=re.MULTILINE)[0])
 
 
 class Site:
@@ -153,20 +171,23 @@ class Site:
         elif task == "Change the secret":
             ping = f"ssh host1 warren ctl ping --address 127.0.0.1:{self.peer_ports['host1']} --cookie-file"
             self.shell(f"{ping} ../secret && ! {ping} ../previous")
-        elif task == "Change a certificate":
+        elif task == "Renew a certificate":
             self.becomes(task, lambda: "CN=renewed" in self.ctl("certificates", "host3"), True)
 
 
 def follow(site: Site) -> None:
-    (_, [prelude]), *tasks = sections()
+    tasks = {task: procedure(task) for task in TASKS}
+    in_guides = {block for page in GUIDES.glob("*.md") for block in host_blocks(page.read_text())}
+    site.scenario.equal("blocks that no task runs", in_guides.difference(*tasks.values()), set())
+
     losses = dict(LOSSES)
     pid = None
-    for task, blocks in tasks:
+    for task, blocks in tasks.items():
         began = time.monotonic()
         for index, block in enumerate(blocks):
             for host in losses.pop((task, index), []):
                 site.lose(host)
-            site.shell(site.localize(prelude + block))
+            site.shell(site.localize(block))
 
         if task == "Form a cluster":
             site.fill_queues()
