@@ -372,7 +372,8 @@ fn the_commands_of_the_manual_run() {
     let cluster = Setup::new().shovels().start(1);
     let pages =
         [include_str!("../../../docs/guides/shovels.md"), include_str!("../../../docs/guides/federation.md")].concat();
-    for line in pages.lines().filter_map(|line| line.strip_prefix("    warren ctl -n w1@localhost ")) {
+    let without_prompts = pages.lines().map(|line| line.trim_start_matches(['$', ' ']));
+    for line in without_prompts.filter_map(|line| line.strip_prefix("warren ctl -n w1@localhost ")) {
         cluster[0].ctl_ok(&line.split(' ').map(|word| word.trim_matches('\'')).collect::<Vec<_>>());
     }
     let sample = "rabbitmq_federation_links{status=\"running\"} 1\n";
