@@ -65,7 +65,7 @@ def planned(home: Site, peer: Site) -> Iterator[Callable[..., str]]:
 
         def cutover(options: str = "", status: int = 0) -> str:
             line = f"warren migrate cutover plan.json {options}".strip()
-            assert f"    {line}\n" in MANUAL.read_text(), line
+            assert f" {line}\n" in MANUAL.read_text(), line
             words = line.replace("plan.json", str(plan)).split()[1:]
             more = ["--on-conflict", "skip", "--wait", "0.1" if status else "60"]
             return home.warren(*words, *pace(peer), *more, status=status)
