@@ -107,6 +107,10 @@ docs: ## the manual as a web site with search, with its links checked
 	@cluster-tests/setup.sh docs
 	@node/packaging/manual/build.sh $(CARGO_TARGET_DIR)/manual
 
+.PHONY: screenshots
+screenshots: setup-clients setup-browser build ## renew the manual's pictures of the web UI and of the harness's report
+	NODE_PATH=$(WARREN_TEST_ENV)/node/node_modules node cluster-tests/clients/node/screenshots.js $(CARGO_TARGET_DIR)/debug docs/images
+
 sbom: ## a bill of materials in dist/; needs Syft
 	@node/packaging/sbom.sh dist
 
