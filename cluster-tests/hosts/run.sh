@@ -59,7 +59,7 @@ step_docker() {
 }
 
 run_guest() {
-  (cd "$root" && cp -r --parents README.md cluster-tests/{containers,hosts} node/packaging/compose "$job")
+  (cd "$root" && cp -r --parents docs/guides/containers.md cluster-tests/{containers,hosts} node/packaging/compose "$job")
   # These packages do without their extension modules, so they also work with the guest's Python.
   tar -C "$venv"/lib/python* --exclude={__pycache__,pip,setuptools} -c site-packages | tar -C "$job" -x
   cat >"$job/job" <<END

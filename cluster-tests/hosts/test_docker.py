@@ -1,4 +1,4 @@
-"""The image under Docker: the README's Compose file, that of three nodes, and Testcontainers."""
+"""The image under Docker: the manual's Compose file, that of three nodes, and Testcontainers."""
 
 import json
 import os
@@ -70,8 +70,8 @@ class Docker(unittest.TestCase):
         nodes[0] = address(compose, then)
         self.assertEqual(traffic.lost(), set())
 
-    def test_the_readmes_compose_file_keeps_its_messages(self) -> None:
-        [text] = re.findall(r"```yaml\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    def test_the_manuals_compose_file_keeps_its_messages(self) -> None:
+        [text] = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/guides/containers.md").read_text(), re.DOTALL)
         with project(text, ROOT) as compose:
             self.check_down_and_up(compose, "rabbitmq", "rabbitmq")
 
