@@ -106,6 +106,22 @@ fn the_printed_example_works_as_pasted_and_again_after_a_restart() {
     }
 }
 
+#[test]
+fn the_samples_of_the_manual_print_what_it_shows() {
+    let directory = tempfile::tempdir().unwrap();
+    let block = PortBlock::new();
+    let amqp = [0, 1, 2].map(|node| block.amqp(node));
+    let peer = [0, 1, 2].map(|node| block.peer(node));
+    let mut script = Script::start(directory.path(), &[amqp, peer].concat());
+    script.greeting();
+
+    Program::python("manual.py")
+        .arg("--warren", warren_binary().display())
+        .arg("--dir", directory.path().display())
+        .arg("--ports", amqp.map(|port| port.to_string()).join(","))
+        .pass();
+}
+
 /// Runs a command in `directory` as a second shell would, without any of Warren's variables.
 #[track_caller]
 fn expect_in(directory: &Path, words: &str, status: i32, text: &str) {
