@@ -8,6 +8,8 @@ import base64
 import json
 import re
 import socket
+import threading
+import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
@@ -18,7 +20,7 @@ import pika
 import scenario
 import wire
 
-from holds.workers import Amqp10, Amqp091, Mqtt, Stomp, Stream, Worker
+from holds.workers import Amqp091, Amqp10, Mqtt, Stomp, Stream, Worker
 
 ROUTED = (Amqp091, Amqp10, Mqtt, Stomp)
 ALL = (*ROUTED, Stream)
@@ -79,9 +81,9 @@ def setting(command: str, during: str, after: str) -> Cause:
 
 @contextmanager
 def full_intake(node: Node) -> Iterator[None]:
-    """Two incomplete messages take more than twice the intake's 12 MiB, so only the larger one may grow."""
+    """Stalled messages besides the largest take twice the intake's 12 MiB, so only the largest may grow."""
     with ExitStack() as clients:
-        for size in (13 << 20, 15 << 20):
+        for size in (15 << 20, 12 << 20, (12 << 20) + 100_000):
             client = clients.enter_context(wire.Wire(node.ports["amqp"]))
             client.handshake()
             client.open_channel()
@@ -95,6 +97,8 @@ class Hold(NamedTuple):
     protocols: tuple[type[Worker], ...]
     # An alarm or a quota may drop the last frames of a client that leaves. The other holds must apply them.
     blocks: bool = False
+    # The cause also stops the queue of jobs, so jobs move only before and after the hold.
+    stops_jobs: bool = False
 
 
 HOLDS = [
@@ -102,7 +106,8 @@ HOLDS = [
     Hold("disk_alarm", setting("set_disk_free_limit", "1000000GB", "1MB"), ALL, blocks=True),
     Hold("quota", setting("set_vhost_limits", '{"max-bytes":0}', '{"max-bytes":-1}'), ALL, blocks=True),
     Hold("metadata", setting("failpoint metadata.behind", "return", "off"), ROUTED),
-    Hold("queues", setting("failpoint queue.confirm", "return", "off"), ALL),
+    Hold("queues", setting("failpoint queue.confirm", "return", "off"), ROUTED),
+    Hold("queues", setting("failpoint wal.fsync", "pause", "off"), (Stream,), stops_jobs=True),
     Hold("intake", full_intake, ALL),
 ]
 
@@ -122,17 +127,32 @@ class Case:
         self.jobs = [b"active"] if protocol is Stream else [b"done", b"unfinished"]
         self.published = 0
         self.unsent = b""
+        self.sending = threading.Lock()
 
         node.declare(self.name, protocol)
         self.first = protocol(node.ports, self.name)
         for job in self.jobs:
             self.add_job(job)
         self.take_jobs(self.first, self.jobs)
-        self.worker = protocol(node.ports, self.name)
+        self.worker = protocol(node.ports, self.name, publishes=True)
         self.worker.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.port = self.worker.socket.getsockname()[1]
+        threading.Thread(target=self.send_heartbeats, daemon=True).start()
         self.publish()
         self.await_results()
+
+    def send(self, encoded: bytes, unsent: bytes = b"") -> None:
+        """Sends frames. The last one stays incomplete until the next call if some of it is `unsent`."""
+        with self.sending:
+            self.worker.socket.sendall(self.unsent + encoded)
+            self.unsent = unsent
+
+    def send_heartbeats(self) -> None:
+        with suppress(OSError):
+            while self.worker.HEARTBEAT:
+                with self.sending:
+                    self.worker.socket.sendall(b"" if self.unsent else self.worker.HEARTBEAT)
+                time.sleep(0.5)
 
     def add_job(self, body: bytes) -> None:
         self.node.channel.basic_publish("amq.topic", f"{self.name}-jobs", body, pika.BasicProperties(delivery_mode=2))
@@ -142,9 +162,9 @@ class Case:
         self.node.run.equal(f"{self.name}: the jobs", [body for body, _ in taken], expected)
         return [acknowledgement for _, acknowledgement in taken]
 
-    def publish(self) -> None:
-        encoded = self.worker.result(b"result")
-        self.worker.socket.sendall(encoded)
+    def publish(self, body: bytes = b"result") -> None:
+        encoded = self.worker.result(body)
+        self.send(encoded)
         self.published += bool(encoded)
 
     def await_results(self) -> None:
@@ -158,14 +178,20 @@ class Case:
         if self.hold.reason == "intake":
             if not self.unsent:
                 encoded = self.worker.result(LARGE)
-                self.worker.socket.sendall(encoded[:-1])
-                self.unsent = encoded[-1:]
+                self.send(encoded[:-1], unsent=encoded[-1:])
                 self.published += 1
+        elif self.hold.reason == "queues" and self.published == 1 and self.protocol not in (Amqp10, Stream):
+            # Fill the queue's window of 2 MiB. Its window of requests would open again when a resend merges them.
+            self.publish(bytes(2_200_000))
         elif self.protocol is not Amqp10:
             self.publish()
         elif not self.hold.blocks:
             for _ in range(5):
                 self.publish()
+
+    def is_held_after_push(self) -> bool:
+        self.push()
+        return self.node.reasons()[self.port] == self.hold.reason
 
     def deliver(self) -> None:
         self.push()
@@ -180,7 +206,7 @@ class Case:
 
     def die(self) -> None:
         if not self.hold.blocks:
-            self.worker.socket.sendall(self.unsent + self.acknowledgements[0])
+            self.send(self.acknowledgements[0])
         hang_up(self.worker)
 
     def take_over(self) -> None:
@@ -201,27 +227,30 @@ class Case:
 def check_hold(node: Node, hold: Hold) -> None:
     cases = [Case(node, hold, protocol) for protocol in hold.protocols]
 
-    def are_all_held() -> bool:
-        reasons = node.reasons()
-        flowing = [case for case in cases if reasons[case.port] != hold.reason]
-        for case in flowing:
-            case.push()
-        return not flowing
-
-    with hold.cause(node):
-        node.until(f"{hold.reason}: the API names the reason", are_all_held)
-        before = node.held_seconds(hold.reason)
-        listing = node.command("list_connections peer_port state hold_reason").splitlines()
-        for case in cases:
-            state = "flow" if not hold.blocks else "blocking" if case.protocol is Amqp10 else "blocked"
-            node.run.check(f"{case.name}: the listing", f"{case.port}\t{state}\t{hold.reason}" in listing, listing)
-        node.run.check(f"{hold.reason}: the metric grows", node.held_seconds(hold.reason) > before)
-
-        for step in (Case.deliver, Case.await_heartbeat, Case.die, Case.take_over):
+    def each(*steps: Callable[[Case], None]) -> None:
+        for step in steps:
             for case in cases:
                 step(case)
-    for case in cases:
-        case.finish()
+
+    if hold.stops_jobs:
+        each(Case.deliver)
+    with hold.cause(node):
+        for case in cases:
+            node.until(f"{case.name}: the API names the reason", case.is_held_after_push)
+        before = node.held_seconds(hold.reason)
+        for case in cases:
+            listing = node.command(case.protocol.LISTING).splitlines()
+            state = "flow" if not hold.blocks else "blocking" if case.protocol is Amqp10 else "blocked"
+            node.run.check(f"{case.name}: the listing", f"{state}\t{hold.reason}" in listing, listing)
+        node.run.check(f"{hold.reason}: the metric grows", node.held_seconds(hold.reason) > before)
+
+        if hold.stops_jobs:
+            each(Case.await_heartbeat, Case.die)
+        else:
+            each(Case.deliver, Case.await_heartbeat, Case.die, Case.take_over)
+    if hold.stops_jobs:
+        each(Case.take_over)
+    each(Case.finish)
 
 
 def check_unread_replies(node: Node, protocol: type[Worker]) -> None:

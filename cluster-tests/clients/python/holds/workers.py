@@ -10,17 +10,16 @@ from mqtt import raw as mqtt
 from stomp_cases import raw as stomp
 from streams import frames as stream
 
-# In seconds. The workers send no heartbeats, so a case has to end within two such intervals.
-HEARTBEAT = 10
-
 
 class Worker(ABC):
     socket: socket.socket
     name: str
+    HEARTBEAT = b""
+    LISTING = "list_connections state hold_reason"
 
     @abstractmethod
-    def __init__(self, ports: dict[str, int], name: str) -> None:
-        """Connects and subscribes."""
+    def __init__(self, ports: dict[str, int], name: str, publishes: bool = False) -> None:
+        """Connects and subscribes. A worker that `publishes` has to send `HEARTBEAT` regularly."""
 
     @abstractmethod
     def result(self, body: bytes) -> bytes:
@@ -40,11 +39,13 @@ class Worker(ABC):
 
 
 class Amqp091(Worker):
-    def __init__(self, ports: dict[str, int], name: str) -> None:
+    HEARTBEAT = wire.frame(wire.HEARTBEAT, 0, b"")
+
+    def __init__(self, ports: dict[str, int], name: str, publishes: bool = False) -> None:
         self.name = name
         self.wire = wire.Wire(ports["amqp"], timeout=30)
         self.socket = self.wire.socket
-        self.wire.handshake(heartbeat=HEARTBEAT)
+        self.wire.handshake(heartbeat=2 if publishes else 0)
         self.wire.open_channel()
         self.wire.send(wire.consume(1, f"{name}-jobs", no_ack=False))
         self.wire.expect(wire.CONSUME_OK)
@@ -58,7 +59,7 @@ class Amqp091(Worker):
         return self.wire.read_content(), wire.method(1, (60, 80), tag + b"\0")
 
     def await_heartbeat(self) -> None:
-        assert self.wire.read(8) == wire.frame(wire.HEARTBEAT, 0, b"")
+        assert self.wire.read(8) == self.HEARTBEAT
 
     def request(self) -> bytes:
         return wire.publish(1, "", "nowhere", mandatory=True) + wire.content(1, bytes(30_000))
@@ -67,13 +68,14 @@ class Amqp091(Worker):
 class Amqp10(Worker):
     FRAME_PAYLOAD = 100_000
 
-    def __init__(self, ports: dict[str, int], name: str) -> None:
+    def __init__(self, ports: dict[str, int], name: str, publishes: bool = False) -> None:
         self.name = name
         self.raw = amqp10.Raw(ports["amqp"])
         self.socket = self.raw.socket
         self.raw.login("/", idle=2000)
         self.raw.begin()
         self.results = self.raw.sender(f"/queues/{name}-results")
+        self.limit = self.raw.credit
         self.raw.receiver(f"/queues/{name}-jobs", credit=10)
 
     def take_output(self) -> bytes:
@@ -81,7 +83,10 @@ class Amqp10(Worker):
         return output
 
     def result(self, body: bytes) -> bytes:
-        if self.raw.next_id < self.raw.credit:
+        if self.raw.next_id == self.limit:
+            flow = self.raw.echo(self.results)
+            self.limit = flow.count + flow.credit
+        if self.raw.next_id < self.limit:
             rest = amqp10.section(0x75, body)
             while rest:
                 part, rest = rest[:self.FRAME_PAYLOAD], rest[self.FRAME_PAYLOAD:]
@@ -108,11 +113,14 @@ class Amqp10(Worker):
 
 
 class Mqtt(Worker):
-    def __init__(self, ports: dict[str, int], name: str) -> None:
+    LISTING = "list_mqtt_connections connection_state hold_reason"
+
+    def __init__(self, ports: dict[str, int], name: str, publishes: bool = False) -> None:
         self.name = name
         self.raw = mqtt.Raw(ports["mqtt"], 5)
         self.socket = self.raw.socket
-        self.raw.send(self.raw.connect_packet("", "guest"))
+        # The session outlives its connection, or the shared queue would go with its last member.
+        self.raw.send(self.raw.connect_packet("", "guest", SessionExpiryInterval=600))
         assert self.raw.connack() == 0
         assert self.raw.subscribe(f"$share/workers/{name}-jobs") == [1]
 
@@ -131,7 +139,9 @@ class Mqtt(Worker):
 
 
 class Stomp(Worker):
-    def __init__(self, ports: dict[str, int], name: str) -> None:
+    LISTING = "list_stomp_connections connection_state hold_reason"
+
+    def __init__(self, ports: dict[str, int], name: str, publishes: bool = False) -> None:
         self.name = name
         self.socket = socket.create_connection(("127.0.0.1", ports["stomp"]), 30)
         self.raw = stomp.Raw(self.socket)
@@ -156,17 +166,21 @@ class Stomp(Worker):
 class Stream(Worker, stream.Client):
     """A stream requeues nothing. The job of this worker is to be the active consumer of its group."""
 
+    LISTING = "list_stream_connections state hold_reason"
     HEARTBEAT_KEY, CONSUMER_UPDATE = 23, 26
+    HEARTBEAT = stream.sized(struct.pack(">HH", HEARTBEAT_KEY, 1))
 
-    def __init__(self, ports: dict[str, int], name: str) -> None:
+    def __init__(self, ports: dict[str, int], name: str, publishes: bool = False) -> None:
         self.name = name
         self.socket = socket.create_connection(("127.0.0.1", ports["stream"]), 30)
         self.input = self.socket.makefile("rb")
         self.call(stream.PROPERTIES, stream.EMPTY_MAP)
         assert self.log_in(b"guest") == 1
-        self.send(stream.TUNE, self.expect(stream.TUNE)[:4] + struct.pack(">I", HEARTBEAT))
+        self.send(stream.TUNE, self.expect(stream.TUNE)[:4] + struct.pack(">I", 2 if publishes else 0))
         assert self.call(stream.OPEN, stream.text("/")) == 1
-        assert self.call(stream.DECLARE, b"\0" + stream.text("") + stream.text(f"{name}-results")) == 1
+        # A disk alarm refuses new publishers.
+        if publishes:
+            assert self.call(stream.DECLARE, b"\0" + stream.text("") + stream.text(f"{name}-results")) == 1
         group = b"".join(map(stream.text, ["single-active-consumer", "true", "name", "workers"]))
         subscription = b"\0" + stream.text(f"{name}-jobs") + struct.pack(">HHI", 1, 1, 2) + group
         assert self.call(stream.SUBSCRIBE, subscription) == 1
