@@ -215,7 +215,8 @@ class Case:
 
     def finish(self) -> None:
         self.node.until(f"{self.name}: the connection ends", lambda: self.port not in self.node.reasons())
-        if not self.hold.blocks:
+        # A stream connection ends at its first failed write, and then drops the unconfirmed publishes that it holds.
+        if not self.hold.blocks and self.protocol is not Stream:
             self.await_results()
         if self.protocol is not Stream:
             # The acknowledged job would come before this one if it had been requeued.
