@@ -183,11 +183,12 @@ class Case:
         elif self.hold.reason == "queues" and self.published == 1 and self.protocol not in (Amqp10, Stream):
             # Fill the queue's window of 2 MiB. Its window of requests would open again when a resend merges them.
             self.publish(bytes(2_200_000))
-        elif self.protocol is not Amqp10:
-            self.publish()
-        elif not self.hold.blocks:
-            for _ in range(5):
+        elif self.hold.reason == "queues":
+            # Exceed a stream connection's ten credits at once, so that no shorter hold is taken for the lasting one.
+            for _ in range(20):
                 self.publish()
+        elif not (self.protocol is Amqp10 and self.hold.blocks):
+            self.publish()
 
     def is_held_after_push(self) -> bool:
         self.push()
@@ -234,7 +235,7 @@ def check_hold(node: Node, hold: Hold) -> None:
                 step(case)
 
     if hold.stops_jobs:
-        each(Case.deliver)
+        each(Case.deliver, Case.await_results)
     with hold.cause(node):
         for case in cases:
             node.until(f"{case.name}: the API names the reason", case.is_held_after_push)
