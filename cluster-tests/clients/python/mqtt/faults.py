@@ -1,6 +1,7 @@
 """Killed nodes. The cases use the default vhost, because the cluster is restarted between them."""
 
 import os
+import select
 import signal
 import time
 
@@ -41,7 +42,15 @@ def test_before_restart_a_killed_node_loses_and_repeats_nothing(case: Case) -> N
     becomes(lambda: sum(member.messages.qsize() for member in members), len(sent))
     shared = [payload for member in members for payload in member.payloads(member.messages.qsize())]
     equal(sorted(shared, key=int), sent)
-    stranded.closed(0x83)
+
+    # The transient group's queue has ended with its node. The remaining member stays connected and replaces it.
+    prober = case.paho()
+    becomes(lambda: prober.publish("unstored") == 0 and bool(select.select([stranded.socket], [], [], 1)[0]), True)
+    equal(stranded.message().topic, "unstored")
+    prober.close()
+    # Further probes may still arrive, so read on until the node closes the connection.
+    stranded.send(b"\xe0\0")
+    stranded.input.read()
     unstored = case.raw()
     equal(unstored.subscribe("$share/g/unstored", options=0), [0])
     unstored.publish("unstored")
