@@ -20,6 +20,8 @@ from scenario import HOST, eventually
 FIRST_PORT = 20_000
 # Seconds after which a request or a wait counts as stuck.
 TIMEOUT = 90
+# Seconds for which a drain or a stop waits for a commit that has begun.
+COMMIT_GRACE = 5
 # The node on which queues are declared unless a case names another.
 HOME = 0
 # MQTT sessions that begin on this node get quorum queues. The other nodes give them classic queues.

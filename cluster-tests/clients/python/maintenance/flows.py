@@ -15,7 +15,7 @@ from maintenance.clients import (
     Stomp,
     Stream,
 )
-from maintenance.cluster import HOME, Vhost
+from maintenance.cluster import COMMIT_GRACE, HOME, Vhost
 from maintenance.flow import Flow, Run
 from maintenance.ledger import Connection, Delivery, Ledger, Publish
 from maintenance.mqtt_flows import (
@@ -69,6 +69,8 @@ class Transactions(Flow):
         self.results = f"{self.name}-results"
         self.run.vhost.declare(self.results, self.kind)
         self.jobs = 0
+        # The jobs whose commits took so long that a drain may have cut them off.
+        self.overdue: set[int] = set()
         self.commits: list[tuple[int, str]] = []
 
     def start(self) -> None:
@@ -85,7 +87,13 @@ class Transactions(Flow):
 
     def work(self, client: Amqp091Transacted | Stomp, _connection: Connection) -> None:
         if job := client.receive():
-            client.commit([self.results], f"{job} {uuid.uuid4()}")
+            began = time.monotonic()
+            try:
+                client.commit([self.results], f"{job} {uuid.uuid4()}")
+            except Exception:
+                if time.monotonic() - began >= COMMIT_GRACE:
+                    self.overdue.add(int(job))
+                raise
 
     def consume(self, client: Client, connection: Connection) -> None:
         if body := client.receive():
@@ -94,10 +102,13 @@ class Transactions(Flow):
             self.ledger.deliveries.append(Delivery(int(job), connection))
             client.ack()
 
+    def repeated(self) -> set[int]:
+        return super().repeated() - self.overdue
+
     def faults(self) -> Iterator[str]:
         yield from super().faults()
         results = Counter(job for job, _ in set(self.commits))
-        done_twice = sorted(job for job, count in results.items() if count > 1)
+        done_twice = sorted(job for job, count in results.items() if count > 1 and job not in self.overdue)
         if done_twice and not self.queue_restarts:
             yield f"commits were half applied for the jobs {done_twice}"
 

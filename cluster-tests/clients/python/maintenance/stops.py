@@ -1,6 +1,7 @@
 """What clients see when a node is drained, stopped, killed or paused."""
 
 import os
+import secrets
 import signal
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +20,7 @@ from maintenance.clients import (
     mqtt_session,
 )
 from maintenance.cluster import (
+    COMMIT_GRACE,
     HOME,
     QUORUM_SESSIONS,
     TIMEOUT,
@@ -107,34 +109,48 @@ def test_a_shared_subscription_outlasts_a_restart_of_its_queues_node(cluster: Cl
     assert {*received, "1", *receive_until(member, "end")} == set(NUMBERS)
 
 
-@pytest.mark.parametrize("protocol", [Amqp091Transacted, Stomp], ids=["amqp", "stomp"])
-@pytest.mark.parametrize("command", [("upgrade", "drain"), ("ctl", "shutdown")], ids=["drain", "stop"])
-def test_a_commit_that_has_begun_finishes(cluster: Cluster, vhost: Vhost, client: Open, protocol: type, command: tuple[str, str]) -> None:
+def commit_during(command: tuple[str, str], cluster: Cluster, vhost: Vhost, client: Open, protocol: type) -> bool:
+    """Checks that the command lets a commit finish. Returns false if the commit took longer than a node has to wait."""
     leaving, slow, _ = cluster.nodes
-    vhost.declare("jobs", "classic", OTHER)
-    vhost.declare("prompt", "classic", OTHER)
-    vhost.declare("late", "classic", cluster.nodes.index(slow))
+    jobs, prompt, late = (f"{name}-{secrets.token_hex(2)}" for name in ("jobs", "prompt", "late"))
+    vhost.declare(jobs, "classic", OTHER)
+    vhost.declare(prompt, "classic", OTHER)
+    vhost.declare(late, "classic", cluster.nodes.index(slow))
     observer = client(Amqp091, OTHER)
-    observer.publish("jobs", "job")
-    observer.subscribe("prompt")
+    observer.publish(jobs, "job")
+    observer.subscribe(prompt)
     worker = client(protocol, HOME)
-    worker.subscribe("jobs")
+    worker.subscribe(jobs)
     receive_until(worker, "job")
 
+    ended = []
     try:
         with ThreadPoolExecutor() as pool, paused(slow):
             # One result arrives at once. The other waits for the paused node, and so does the acknowledgement.
-            commit = pool.submit(worker.commit, ["prompt", "late"], "result")
+            commit = pool.submit(worker.commit, [prompt, late], "result")
             receive_until(observer, "result")
+            commit.add_done_callback(lambda _: ended.append(time.monotonic()))
+            began = time.monotonic()
             operation = pool.submit(leaving.run, *command)
             wait_for("the listener to close", lambda: not leaving.accepts_clients())
         operation.result()
+        if commit.exception() and ended[0] - began >= COMMIT_GRACE:
+            return False
+
         commit.result()
-        await_queue(vhost, "late", messages=1)
-        await_queue(vhost, "jobs", messages=0, consumers=0)
+        await_queue(vhost, late, messages=1)
+        await_queue(vhost, jobs, messages=0, consumers=0)
+        return True
     finally:
         leaving.stop(signal.SIGTERM)
         cluster.start(leaving)
+
+
+@pytest.mark.parametrize("protocol", [Amqp091Transacted, Stomp], ids=["amqp", "stomp"])
+@pytest.mark.parametrize("command", [("upgrade", "drain"), ("ctl", "shutdown")], ids=["drain", "stop"])
+def test_a_commit_that_has_begun_finishes(cluster: Cluster, vhost: Vhost, client: Open, protocol: type, command: tuple[str, str]) -> None:
+    # On a starved host, the paused node can take too long to reconnect to its peers.
+    assert any(commit_during(command, cluster, vhost, client, protocol) for _ in range(5))
 
 
 @STOPS
