@@ -4,7 +4,9 @@ It reads BENCH_SECONDS, BENCH_ROUNDS, BENCH_SCALE and BENCH_RESULTS, and leaves 
 """
 
 import argparse
+import json
 import math
+import multiprocessing
 import os
 import shutil
 import subprocess
@@ -17,12 +19,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import brokers
+import declarations
 import pika
 from hardware import SMALL, STANDARD, UNLIMITED, Disk, Speed
 
 SECONDS = float(os.environ.get("BENCH_SECONDS", "10"))
 ROUNDS = int(os.environ.get("BENCH_ROUNDS", "3"))
-SERVICE_QUEUES = math.ceil(float(os.environ.get("BENCH_SCALE", "100")))
+SCALE_PERCENT = float(os.environ.get("BENCH_SCALE", "100"))
+SERVICE_QUEUES = math.ceil(SCALE_PERCENT)
 # A fault begins after the warm-up, so that its first effect is measured.
 WARMUP_SECONDS = 1
 FAULT_AFTER_SECONDS = 2
@@ -58,6 +62,11 @@ CASES = {
     "cloud-leader-stalls": bad_disk(11, lambda disks: disks[0].stall(8)),
     "cloud-leader-slow": bad_disk(8, lambda disks: disks[0].set_speed(STANDARD._replace(latency_ms=75))),
     "cloud-own-node-slow": bad_disk(8, lambda disks: disks[1].set_speed(STANDARD._replace(latency_ms=300))),
+}
+# These run only when they are named, since a round takes most of a minute.
+DECLARATION_CASES = {
+    "cloud-meta-follower": declarations.Role.FOLLOWER,
+    "cloud-meta-leader": declarations.Role.LEADER,
 }
 
 
@@ -95,22 +104,24 @@ def run_round(binary: Path, case: Case, prefix: str, disks: list[Disk]) -> str:
     finally:
         for disk in disks:
             disk.set_speed(UNLIMITED)
-        with brokers.connect(0) as connection:
-            channel = connection.channel()
-            for queue in queues:
-                channel.queue_delete(queue)
+        brokers.delete(0, queues)
         for disk in disks:
             disk.trim()
 
 
-def measure(binary: Path, directory: Path, disks: list[Disk]) -> bool:
+def measure(binary: Path, directory: Path, cluster: brokers.Cluster) -> bool:
     """Runs the case that the directory is named after, and prints its medians. Returns whether it has a result."""
     name = directory.name
     try:
         for number in range(1, ROUNDS + 1):
-            (directory / f"{number}.jsonl").write_text(run_round(binary, CASES[name], f"{name}-{number}", disks))
+            prefix = f"{name}-{number}"
+            if name in DECLARATION_CASES:
+                result = json.dumps(declarations.run_round(cluster, DECLARATION_CASES[name], prefix, SCALE_PERCENT / 100))
+            else:
+                result = run_round(binary, CASES[name], prefix, cluster.disks)
+            (directory / f"{number}.jsonl").write_text(result)
         (directory / "finished").touch()
-    except (subprocess.SubprocessError, pika.exceptions.AMQPError) as error:
+    except (subprocess.SubprocessError, pika.exceptions.AMQPError, multiprocessing.TimeoutError) as error:
         (directory / "stderr").write_text(repr(error))
     return subprocess.run([sys.executable, "-B", SUMMARY, directory], check=False).returncode == 0
 
@@ -119,9 +130,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path, help="warren, which also makes the load")
     parser.add_argument("broker", choices=["warren3", "rabbit3"])
-    parser.add_argument("cases", nargs="*", default=list(CASES), help=f"by default all: {', '.join(CASES)}")
+    listing = f"by default {', '.join(CASES)}; on request {', '.join(DECLARATION_CASES)}"
+    parser.add_argument("cases", nargs="*", default=list(CASES), help=listing)
     options = parser.parse_args()
-    if unknown := set(options.cases) - set(CASES):
+    if unknown := set(options.cases) - set(CASES) - set(DECLARATION_CASES):
         parser.error(f"there is no case {', '.join(unknown)}")
 
     with ExitStack() as stack:
@@ -133,12 +145,13 @@ def main() -> int:
             directory.mkdir(parents=True)
             (directory / "stderr").touch()
 
+        cluster: brokers.Cluster
         if options.broker == "warren3":
-            disks = stack.enter_context(brokers.warren(options.binary)).disks
+            cluster = stack.enter_context(brokers.warren(options.binary))
         else:
-            disks = stack.enter_context(brokers.rabbitmq())
+            cluster = stack.enter_context(brokers.rabbitmq())
         print(f"{'broker':<10} {'case':<20} {'consumed/s':>10} {'confirm/s':>10} {'p50 ms':>9} {'p99 ms':>9}", flush=True)
-        failed = [directory for directory in directories if not measure(options.binary, directory, disks)]
+        failed = [directory for directory in directories if not measure(options.binary, directory, cluster)]
     return 1 if failed else 0
 
 

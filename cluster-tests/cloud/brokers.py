@@ -1,5 +1,6 @@
 """Three nodes of Warren or RabbitMQ on the modelled hardware. Nodes are counted from 0."""
 
+import json
 import os
 import secrets
 import subprocess
@@ -17,7 +18,9 @@ NODES = (0, 1, 2)
 # Those of rabbitmq.sh. The network namespace is new, so they are free.
 AMQP_PORTS = [15701, 15702, 15703]
 PEER_PORTS = [15711, 15712, 15713]
+EPMD_PORT = 15710
 START_SECONDS = 120
+RABBITMQ_SH = Path(__file__).resolve().parents[1] / "setup/rabbitmq.sh"
 
 
 def uri(node: int) -> str:
@@ -37,12 +40,30 @@ def declare(queues: list[str]) -> None:
                 channel.queue_declare(queue, durable=True, arguments={"x-queue-type": "quorum"})
 
 
+def delete(node: int, queues: list[str]) -> None:
+    with connect(node) as connection:
+        channel = connection.channel()
+        for queue in queues:
+            channel.queue_delete(queue)
+
+
+def find_metadata_leader(diagnostics: list[str], environment: dict[str, str], names: list[str]) -> int:
+    """Runs a broker's diagnostics tool, and returns the leader's position among the node names."""
+    command = [*diagnostics, "--node", names[0], "metadata_store_status", "--formatter", "json"]
+    status = subprocess.check_output(command, env=environment, stdin=subprocess.DEVNULL, timeout=START_SECONDS)
+    # RabbitMQ prints each row as a list of pairs.
+    for row in map(dict, json.loads(status)):
+        if row["Raft State"] == "leader":
+            return names.index(row["Node Name"])
+    raise RuntimeError("the metadata has no leader")
+
+
 class Warren:
     def __init__(self, server: list[str], directory: Path, disks: list[Disk]) -> None:
         self.server = server
         self.directory = directory
         self.disks = disks
-        self.secret = secrets.token_hex()
+        self.environment = {"HOME": str(directory), "RABBITMQ_ERLANG_COOKIE": secrets.token_hex()}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def start(self, nodes: Sequence[int]) -> None:
@@ -68,9 +89,8 @@ class Warren:
         config.write_text("\n".join(lines))
 
         command = [*self.server, "--config", config, "--data-dir", self.disks[node].directory, "--node", f"n{node}@127.0.0.1"]
-        environment = {"HOME": str(self.directory), "RABBITMQ_ERLANG_COOKIE": self.secret}
         with (self.directory / f"n{node}.log").open("a") as log:
-            self.processes[node] = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.processes[node] = subprocess.Popen(command, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     @staticmethod
     def serves(node: int) -> bool:
@@ -79,6 +99,10 @@ class Warren:
         except pika.exceptions.AMQPConnectionError:
             return False
         return True
+
+    def metadata_leader(self) -> int:
+        diagnostics = [self.server[0], "diagnostics", "--data-dir", str(self.disks[0].directory)]
+        return find_metadata_leader(diagnostics, self.environment, [f"n{node}@127.0.0.1" for node in NODES])
 
     def power_off(self) -> None:
         # The nodes are killed first, so that none sees an error that a real power loss would not show it.
@@ -92,6 +116,28 @@ class Warren:
     def print_logs(self) -> None:
         for log in sorted(self.directory.glob("*.log")):
             print(f"== {log.name}", *log.read_text(errors="replace").splitlines()[-30:], sep="\n", file=sys.stderr)
+
+
+class RabbitMQ:
+    def __init__(self, directory: Path, disks: list[Disk]) -> None:
+        self.directory = directory
+        self.disks = disks
+
+    def metadata_leader(self) -> int:
+        prefix = run(RABBITMQ_SH, "prefix", "rabbit3").strip()
+        # The tool needs the environment in which rabbitmq.sh starts the nodes.
+        environment = {
+            "PATH": f"{prefix}/lib/rabbitmq/sbin:{prefix}/lib/rabbitmq/bin:{prefix}/bin:{os.environ['PATH']}",
+            "HOME": str(self.directory),
+            "LC_ALL": "C.UTF-8",
+            "ERL_EPMD_PORT": str(EPMD_PORT),
+            "ERL_EPMD_ADDRESS": "127.0.0.1",
+            "RABBITMQ_CONF_ENV_FILE": os.devnull,
+        }
+        return find_metadata_leader(["rabbitmq-diagnostics"], environment, [f"bench{node + 1}@localhost" for node in NODES])
+
+
+Cluster = Warren | RabbitMQ
 
 
 @contextmanager
@@ -109,14 +155,13 @@ def warren(binary: Path, options: Sequence[str] = ()) -> Iterator[Warren]:
 
 
 @contextmanager
-def rabbitmq() -> Iterator[list[Disk]]:
+def rabbitmq() -> Iterator[RabbitMQ]:
     """It must be installed already, since the namespace has no route to a registry."""
-    script = Path(__file__).resolve().parents[1] / "setup/rabbitmq.sh"
     with tempfile.TemporaryDirectory() as directory:
         os.environ.update(BENCH_RABBITMQ_DATA=directory, BENCH_RABBITMQ_PORT=str(AMQP_PORTS[0]))
         with cloud([Path(directory, "rabbit3", str(node + 1)) for node in NODES], PEER_PORTS) as disks:
             try:
-                run(script, "start", "rabbit3")
-                yield disks
+                run(RABBITMQ_SH, "start", "rabbit3")
+                yield RabbitMQ(Path(directory, "rabbit3"), disks)
             finally:
-                run(script, "kill", "rabbit3")
+                run(RABBITMQ_SH, "kill", "rabbit3")
