@@ -1,4 +1,4 @@
-//! The keys for sockets and WebSockets, which have the same form for each protocol with listeners of its own.
+//! Parses the TCP and WebSocket configuration keys that are common to the protocols with listeners of their own.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -7,8 +7,9 @@ impl Queue {
     /// Exempts the messages of a converted classic queue from the quorum queue's priorities, and their earlier failures
     /// from its delivery limit.
     pub(super) fn inherit_backlog(&mut self, meta: &Meta) {
-        // Record the point of conversion, so that all older messages are served first. The classic queue ignored their
-        // priorities, so in any other order a new message might overtake an older one of the same priority.
+        // Record the point of conversion, so that all older messages are served first. The classic queue kept them in
+        // one FIFO whatever their priority. If that FIFO did not go first, a new high-priority message could overtake
+        // an older one of the same priority.
         if let Some(mirror) = &mut self.mirror {
             mirror.converted_at = Some(meta.reference);
             self.messages.set_converted_at(mirror.converted_at);

@@ -46,7 +46,7 @@ fn can_reroute(policy: &Policy) -> bool {
     matches!(policy.apply_to, ApplyTo::All | ApplyTo::Exchanges)
 }
 
-/// A revision for each slot.
+/// The metadata revision of the latest routing change, for each [`slot`] (a hash bucket of virtual hosts).
 struct Revisions([AtomicU64; SLOTS]);
 
 impl Default for Revisions {

@@ -76,8 +76,9 @@ struct Held {
     since: Instant,
 }
 
-/// Whether more messages are ready than the consumers hold, and the consumers hold enough that slowing the publishers
-/// would help them catch up.
+/// Whether the queue has a backlog that slowing its publishers would help to clear. Ready messages must outnumber the
+/// unacknowledged (`held`) ones, or exceed `MAX_BALANCE`. The consumers must also hold enough messages or bytes that
+/// their own round trips are not the bottleneck.
 fn has_backlog(Depth { ready, held, held_bytes }: Depth) -> bool {
     ready > held.min(MAX_BALANCE as u64) && (held >= MIN_HELD || held > 1 && held_bytes >= MIN_HELD_BYTES)
 }

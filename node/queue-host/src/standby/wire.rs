@@ -143,8 +143,10 @@ pub(super) struct Round {
     /// The complete time that the metadata holds, or 0.
     #[prost(uint64, tag = "3")]
     pub complete_ms: u64,
-    /// The primary's cluster time minus the standby's. In a [`Record`], the original's time minus that of the copy's
-    /// group, which includes their [leads](super#clocks).
+    /// How far the primary's clock is ahead of the standby's. Subtract it to convert a primary's timestamp.
+    ///
+    /// It starts as the difference of the two cluster times. A Raft group's clock can [run ahead](super#clocks) of its
+    /// cluster's, so in a [`Record`] it is corrected to the difference between the queue's groups in the two clusters.
     #[prost(sint64, tag = "4")]
     pub shift_ms: i64,
     /// For [`Action::Promote`]: the primary may have gone on after the complete time. For [`Action::Demote`]: the other

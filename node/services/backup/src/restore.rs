@@ -395,7 +395,7 @@ impl Restore<'_> {
     }
 }
 
-/// The messages that a queue has confirmed.
+/// How many messages were restored into a queue by earlier runs (`before`) and by this run (`now`).
 #[derive(Default)]
 struct Given {
     before: u64,

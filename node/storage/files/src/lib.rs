@@ -9,8 +9,8 @@
 //! operations to [`stats`] itself, because it knows which system calls belong together.
 //!
 //! With the feature `simulation`, a thread that has entered a simulated host gets that host's `simulation::Disk`, which
-//! is in memory and can crash or fill up. Without the feature, each function is the plain call. RocksDB opens its own
-//! files, and is replaced as a whole.
+//! is in memory and can crash or fill up. Without the feature, each function calls the real file system. RocksDB does
+//! not go through this crate, so simulations use other stores in its place.
 
 // This code wraps the system calls that clippy forbids in the rest of the node.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -246,7 +246,8 @@ impl Running {
             return Err(fault.into());
         }
         match self.io.transport.try_write() {
-            // The failure has muted the transport. The transfers that were read must still be routed.
+            // Keep the connection despite the write error while transfers that were already read wait for this node's
+            // routes to catch up, so that they are still published. The transport discards all further output.
             Err(_) if self.awaits_routes() => Ok(()),
             written => written.map(drop).map_err(End::Lost),
         }

@@ -212,7 +212,8 @@ impl Connection {
             vec![durable(&stored, self.mqtt.settings.durable_queue_type).update(stored.mod_revision)]
         } else {
             self.detach(&share.queue);
-            // The update fails the command if the queue has become durable without this node knowing.
+            // Guard the deletion with an update that changes nothing but checks the record's revision. If the queue has
+            // become durable since this node read the record, all the writes fail and the queue survives.
             let unchanged = can_convert.then(|| stored.update(stored.mod_revision));
             unchanged.into_iter().chain([sessions::delete_queue(queue), self.declare_group(share)?]).collect()
         };

@@ -35,8 +35,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct LegacyOutbox {
     pub outbox: Outbox,
     pub worker: WorkerHandle,
-    /// Pins each letter's log entry, by its position. A letter that the queue keeps is pinned too, since a policy or a
-    /// conversion can make the queue drop it.
+    /// Keeps the log entry with each dead letter's content from being compacted away, keyed by [`Letter::position`].
+    /// Even a letter that is still in the replicated state needs a pin: a policy change or a queue conversion can
+    /// remove it from that state while this outbox still has to read it.
     pins: BTreeMap<u64, Arc<Pinned>>,
     checkout: Option<Checkout>,
     /// When the leader began to wait for the letters in flight, to raise the machine version.

@@ -122,8 +122,8 @@ impl QuorumMachine {
             self.wake_workers();
         }
         if let Some(out) = out.filter(|_| self.replica.queue.closed().is_none()) {
-            // A group at an older machine version refuses `Close`. Its leader then only passes on the letters that it
-            // already has.
+            // Ignore the error: `Close` cannot be encoded below machine version 5. The queue then stays unclosed, and
+            // its leader only forwards the dead letters that it already has.
             let _ = Encoder::for_group(out.effective()).encode_operation(&Operation::Close(name), out);
         }
         self.ensure_workers(cx);

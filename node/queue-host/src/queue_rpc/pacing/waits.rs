@@ -120,7 +120,8 @@ impl ReadWaits {
 /// Measures how long the acknowledgements of a replicated queue's consumers wait behind publishes in the leader's log.
 #[derive(Debug, Default)]
 pub(crate) struct AckWaits {
-    /// The work of all publishes that were applied, in small messages.
+    /// A running total of the cost of applied entries: one for each publish, plus one for each `BYTES_PER_MESSAGE`
+    /// bytes.
     load: u64,
     window: Option<Window>,
 }

@@ -43,7 +43,8 @@ pub(in crate::session) enum Report {
     Attached,
     /// The consumer has to end, for this reason.
     Failed(String),
-    /// The reply to the grant of this number.
+    /// The reply to a credit grant that asked for a drain or an echo. `grant` is its sequence number in
+    /// [`Demand::grant`], and `available` estimates how many messages are left to deliver.
     State {
         grant: u64,
         available: u64,

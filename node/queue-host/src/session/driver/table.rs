@@ -1,8 +1,8 @@
-//! A session's ordered streams, with running totals that can be read without visiting every stream.
+//! A session's [`OrderedStream`]s, one for each queue that it uses, with running totals of their states.
 //!
-//! A channel may use thousands of queues, and is asked after every batch whether any of them is blocked, waits, or has
-//! something to send. A stream that is borrowed for a change is subtracted from the totals, and added again at the next
-//! [`recount`](StreamTable::recount).
+//! A channel may use thousands of queues. After every batch it must know whether any stream is blocked, is waiting or
+//! has something to send, without visiting them all. Borrowing a stream mutably subtracts its share from the totals,
+//! and the next [`recount`](StreamTable::recount) adds its new share.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! Findings that come from the nodes of clients, and not from a queue's leader: redelivery loops and unroutable
-//! publishes.
+//! Reports redelivery loops and unroutable publishes. These are detected on the node that a client is connected to, not
+//! by a queue's leader, so the reports of all nodes are merged.
 
 use std::collections::BTreeMap;
 

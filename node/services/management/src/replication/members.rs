@@ -64,7 +64,8 @@ pub async fn delete(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &
     Ok(broker.replicas().delete_member(queue, node, safety).await?)
 }
 
-/// Makes the replica on a node the leader, also after that node's restarts.
+/// Transfers the queue's leadership to its replica on `node`. Also records `node` as the preferred leader, so that
+/// leadership returns to it after it restarts.
 #[warren_env::boxed]
 pub async fn transfer_leadership(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str) -> Result<()> {
     actor.require_administrator()?;

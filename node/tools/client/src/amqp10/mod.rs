@@ -136,7 +136,8 @@ impl Client {
     #[warren_env::boxed]
     pub async fn attach_link(&mut self, spec: LinkSpec<'_>) -> io::Result<usize> {
         let LinkSpec { name, role, address, settled, filter, properties } = spec;
-        // RabbitMQ wants the management address at both ends of a pair.
+        // A link normally has an address only at the broker's end. For the two management links (requests and replies),
+        // RabbitMQ requires it as both source and target.
         let address_of = |end| (role == end || address == management::ADDRESS).then_some(address);
         let source = Encoded::new(Source { address: address_of(Role::Receiver), filter, ..Source::default() });
         let target = Encoded::new(Target { address: address_of(Role::Sender), ..Target::default() });

@@ -55,7 +55,8 @@ pub struct Route<'a> {
 pub struct Destination {
     channel: Channel,
     pub has_puts: bool,
-    /// The target supports exact puts: it keeps every message that it confirms, with the message's state.
+    /// Whether the target supports *exact puts*: Warren's publishes that preserve a message's state, such as its
+    /// delivery count and due time. Such a target refuses a message that it would otherwise confirm and then drop.
     pub is_exact: bool,
     allow_changes: bool,
     published: u64,

@@ -56,8 +56,9 @@ impl Consuming {
         *attaching = attaching.and(correlation);
     }
 
-    /// Withholds the consumers if the window is full. Otherwise gives up to `turns` waiting consumers their turn.
-    /// Returns whether that made commands, which the session should flush at once.
+    /// Enforces the prefetch limit that the consumers share. If it is reached, pauses them and has their queues take
+    /// back the deliveries that the client has not seen. Otherwise serves up to `turns` waiting consumers, not counting
+    /// `no_ack` ones. Returns true if it may have queued commands, which the session should flush at once.
     #[inline]
     pub fn share_window(&mut self, driver: &mut Driver, turns: usize) -> bool {
         if self.window.limit() == 0 {

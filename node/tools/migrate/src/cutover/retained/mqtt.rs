@@ -35,7 +35,8 @@ impl Retained {
         self.packets.keys().cloned()
     }
 
-    /// Whether the topic may have a message that a refusal kept from being read.
+    /// Whether the topic may have a retained message that was missed: none was read for it, and the broker refused a
+    /// subscription whose filter matches it.
     pub fn may_hide(&self, name: &str) -> bool {
         let covers = |filter: &String| topic::matches(&filter.replace('/', "."), name.replace('/', ".").as_bytes());
         !self.packets.contains_key(name) && self.refused.iter().any(covers)
