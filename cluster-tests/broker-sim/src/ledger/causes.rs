@@ -111,11 +111,10 @@ impl History<'_> {
             Arrival::Moved => stages.iter().any(|stage| job_was_interrupted(&stage.queue, message.sent_at, by)),
         };
         let furthest = if self.ledger.promises.can_go_back() { stages.len() - 1 } else { stage };
-        // A restart copies only what passes between queues, and never a client's publish.
+        // A restart copies only what passes between queues, and never a client's publish. The guarantees allow that
+        // copy after a planned restart too.
         let is_passed_on = stages[furthest].arrival != Arrival::Published;
-        let by_restart = |step: usize| {
-            is_passed_on && !self.world.plan.is_planned && self.home_was_gone(step, NEVER, message.sent_at, by)
-        };
+        let by_restart = |step: usize| is_passed_on && self.home_was_gone(step, NEVER, message.sent_at, by);
         (0..=furthest).any(|step| by_step(step) || by_restart(step))
     }
 
