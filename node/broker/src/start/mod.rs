@@ -54,8 +54,8 @@ const SNAPSHOT_COPIES: u64 = 3;
 
 /// How long shutdown waits for a feature flag change that this node coordinates.
 const FLAG_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long shutdown waits for client connections to close.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long shutdown waits for client connections to close. It outlasts the five seconds that a commit gets to finish.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Receives the name of each boot phase.
 pub type Progress = Arc<dyn Fn(&str) + Send + Sync>;
