@@ -136,6 +136,14 @@ impl StateMachine for GroupMachine {
         forward!(self.apply(entry, cx))
     }
 
+    fn needs_current_followers(&self) -> bool {
+        forward!(self.needs_current_followers())
+    }
+
+    fn waits_for_disk(&self, batch: &bytes::Bytes) -> bool {
+        forward!(self.waits_for_disk(batch))
+    }
+
     fn applies_unsynced(&self) -> bool {
         forward!(self.applies_unsynced())
     }

@@ -298,6 +298,14 @@ impl<M: Content> StateMachine for Member<M> {
         }
     }
 
+    fn needs_current_followers(&self) -> bool {
+        self.machine.needs_current_followers()
+    }
+
+    fn waits_for_disk(&self, batch: &Bytes) -> bool {
+        self.machine.waits_for_disk(batch)
+    }
+
     fn applies_unsynced(&self) -> bool {
         self.machine.applies_unsynced()
     }
