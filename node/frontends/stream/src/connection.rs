@@ -159,16 +159,16 @@ impl Connection {
             let delivers = self.wire.transport.output.len() < DELIVERY_BACKLOG;
             let tick = ticked + if self.session.needs_tick() { BUSY_TICK } else { IDLE_TICK };
             tokio::select! {
-                            result = self.wire.transport.exchange(admitted && self.held.is_none()) => result?,
-                            Some(event) = self.events.recv() => self.event(event)?,
-                            Some(notice) = self.notices.recv(), if delivers => self.notice(notice),
-                            Some(response) = self.calls.join_next() => self.wire.send(response.map_err(io::Error::from)?),
-            () = self.gate.changed(blocking) => {}
-                            () = tokio::time::sleep_until(tick) => {
-                                ticked = Instant::now();
-                                self.tick()?;
-                            }
-                        }
+                result = self.wire.transport.exchange(admitted && self.held.is_none()) => result?,
+                Some(event) = self.events.recv() => self.event(event)?,
+                Some(notice) = self.notices.recv(), if delivers => self.notice(notice),
+                Some(response) = self.calls.join_next() => self.wire.send(response.map_err(io::Error::from)?),
+                () = self.gate.changed(blocking) => {}
+                () = tokio::time::sleep_until(tick) => {
+                    ticked = Instant::now();
+                    self.tick()?;
+                }
+            }
             while self.wire.transport.output.len() < DELIVERY_BACKLOG
                 && let Ok(notice) = self.notices.try_recv()
             {

@@ -135,34 +135,34 @@ impl Running {
             self.io.transport.cooperate().await;
             let transport = &self.io.transport;
             tokio::select! {
-                            () = std::future::ready(()), if resumes => self.handle_frames().await?,
-                            ready = transport.readable(reading), if !self.has_just_paused() && !self.awaits_routes() => {
-                                ready.map_err(End::Lost)?;
-                                if self.unhandled.is_some() {
-                                    self.has_hung_up = true;
-                                } else {
-                                    self.io.transport.try_read().map_err(End::Lost)?;
-                                }
-                                self.handle_frames().await?;
-                            }
-                            ready = transport.writable(), if transport.has_output() => ready.map_err(End::Lost)?,
-                            Some(event) = self.events.recv() => self.handle_events(event)?,
-                            Some((session, completion)) = self.io.operations.next() => {
-                                self.with_owner(session, |session, io| session.complete(completion, io));
-                            }
-            () = self.gate.changed(Blocking::All) => self.refresh_alarm(),
-                            () = transport.intake_retry() => {}
-                            () = &mut timer => {
-                                if is_due(self.deadlines()[1]) && self.unhandled.is_none() {
-                                    // Read the socket before checking for an idle timeout. After a stall of this process, the timer
-                                    // can fire although frames are waiting in the socket.
-                                    self.io.transport.try_read().map_err(End::Lost)?;
-                                    self.handle_frames().await?;
-                                }
-                                self.tick()?;
-                                timer.as_mut().reset(self.next_tick());
-                            }
-                        }
+                () = std::future::ready(()), if resumes => self.handle_frames().await?,
+                ready = transport.readable(reading), if !self.has_just_paused() && !self.awaits_routes() => {
+                    ready.map_err(End::Lost)?;
+                    if self.unhandled.is_some() {
+                        self.has_hung_up = true;
+                    } else {
+                        self.io.transport.try_read().map_err(End::Lost)?;
+                    }
+                    self.handle_frames().await?;
+                }
+                ready = transport.writable(), if transport.has_output() => ready.map_err(End::Lost)?,
+                Some(event) = self.events.recv() => self.handle_events(event)?,
+                Some((session, completion)) = self.io.operations.next() => {
+                    self.with_owner(session, |session, io| session.complete(completion, io));
+                }
+                () = self.gate.changed(Blocking::All) => self.refresh_alarm(),
+                () = transport.intake_retry() => {}
+                () = &mut timer => {
+                    if is_due(self.deadlines()[1]) && self.unhandled.is_none() {
+                        // Read the socket before checking for an idle timeout. After a stall of this process, the timer
+                        // can fire although frames are waiting in the socket.
+                        self.io.transport.try_read().map_err(End::Lost)?;
+                        self.handle_frames().await?;
+                    }
+                    self.tick()?;
+                    timer.as_mut().reset(self.next_tick());
+                }
+            }
         }
     }
 
