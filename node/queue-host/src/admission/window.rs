@@ -57,7 +57,7 @@ impl Recent {
     }
 }
 
-/// A session that waits for its turn.
+/// A session that waits for its turn: the window's permission to send publishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Waiter {
     pub session: SessionRef,
@@ -108,7 +108,7 @@ pub(crate) struct TenantWindow {
     scale: u32,
     /// Multiplies only the headroom if the disk's syncs are slow, so that each sync has more to write.
     disk_scale: usize,
-    /// The sum of the flows' charges.
+    /// The bytes that count against the window: `sent` plus `reserved`, summed over `flows`.
     charged: Recent,
     /// The bytes of publishes that have recently ceased to be in flight. They give the rate.
     completed: Recent,

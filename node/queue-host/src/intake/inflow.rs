@@ -45,7 +45,7 @@ pub struct Inflow {
 
 #[derive(Debug, Default)]
 enum State {
-    /// The connection's incomplete messages are too small to need a turn.
+    /// The connection's incomplete messages are so small that it need not ask the scheduler before reading more.
     #[default]
     Small,
     Claiming(Box<IncompleteInput>),
@@ -194,8 +194,8 @@ impl IncompleteInput {
             Verdict::Turn | Verdict::Awaited => account.queues_lag().then_some(QUEUES_POLL),
             Verdict::Wait => Some(ROOM_POLL),
         };
-        // Never block the connection that has the turn for disk space. The intake may be full of transactions that wait
-        // for the space which its commit will free.
+        // Never block the one connection that may still write transactions to disk while space is short. The intake may
+        // be full of transactions that wait for the space which its commit will free.
         self.wait.take_if(|_| connection.is_some_and(|connection| account.disk.has_turn(connection)));
         if self.wait.is_some() {
             turns.hold(self.id, now);

@@ -27,12 +27,12 @@ const FREED_PER_HELD: usize = 3;
 
 pub(super) type ClaimId = u64;
 
-/// Whether a claim may grow.
+/// Whether a connection may read more of its incomplete messages (its *claim*).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// The claim needs no turn: there is room, or its client has been silent.
     Free,
-    /// The claim has the turn, as long as it makes progress.
+    /// The claim is first in its virtual host's line, and may grow as long as it makes progress.
     Turn,
     /// A ceiling is reached and this claim is the largest, so the others wait for it even if it stalls.
     Awaited,

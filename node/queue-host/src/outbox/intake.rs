@@ -40,7 +40,7 @@ struct Parked {
     /// The metadata generation in which the first letter in `count` had no route. `None` if that metadata may have been
     /// outdated.
     generation: Option<u64>,
-    /// The id at which the latest sweep ends.
+    /// The letter id at which the latest sweep ends. A sweep is a new attempt to route the parked letters.
     sweep_end: u64,
     /// No sweep begins before this.
     paused_until: Instant,

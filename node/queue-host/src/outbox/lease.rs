@@ -19,7 +19,7 @@ use crate::queue::hosts::QueueHosts;
 /// How long a leader may take to commit a lease.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a lease was not taken, renewed or ended.
+/// Why a lease was not taken, renewed or ended. A lease makes an outbox retain forwarded messages for a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseError {
     /// The change may have been made all the same. Ask the queue's leader again.

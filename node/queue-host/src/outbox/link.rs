@@ -44,7 +44,7 @@ enum State {
 pub(super) struct Link {
     source: Arc<dyn Source>,
     epoch: Epoch,
-    /// The steps for the next call.
+    /// The changes to the outbox, such as routes and settlements, that the next call will carry.
     next: Batch,
     state: State,
 }

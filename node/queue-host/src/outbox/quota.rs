@@ -69,8 +69,8 @@ pub(super) struct Quota {
     waiting: Option<Acquire>,
     /// The memory that a finished wait has acquired, until the next grant uses it.
     granted: Option<OwnedSemaphorePermit>,
-    /// Whether the previous grant came from a scarce pool. If the queue asks again with nothing unconfirmed, its target
-    /// has replied, so it may take more.
+    /// Whether the pool was more than half used at the previous request for memory. If the queue asks again with
+    /// nothing unconfirmed, its target has replied, so it may take more.
     probed: bool,
 }
 
@@ -87,7 +87,7 @@ impl Quota {
         let first = *costs.peek()? as usize;
         let each = self.pools.each;
 
-        // A queue whose turn has come sends the one message that it waited for.
+        // If a wait for the pool has ended, use the acquired memory for the one message that it was meant for.
         if let Some(permit) = self.granted.take().filter(|permit| permit.num_permits() >= first.min(each)) {
             return Some(Grant { count: 1, permit: Some(permit) });
         }

@@ -21,9 +21,9 @@ use crate::stream::Streams;
 
 /// A member of a replicated queue.
 pub enum GroupMachine {
-    /// Of a quorum queue.
+    /// A member of a quorum queue's Raft group.
     Quorum(Box<Member<QuorumMachine>>),
-    /// Of a stream.
+    /// A member of a stream's Raft group.
     Stream(Box<Member<StreamMachine>>),
 }
 

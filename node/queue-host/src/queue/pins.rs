@@ -18,7 +18,7 @@ struct Kept {
     ranges: Vec<Weak<PinnedRanges>>,
 }
 
-/// Keeps many entries, for a scan, until it is dropped.
+/// Protects the log entries that a scan will read from compaction, until this is dropped.
 #[derive(Debug)]
 pub(crate) struct PinnedRanges {
     ranges: Vec<RangeInclusive<u64>>,
@@ -32,7 +32,7 @@ impl PinnedRanges {
     }
 }
 
-/// Keeps entries until it is dropped.
+/// Protects the log entries at `indexes` from compaction, until this is dropped.
 #[derive(Debug)]
 pub(super) struct Pinned {
     pins: Pins,

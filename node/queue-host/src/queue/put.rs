@@ -7,7 +7,8 @@ use warren_queues::Put;
 const MARK: u8 = 0xee;
 const MARK_OF_0_3: u8 = 0xf0;
 
-/// What a put tells its queue.
+/// Instructions to the queue that accompany a *put*: a publish with its own rules for length limits, such as that of a
+/// restored, imported or moved message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
     /// The cluster time at which the message is due, whatever delay its headers ask for; 0 for at once.

@@ -103,8 +103,8 @@ impl Scan {
         }
 
         match &self.content {
-            // Fail if the member that held the pin is gone. A new member may have other messages under the same
-            // references.
+            // Fail if the Raft member that protected the scan's log entries from compaction is gone. A new member may
+            // have other messages under the same references.
             Content::Log { pinned: Some(pinned), .. } if Arc::weak_count(pinned) == 0 => Err(Unreadable),
             Content::Log { .. } | Content::Store { .. } => Ok(messages),
         }

@@ -52,7 +52,8 @@ struct Holder {
     epoch: u64,
     /// Tells the connection to end. `None` once it has been told.
     takeover: Option<oneshot::Sender<Takeover>>,
-    /// The node and epoch of each claim that is granted when this connection ends.
+    /// The node and epoch of each newer connection that has claimed this client identifier. Each gets its reply when
+    /// this connection ends.
     successors: Vec<(NodeId, u64)>,
 }
 

@@ -277,7 +277,7 @@ pub enum QueueReply {
         /// The number of messages that are still ready.
         ready: u64,
     },
-    /// The consumer's state after the deliveries of a grant.
+    /// The reply to `Credit`: the consumer's state after the queue has made the deliveries that the credit allows.
     Credited(CreditState),
     /// Nothing to take.
     Empty,

@@ -100,7 +100,8 @@ struct Forwarder {
     sender: mpsc::UnboundedSender<Addressed>,
     /// Body bytes of deliveries that wait.
     waiting: Arc<AtomicUsize>,
-    /// The part of `waiting` that is in retained messages.
+    /// The part of `waiting` that is in direct replies and MQTT QoS 0 messages. These have no other copy, so they are
+    /// *retained* until the peer has them or is gone.
     retained: Arc<AtomicUsize>,
     /// Messages that are not on the lane yet.
     queued: Arc<AtomicUsize>,
@@ -607,7 +608,8 @@ struct Outlet {
     transport: Transport,
     drops: Drops,
     frame: peer::BrokerFrame,
-    /// Whether the frame holds retained messages. They never share a frame with other messages.
+    /// Whether the frame holds direct replies or MQTT QoS 0 messages, which are retained until the peer has them. They
+    /// never share a frame with other messages.
     is_retained: bool,
     /// The run of the peer's process that the frame's messages are addressed to.
     start: Option<u64>,
@@ -666,7 +668,7 @@ impl Outlet {
     }
 }
 
-/// Counts retained messages that are given up.
+/// Counts the direct replies and MQTT QoS 0 messages that are dropped on their way to a peer.
 struct Drops {
     sessions: Arc<Sessions>,
     mailboxes: Arc<Mailboxes>,

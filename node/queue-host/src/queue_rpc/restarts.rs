@@ -46,7 +46,7 @@ pub(crate) struct PublishPermit(Arc<()>);
 #[derive(Default)]
 struct Peer {
     announcement: Option<Announcement>,
-    /// The original, of which sessions hold clones.
+    /// Sessions hold clones of this permit while they have unanswered publishes to the peer's unreplicated queues.
     permit: PublishPermit,
 }
 

@@ -53,8 +53,8 @@ pub struct QueueProgress {
     /// The copy has everything that the primary's queue committed before this time, in the standby's cluster time. 0 if
     /// no such time is known yet.
     pub as_of_ms: u64,
-    /// Set while the copy keeps a fallback state. It is the time of the last transfer that skipped over messages
-    /// leaving for other queues.
+    /// Set while the copy retains an older state for a promotion to fall back to. It is the time of the last snapshot
+    /// transfer that skipped over messages leaving for other queues.
     pub fallback_ms: Option<u64>,
     /// The bytes that the copy lacked according to the primary's last reply.
     pub lag_bytes: u64,

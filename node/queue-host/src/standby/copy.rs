@@ -225,8 +225,8 @@ impl CopyLog {
         if self.state.transfer.take().is_some() || self.state.fallback.is_some() {
             self.reclaimable = REPLACED_BYTES;
         }
-        // Return to the fallback state, unless the standby never had a complete time. It then guarantees nothing, and
-        // keeps its newest state.
+        // Return to the state saved before a snapshot transfer, unless the standby has never had the state of every
+        // queue. It then guarantees nothing, and keeps its newest state.
         if let Some(fallback) = self.state.fallback.take().filter(|_| round.complete_ms > 0) {
             target.machine.install(&fallback.state, fallback.head.machine_version(), target.cx);
             *target.head = fallback.head;

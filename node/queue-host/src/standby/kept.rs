@@ -5,7 +5,8 @@ use warren_queues::outbox::SettledEnvelopes;
 use warren_queues::quorum::MovedMessages;
 use warren_raft::machine::RestoreError;
 
-/// A copy keeps each such message until the [complete time](super#messages-between-queues) has passed its departure.
+/// Messages that have left a standby's copy of a queue for other queues. Each is retained until the standby has every
+/// queue's state past its departure (the [complete time](super#messages-between-queues)).
 #[derive(Default)]
 pub struct Kept {
     pub settled: SettledEnvelopes,

@@ -71,7 +71,7 @@ pub struct Member<M> {
     starts_as_copy: bool,
     /// The last leader that this member knew of.
     leader: Option<NodeId>,
-    /// On the leader, one feed for each standby.
+    /// On the leader, one buffer of recent log entries for each standby to fetch from.
     feeds: RefCell<Vec<Weak<Feed>>>,
     /// On the leader, the entries that the Raft host has yet to take. `waiting` has the callers that wait for them, by
     /// token.

@@ -27,7 +27,7 @@ pub(super) fn digest(positions: impl Iterator<Item = (u64, Position)>) -> u64 {
     positions.map(|(group, position)| XxHash64::oneshot(group, &position.encode_to_vec())).fold(0, u64::wrapping_add)
 }
 
-/// The standby's record of which copies rest.
+/// The standby's record of which copies *rest*: they are up to date, and so are left out of requests to the primary.
 pub(super) struct RestingCopies {
     session: u64,
     /// Each resting copy with the status that its leader on the primary remembers, and that leader's head.
@@ -46,8 +46,8 @@ impl RestingCopies {
 
     /// Returns whether the next request must include this copy's status. If so, the copy stops resting.
     pub fn wake(&mut self, copy: &Status) -> bool {
-        // A copy that keeps departed messages does not rest. It needs a step to release them, and that step needs the
-        // current clock lead of the primary's queue.
+        // Always include a copy that still retains messages which left for other queues. The step that releases them
+        // needs to know how far the clock of the primary's queue is now ahead of cluster time.
         let group = GroupId(copy.group);
         let rests = copy.keeps_ms.is_none() && self.copies.get(&group).is_some_and(|(known, _)| known == copy);
         if !rests {

@@ -37,7 +37,8 @@ pub(super) struct GroupSteps {
     pub group: u64,
     #[prost(message, repeated, tag = "2")]
     pub steps: Vec<Step>,
-    /// The original's [lead](super#clocks) over the primary's cluster time. Release 0.4.0 neither sends nor reads it.
+    /// How far the queue's clock on the primary is [ahead](super#clocks) of the primary's cluster time. Release 0.4.0
+    /// neither sends nor reads it.
     #[prost(uint64, tag = "3")]
     pub lead_ms: u64,
 }

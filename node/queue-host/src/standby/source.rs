@@ -43,7 +43,8 @@ pub(super) struct Subscriptions {
 struct Subscription {
     feed: Arc<Feed>,
     offer: Mutex<Option<Arc<Offer>>>,
-    /// What the queue held when the feed was restarted. `None` while the copy's position is in the feed.
+    /// The sizes of the queue's messages when `feed`, the buffer of recent entries, was restarted. `None` while the
+    /// copy can catch up from that buffer.
     backlog: Mutex<Option<SizeIndex>>,
     used_at: Mutex<Instant>,
     /// The copy's last status, while it [rests](super::resting).
@@ -121,7 +122,7 @@ struct LeaderUpdate {
     /// The nodes of the group's voters.
     #[prost(fixed64, repeated, tag = "3")]
     voters: Vec<u64>,
-    /// The copy was left out of the request, and is still level.
+    /// The copy was left out of the request as idle, and still has all of the queue's entries.
     #[prost(bool, tag = "4")]
     is_resting: bool,
 }

@@ -60,7 +60,7 @@ pub(super) struct Step {
     /// The primary's entry, for [`Action::Apply`] and [`Action::Body`]. Empty in a [`Record`].
     #[prost(bytes = "bytes", tag = "2")]
     pub batch: Bytes,
-    /// What the step does. With `None`, it only tells the copy the complete time.
+    /// What the step does. With `None`, it only tells the copy the current `Round::complete_ms`.
     #[prost(oneof = "Action", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub action: Option<Action>,
 }
@@ -140,7 +140,8 @@ pub(super) struct Round {
     /// A time by which the primary had committed what the steps hold.
     #[prost(uint64, tag = "2")]
     pub fetched_ms: u64,
-    /// The complete time that the metadata holds, or 0.
+    /// The *complete time*, up to which the standby has the state of every queue, as its metadata records it; 0 if
+    /// none.
     #[prost(uint64, tag = "3")]
     pub complete_ms: u64,
     /// How far the primary's clock is ahead of the standby's. Subtract it to convert a primary's timestamp.
@@ -232,11 +233,12 @@ pub(super) struct Status {
     /// The latest [`Round::fetched_ms`] that it has applied.
     #[prost(uint64, tag = "7")]
     pub fetched_ms: u64,
-    /// Once the complete time is later than this, the copy can drop its fallback state or some of the departed messages
-    /// that it keeps.
+    /// Once `Round::complete_ms` is later than this, the copy can drop some of what it retains for a promotion: its
+    /// fallback state, or messages that have left for other queues.
     #[prost(uint64, optional, tag = "8")]
     pub keeps_ms: Option<u64>,
-    /// Once the complete time is later than this, the copy can drop its fallback state.
+    /// Once `Round::complete_ms` is later than this, the copy can drop its fallback: the state that a snapshot transfer
+    /// replaced, to which a promotion would return.
     #[prost(uint64, optional, tag = "9")]
     pub fallback_ms: Option<u64>,
     /// The first index, or offset of a stream, whose messages the copy lacks. It is used only to compute the lag.
@@ -308,13 +310,15 @@ pub(super) struct Update {
     pub head: Head,
     #[prost(message, repeated, tag = "3")]
     pub steps: Vec<Step>,
-    /// Whether the copy's position is in the feed, which proves that the copy and the queue have the same history.
+    /// Whether the copy's position is among the recent entries that the leader buffers for the standby. That proves
+    /// that the copy and the queue have the same history.
     #[prost(bool, tag = "4")]
     pub is_fed: bool,
     /// The bytes that the copy still lacks after these steps.
     #[prost(uint64, tag = "5")]
     pub lag_bytes: u64,
-    /// The queue's [lead](super#clocks) over the primary's cluster time. Release 0.4.0 does not send it.
+    /// How far the queue's clock is [ahead](super#clocks) of the primary's cluster time. Release 0.4.0 does not send
+    /// it.
     #[prost(uint64, tag = "6")]
     pub lead_ms: u64,
 }
@@ -327,7 +331,8 @@ pub(super) struct Updates {
     /// The primary's cluster time.
     #[prost(uint64, tag = "2")]
     pub now_ms: u64,
-    /// The digest of the resting copies that are still up to date. If it is absent, no copy rests.
+    /// The digest of the idle copies that were left out of the request and are still up to date. If it is absent, no
+    /// copy may be left out.
     #[prost(fixed64, optional, tag = "3")]
     pub resting_digest: Option<u64>,
 }

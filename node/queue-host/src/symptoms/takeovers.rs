@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use warren_proto::ids::{GroupId, NodeId};
 
-/// Takeovers since they were last collected. It has one entry for each local replica at most.
+/// The queues that this node has come to lead since the list was last collected. At most one entry per local replica.
 #[derive(Default)]
 pub struct Takeovers(Mutex<BTreeMap<GroupId, NodeId>>);
 

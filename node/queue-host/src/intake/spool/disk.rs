@@ -224,7 +224,7 @@ impl Drop for SpoolFile {
         self.runtime.spawn(async move {
             let removed = path.clone();
             log_failed_removal(&path, account.disk.run(move || fs::remove_file(removed)).await);
-            // The turn passes on only once the space is free.
+            // Free the space before giving up `turn`, the right to keep writing while space is short.
             account.disk.bytes.fetch_sub(len, Relaxed);
             drop(turn);
         });

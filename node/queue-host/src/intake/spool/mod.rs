@@ -37,7 +37,8 @@ pub struct SpoolOwner {
     pub directory: Arc<SpoolDirectory>,
     /// The account of the virtual host that is charged for the spool.
     pub account: Arc<Account>,
-    /// The id of the connection. Its spools take their turn together while disk space is short.
+    /// The id of the connection. While disk space is short, one connection of the virtual host may keep writing, and
+    /// all its spools share that right.
     pub connection: u64,
     /// Called when [`Spool::flush`] or [`Spool::pop`] can go on.
     pub wake: Box<dyn Fn() + Send + Sync>,

@@ -20,7 +20,8 @@ pub(crate) struct WorkerSpec {
     pub group: GroupId,
     /// The queue's name, or `None` to look it up in the metadata. A deleted queue must supply it.
     pub name: Option<SourceName>,
-    /// Whether the outbox outlasts this process. Only then are envelopes ever repeated, and so need stamps.
+    /// Whether the outbox outlasts this process. Only then can a message be sent twice, and so needs a stamp by which
+    /// the target queue recognises the duplicate.
     pub is_replicated: bool,
 }
 

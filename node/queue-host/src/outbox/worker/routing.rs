@@ -67,7 +67,8 @@ impl Worker {
 
     /// Gives a letter its targets, or else parks or drops it.
     async fn route_letter(&mut self, id: u64, letter: &Letter, content: Arc<Outgoing>) {
-        // Read the generation before routing, so that a metadata change in between causes a sweep.
+        // Read the generation before routing, so that a metadata change in between makes the worker retry the letters
+        // that found no route.
         let generation = self.cx.router.metadata().projections().generation();
         let mut route = self.route_of(&content);
 

@@ -128,7 +128,8 @@ pub(super) struct Snapshots {
     is_forced: bool,
     /// Set while the queue is long.
     known_blocks: Option<KnownBlocks>,
-    /// An upper bound on the bytes that past snapshots could not free because entries were pinned.
+    /// An upper bound on the log bytes that past snapshots could not free because entries were *pinned*: still needed
+    /// by a reader, such as a scan, after their messages had left the queue.
     pinned_bytes: u64,
     /// Takes over `pinned_bytes` once the pins are gone, for the next snapshot to free.
     unpinned_bytes: u64,

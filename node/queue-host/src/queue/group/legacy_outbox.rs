@@ -47,7 +47,7 @@ pub(super) struct LegacyOutbox {
 /// The leader in the role of the machine's dead-letter worker.
 struct Checkout {
     session: SessionRef,
-    /// The machine's id of each letter that it keeps, by position.
+    /// The id under which the replicated queue checked each dead letter out to this leader, by the letter's position.
     msg_ids: BTreeMap<u64, u64>,
     /// Whether the queue has checked letters out to this leader. Until then, an earlier leader may hold some.
     has_taken_over: bool,

@@ -34,7 +34,7 @@ pub(in crate::session) struct Demand {
     pub limit: u64,
     /// Counts the times that a batch may have been dropped.
     pub losses: u64,
-    /// The client's latest grant and its number, if it grants credit.
+    /// The sequence number and content of the client's latest credit update. `None` if it has sent none.
     pub grant: Option<(u64, CreditGrant)>,
 }
 
@@ -196,8 +196,8 @@ impl Feeder {
         let mut sent = 0;
         let mut in_flight = Vec::new();
         let mut losses = 0;
-        // `granted` is the latest grant. While it waits for a reply, `end` is where the stream ended when the grant
-        // arrived.
+        // `granted` is the number of the client's latest credit update. While that update waits for a reply, `end` is
+        // where the stream ended when it arrived.
         let mut granted = 0;
         let mut end = None;
         let mut scanning = true;

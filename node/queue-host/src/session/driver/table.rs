@@ -103,7 +103,7 @@ pub(in crate::session) struct StreamTable {
     sums: Sums,
     /// Streams that have something for the next flush.
     dirty: VecDeque<GroupId>,
-    /// Streams whose publishes wait for the session's turn or for room in the node's budget, oldest first.
+    /// Streams whose publishes wait for room in the virtual host's admission window or the node's budget, oldest first.
     deferred: VecDeque<GroupId>,
 }
 

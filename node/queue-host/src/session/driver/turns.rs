@@ -36,14 +36,14 @@ enum State {
     Idle,
     Waiting,
     Sending,
-    /// The session never needs a turn.
+    /// The session may always publish without asking its virtual host's window.
     Exempt,
 }
 
 #[derive(Default)]
 pub(in crate::session) struct SendAdmission {
     state: State,
-    /// `None` until the session first needs a turn.
+    /// The virtual host's limit on publishes in flight. `None` until the session first has to ask it before sending.
     window: Option<Arc<Mutex<TenantWindow>>>,
     /// The bytes in flight that the window knows of.
     reported: usize,

@@ -212,7 +212,8 @@ impl OrderedStream {
     #[inline]
     pub fn refusal_of(&self, publish: &PendingPublish) -> Option<Cause> {
         self.refusal().filter(|cause| match cause {
-            // A put is sent even to a full queue, which decides for each put whether the limit applies.
+            // A put, such as a restored or moved message, is sent even to a full queue, which decides for each put
+            // whether the limit applies.
             Cause::Full => !is_put(&publish.message.head),
             Cause::Unavailable => !(publish.awaits_restart && self.state == State::HomeRestarting),
             Cause::Deleted => true,

@@ -13,7 +13,8 @@ use warren_proto::ids::NodeId;
 use super::{ClusterView, Event, Events, OrderedStream};
 use crate::session::confirms::Cause;
 
-/// What becomes of the publishes in doubt.
+/// What becomes of publishes that were sent but unanswered when their queue forgot their sequence numbers, as in a
+/// restart. The queue may or may not have stored them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::session) enum InDoubt {
     /// The publishes are refused, and the publisher decides whether to risk a duplicate.
@@ -44,8 +45,8 @@ impl OrderedStream {
             return;
         }
 
-        // For an unreplicated queue, the start that was noted first is kept. Overwriting it would hide a restart that
-        // happened just after the check in `has_queue_restarted`.
+        // For an unreplicated queue, keep the process id (`start`) that was recorded first. Overwriting it would hide a
+        // restart that happened just after the check in `has_queue_restarted`.
         let was_replicated = self.target.is_replicated();
         if was_replicated || self.recipient.is_none_or(|last| last.node != node || last.was_replicated) {
             self.recipient = Some(Recipient { node, start: cluster.start_of(node), was_replicated });

@@ -45,12 +45,12 @@ struct Share {
 pub(super) struct FanoutBacklog {
     publishes: Vec<PendingPublish>,
     shares: FxHashMap<GroupId, Share>,
-    /// The queues with a share, in the order of their turns.
+    /// The queues that have yet to get some of `publishes`, in the order in which they will be served.
     turns: VecDeque<GroupId>,
     /// Bytes and runs that were added. Nothing is freed before all queues have everything.
     bytes: usize,
     runs: usize,
-    /// When a queue last got a full turn.
+    /// When a queue was last served while the session was below its limit on pending publishes.
     served_at: Instant,
 }
 
@@ -134,7 +134,7 @@ impl FanoutBacklog {
 /// One pass over the queues of a backlog.
 pub(in crate::session) struct Round {
     turns_left: usize,
-    /// No queue had got a full turn for [`STALL_TIMEOUT`] when the pass began.
+    /// When the pass began, there had been no room to offer any queue a full batch for [`STALL_TIMEOUT`].
     is_stalled: bool,
 }
 

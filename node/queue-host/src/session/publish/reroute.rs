@@ -44,7 +44,8 @@ struct StrandedPublish {
     /// Its enqueuer and sequence number, if the queue may have got it.
     sent_as: Option<(SessionRef, u64)>,
     publish: PendingPublish,
-    /// Whether the running fence began after this publish, so that its result applies to the publish.
+    /// Whether the running wait for fresh metadata (`Stranded::fence`) began after this publish, so that its result
+    /// applies to the publish.
     fenced: bool,
 }
 

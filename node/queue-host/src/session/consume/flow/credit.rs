@@ -71,7 +71,7 @@ pub(in crate::session) struct Credit {
     single_active: bool,
     /// Whether this consumer is the single active one, as last reported to the client.
     active: Option<bool>,
-    /// The client's last grant, less the deliveries since.
+    /// The credit that the client last gave, minus the deliveries since then.
     wanted: CreditGrant,
     /// The client has changed `wanted` since the last request.
     changed: bool,

@@ -21,7 +21,7 @@ pub struct SharedWindow {
     held: usize,
     /// Consumers whose deliveries were held back, in the order in which that happened.
     waiting: VecDeque<u32>,
-    /// When the consumers were last withheld.
+    /// When the consumers were last *withheld*: their queues were asked to take back what the client had not seen.
     withheld_at: Option<Instant>,
 }
 
