@@ -48,12 +48,12 @@ fn affordable(wanted: u64, held: u64, free: u64) -> u64 {
     wanted.min(held.max(spare))
 }
 
-/// Keeps the files at the size that the stores need.
+/// Sizes the reserve file in each data directory, which holds the disk space needed to recover from a full disk.
 pub(super) struct Reserve {
     /// The directories whose file systems can allocate space.
     directories: Vec<PathBuf>,
     last_unwritten: u64,
-    /// The highest need in this interval, and in the one before it.
+    /// The most reserve bytes needed in the current interval. `previous_peak` covers the interval before it.
     peak: u64,
     previous_peak: u64,
     interval_start: Instant,

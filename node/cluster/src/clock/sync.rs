@@ -102,7 +102,8 @@ pub struct ClusterClock {
     provisional: Mutex<bool>,
     /// Set if this starting node took its time from a reply that was too slow to be precise. The node then asks again.
     is_coarse: AtomicBool,
-    /// The skew at the last save, and when that was. `None` until the node is in service.
+    /// The wall clock minus cluster time, in ms, at the last save, and when that save was. `None` until the node is in
+    /// service.
     saved: Mutex<Option<(i64, Instant)>>,
 }
 

@@ -58,7 +58,7 @@ pub struct Trace {
     pub container: Bytes,
 }
 
-/// A node's backlogs.
+/// A node's events, traced messages and history entries that wait to be published or stored.
 #[derive(Debug, Default)]
 pub struct Events {
     /// Whether the event exchange takes events.

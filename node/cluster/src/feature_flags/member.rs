@@ -110,7 +110,7 @@ impl Behind {
 /// Why a node did not do what it was asked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
-    /// Another lease is in force.
+    /// Another controller holds the lease, which is the exclusive right to change flags.
     #[error("the lease is held by {0}")]
     Busy(String),
     /// The lease is not in force any more.

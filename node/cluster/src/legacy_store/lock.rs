@@ -17,7 +17,7 @@ const HOLDER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct WriteLock {
     queue: Arc<tokio::sync::Mutex<()>>,
     holder: Mutex<Option<Holder>>,
-    /// The running rounds of this node.
+    /// The ids of the two-phase commits (rounds) that this node is coordinating now.
     active: Mutex<BTreeSet<u64>>,
     next_round: AtomicU64,
 }

@@ -42,7 +42,7 @@ pub(super) struct Request {
 
 #[derive(Clone, Oneof)]
 pub(super) enum Call {
-    /// Takes the write lock for a round. Replies `header` and `loaded`.
+    /// Takes the write lock for the two-phase commit (round) with this id. Replies `header` and `loaded`.
     #[prost(fixed64, tag = "3")]
     Lock(u64),
     /// Ends a round and releases the lock. Replies `header`.

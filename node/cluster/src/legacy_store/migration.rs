@@ -129,7 +129,7 @@ struct Coordinator<'s> {
     epoch: u64,
     nodes: Vec<String>,
     chunks: u64,
-    /// The version of the tables that is staged.
+    /// The version of the legacy tables that has been copied into the Raft group so far.
     copied: Tables,
 }
 

@@ -129,7 +129,7 @@ struct State {
     loaded: bool,
 }
 
-/// What the last round found.
+/// What the latest two-phase commit found out about the other nodes.
 #[derive(Clone, Default)]
 struct Health {
     /// Reachable nodes whose tables have diverged from this node's.

@@ -52,7 +52,7 @@ pub(super) struct Progress {
     pub rows_total: u64,
     #[prost(uint64, tag = "5")]
     pub elapsed_ms: u64,
-    /// `elapsed_ms` when the freeze began.
+    /// The value of `elapsed_ms` when the migration began to block metadata writes.
     #[prost(uint64, optional, tag = "6")]
     pub frozen_at_ms: Option<u64>,
     #[prost(string, optional, tag = "7")]

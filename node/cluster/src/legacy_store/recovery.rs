@@ -50,7 +50,8 @@ impl LegacyStore {
         let header_of = |node: &str| locked.get(node).map(|peer| &peer.header).filter(|it| !it.view.nodes.is_empty());
         let Some(own) = header_of(&self.name) else { return false };
 
-        // If the longest history is that of a dropped node, no node qualifies, and all wait for the absent ones.
+        // If the node with the longest history is one that the others went on without, this check fails on every node,
+        // and all wait for the absent nodes.
         let may_be_newer =
             |other: &Header| other.position.index > own.position.index || has_dropped(other, &self.name, own);
         self.env.has_majority_writes()

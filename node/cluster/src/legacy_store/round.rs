@@ -22,7 +22,7 @@ const MAX_RELOCKS: usize = 3;
 /// The locked nodes, this one included, with their responses to [`Call::Lock`].
 pub(super) type Locked = BTreeMap<String, Response>;
 
-/// A round between its two phases.
+/// A two-phase commit that has locked the nodes and has not committed yet.
 pub(super) struct Round<'s> {
     store: &'s Arc<LegacyStore>,
     active: ActiveRound<'s>,

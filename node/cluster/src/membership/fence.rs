@@ -26,7 +26,7 @@ const LINEAGE: &str = "lineage";
 /// The code with which a handshake is refused.
 const REFUSAL: &str = "incompatible_recovery";
 
-/// The history that a node's data belongs to.
+/// The cluster that a node's data belongs to, and the ids of the forced recoveries that the data has been through.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lineage {
     pub cluster: u64,

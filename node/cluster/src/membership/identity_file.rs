@@ -185,7 +185,8 @@ impl NodeIdentity {
 
     /// Writes the identity so that a crash leaves the old or the new one.
     pub fn store(&self, directory: &Path) -> Result<(), IdentityError> {
-        // The lineage goes first: a member of a recovered cluster that started without it would be fenced.
+        // Store the lineage (the list of forced recoveries) first. A member of a recovered cluster that started without
+        // it would be shut out as a node that the recovery left behind.
         let mut identity = self.clone();
         if let Some(cluster) = &mut identity.cluster
             && (!cluster.recoveries.is_empty() || fs::exists(directory.join(LINEAGE_FILE)))

@@ -23,8 +23,8 @@ const QUEUED_WRITES: usize = 1024;
 pub(super) struct Gate {
     legacy: OnceLock<mpsc::Sender<LegacyWrite>>,
     pub attempt: watch::Sender<Attempt>,
-    /// The digest of the legacy tables while the projections show them. The lock orders the switch against their
-    /// updates.
+    /// The digest of the legacy tables, while this node still serves reads from them. The lock keeps their updates from
+    /// racing with the switch to the Raft store.
     legacy_digest: Mutex<Option<u64>>,
 }
 

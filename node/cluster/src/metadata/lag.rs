@@ -81,11 +81,12 @@ pub(super) struct Lag {
     changed: Revisions,
     /// The last changes that other nodes have announced.
     announced: Revisions,
-    /// Grows after each update of `changed` or `announced`, so that a stream need not compare all slots for each frame.
+    /// Grows after each update of `changed` or `announced`, so that a stream to a peer can tell whether it has new
+    /// revisions to send without comparing them all for each frame.
     version: AtomicU64,
-    /// Revisions up to this one hold no publish, because the node is cut off from the majority.
+    /// Publishes do not wait for revisions up to this one: the node is cut off from the majority and cannot get them.
     waived: AtomicU64,
-    /// Wakes all waiters when a barrier may have opened.
+    /// Wakes all tasks that wait for a revision, when revisions are applied or no longer have to be waited for.
     progress: Notify,
     /// Wakes [`Metadata::watch_lag`].
     heard: Notify,
@@ -350,7 +351,8 @@ impl Metadata {
                 had_majority = true;
                 lag.waive(Reference::default());
             } else if had_majority {
-                // The second without a majority begins now.
+                // The majority was just lost. Return so that the caller restarts the checks, since publishes are
+                // released only after `MAJORITY_CHECKS` misses in a row.
                 return;
             }
         }

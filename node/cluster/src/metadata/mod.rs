@@ -377,8 +377,8 @@ impl Metadata {
     async fn commit(self, write: Write, deadline: Instant) -> Result<Reply, WriteError> {
         loop {
             match self.request(&write, deadline).await {
-                // The log's time was ahead of the deadline that this node set. The only copy was refused, so it is safe
-                // to retry.
+                // The log's time was ahead of the deadline that this node set. The request was sent only once and was
+                // refused, so a retry cannot apply it twice.
                 (Err(WriteError::Refused(MetaError::Expired)), 1) if Instant::now() < deadline => {}
                 // Report an unknown outcome: an earlier copy of the request may have been applied, and its reply
                 // forgotten since.

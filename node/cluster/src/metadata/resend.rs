@@ -13,10 +13,10 @@ const MAX_INTERVAL: u32 = 16;
 /// The backoff of one command, in rounds of [`RETRY`](super::RETRY).
 #[derive(Debug, Default)]
 pub(super) struct Resends {
-    /// The leader that the last copy should have reached.
+    /// The leader that the command should have reached when it was last sent.
     leader: Option<NodeId>,
     interval: u32,
-    /// Rounds since the last copy.
+    /// Retry intervals since the command was last sent.
     waited: u32,
 }
 

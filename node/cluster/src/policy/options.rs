@@ -18,7 +18,7 @@ pub const MAX_OPTION: i64 = i32::MAX as i64;
 const DEFAULT_PERIOD_MS: u64 = 1_000;
 const REJECT_PUBLISH_DLX: &str = "reject-publish-dlx";
 
-/// What the leader of a replicated queue has to put into its log. All of it is from one state of the metadata.
+/// The settings that a replicated queue's leader must write to its Raft log, all read from one metadata revision.
 #[derive(Debug, Clone, Default)]
 pub struct QuorumSettings {
     /// The queue's virtual host, for warnings.
