@@ -13,7 +13,7 @@ use crate::report::Report;
 use crate::sync::{self, Follower};
 use crate::transfer::{Nodes, depth, show};
 
-/// What to do with a copy whose source queue is gone.
+/// What to do with a queue that was copied to the target, and that the source no longer has.
 #[derive(Debug, PartialEq)]
 enum Verdict {
     Empty,

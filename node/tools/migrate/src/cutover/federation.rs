@@ -19,8 +19,9 @@ impl Cutover<'_, '_> {
     pub(super) fn federate(&mut self) -> Result<()> {
         self.state.federated.extend(self.state.vhosts.values().cloned());
         self.save()?;
-        // Probe for exact puts, which came in `warren_0.4.0` together with upstreams for all queues. Ignore errors: the
-        // preflight has reported the virtual hosts that the user cannot access.
+        // Find out whether one upstream can federate all queues without a policy. That came in `warren_0.4.0` together
+        // with exact puts (publishes that keep a message's delivery count and due time), so probe for those. Ignore
+        // errors: the preflight has reported the virtual hosts that the user cannot access.
         let mut answers = self.state.vhosts.values().map(|vhost| self.target.amqp.with(vhost, has_exact_puts));
         let needs_no_policy = answers.find_map(Result::ok).unwrap_or(false);
         self.target.amqp.disconnect();

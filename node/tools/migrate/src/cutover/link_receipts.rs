@@ -23,21 +23,21 @@ pub struct LinkReceipt {
     /// An auto-delete queue is meant to vanish with its last consumer, so its deletion is not a loss.
     is_auto_delete: bool,
     counters: Counters,
-    /// The queue may have messages of the link, and did not answer the latest look.
+    /// The target queue may hold messages that the link forwarded, but did not answer the latest poll.
     #[serde(skip)]
     is_unchecked: bool,
 }
 
-/// What the links have brought since the last look.
+/// What the federation links have forwarded since the cutover last polled both clusters.
 #[derive(Default)]
 pub(super) struct Brought {
     /// By source queue.
     pub moved: BTreeMap<Name, Moved>,
-    /// The number of forwarded messages, from any period, that the target may have lost since the last look.
+    /// The number of forwarded messages, from any period, that the target may have lost since the last poll.
     pub unverified: u64,
 }
 
-/// The counters of one link and its source queue, as of one look.
+/// The counters of one federation link and its source queue, as of one poll of both clusters.
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 struct Counters {
     /// Messages that the link has forwarded. The count is reset if the target queue is redeclared or the link's node
@@ -120,7 +120,7 @@ impl Cutover<'_, '_> {
                 ready: backlogs.get(&name).and_then(Option::as_ref).map_or(link.counters.ready, |now| now.found),
             };
 
-            // If the queue does not answer, keep its old counters, so that the next look covers this period too.
+            // If the queue does not answer, keep its old counters, so that the next poll covers this period too.
             let Ok(mark) = self.target.amqp.with(&to.0, |channel| ask_for_mark(channel, &to.1)) else {
                 link.is_unchecked = link.receipt.given() > 0 || counters != link.counters;
                 self.state.linked.push(link);
@@ -145,7 +145,7 @@ impl Cutover<'_, '_> {
 
     /// Returns how many messages the queue `to` may have lost.
     fn check_link_receipt(&mut self, link: &LinkReceipt, mark: Option<QueueMark>, to: &Name) -> u64 {
-        // The target has no marks, or has not had the queue yet.
+        // There is nothing to compare with: the target reports no queue identities, or has not had this queue yet.
         if link.receipt.before.queue.is_none() {
             return 0;
         }

@@ -177,7 +177,7 @@ impl Cutover<'_, '_> {
         let first = self.state.done;
         if (Step::Federation as usize..=Step::Cleanup as usize).contains(&first) {
             let differ = self.definitions_differ(Direction::Forward)?;
-            // Take the look after comparing definitions, so that it reads the marks of queues that were just imported.
+            // Poll the clusters after comparing definitions, so that the poll covers queues that were just imported.
             self.watch()?;
             self.save()?;
             if differ {
@@ -445,8 +445,8 @@ impl Cutover<'_, '_> {
 
         let losses = transfer.into_losses();
 
-        // Add the transfer's losses for queues that the look does not report, since the transfer has seen newer
-        // backlogs. If the look fails, the next run repeats it.
+        // Add the transfer's losses for queues that this poll of the clusters does not report, since the transfer has
+        // seen newer backlogs. If the poll fails, the next run repeats it.
         let named = self.look().unwrap_or_default();
         for loss in losses.into_iter().filter(|loss| !named.contains(&loss.queue)) {
             self.lose(format!("the source's {}", loss.line));

@@ -152,7 +152,7 @@ impl State {
             state.ledger = settled.into();
         }
 
-        // Earlier releases took no looks after the drain began, so use the drain's counts as the last look.
+        // Earlier releases did not poll the backlogs after the drain began, so use the drain's counts as the last poll.
         for count in state.counts.iter_mut().flatten() {
             if let Some(forwarded) = count.forwarded.take() {
                 state.linked.push(LinkReceipt::after(count.queue.clone(), forwarded));
@@ -196,7 +196,7 @@ impl Count {
     }
 }
 
-/// The balance in the state of Warren 0.4.
+/// The message totals in a state file of Warren 0.4, which are converted to a `Ledger` on loading.
 #[derive(Deserialize)]
 struct Settled {
     moved: u64,

@@ -31,7 +31,8 @@ pub struct Account {
     pub source: Name,
     #[serde(default)]
     pub sources: Sources,
-    /// Covers the moved messages that have passed every check so far.
+    /// The target queue's earlier counters and the number of messages given to it since, by which losses are detected.
+    /// It covers only the moved messages that have passed every check so far.
     pub receipt: Receipt,
     /// Messages that the target queue has confirmed.
     pub moved: u64,

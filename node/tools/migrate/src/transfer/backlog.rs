@@ -23,7 +23,8 @@ pub struct SourceBacklog {
     pub found: u64,
     /// The queue is an exchange's holding queue. The messages that it releases are counted again in other queues.
     is_holding: bool,
-    /// The queue's mark. For RabbitMQ, only its depth is set.
+    /// The queue's identity, latest purge and counters, to compare with a later reading. For RabbitMQ, only the depth
+    /// is set.
     mark: QueueMark,
     /// The number of messages that a restart would lose.
     transient: u64,

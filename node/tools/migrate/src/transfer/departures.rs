@@ -33,7 +33,7 @@ impl Sources {
     }
 }
 
-/// A queue's backlog before its first turn, raised by what turns have found since.
+/// A source queue's backlog before any of it was moved, plus the messages that have arrived in the queue since.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Watch {
     backlog: SourceBacklog,

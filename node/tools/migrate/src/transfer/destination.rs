@@ -47,7 +47,8 @@ pub enum Obstacle {
 pub struct Route<'a> {
     pub queue: &'a str,
     source: &'a Queue,
-    /// The fanout exchange, if the target has no puts and allows one.
+    /// The fanout exchange that preserves routing keys on a target that cannot put a message directly into a queue.
+    /// `None` if it is not needed, or the target does not allow it.
     exchange: Option<String>,
 }
 

@@ -21,7 +21,7 @@ pub struct Trend {
     pub initial: Option<u64>,
     /// Messages per second by which the queue shrank in the last round.
     pub rate: f64,
-    /// The round of its last turn; 0 before the first.
+    /// The last round in which this queue had a turn at moving its messages; 0 before the first.
     pub last_turn: u32,
     pub problem: Option<String>,
     /// The messages that were left after its last turn, or before that the ready ones in the statistics.

@@ -16,7 +16,7 @@ pub const ACCOUNTS: &str = "warren-transfer-account.";
 
 pub enum Journal<'a> {
     Source,
-    /// Stores all accounts.
+    /// The transfer is part of a cutover, and this callback saves all per-queue accounts in the cutover's state.
     Cutover(&'a mut dyn FnMut(Vec<Account>) -> Result<()>),
     /// The accounts are not stored, because the source refuses parameters, for example without a majority. The transfer
     /// continues anyway.
@@ -53,8 +53,8 @@ impl Transfer<'_, '_> {
         let account = self.accounts.entry(to.clone()).or_insert_with(|| Account::new(name, &to));
         if account.receipt.given() == 0 {
             let mut before = marks::read(target, self.target_api.as_ref(), &to)?.ok_or(Unfit::Deleted)?;
-            // Clear the length limits, so that any eviction counts as a loss: unlike an exact put, the transfer's own
-            // publish can push a message out.
+            // Clear the length limits, so that any eviction counts as a loss. This target may drop an older message to
+            // make room for a moved one, whereas a target with exact puts refuses the moved message.
             if self.has_exact_puts == Some(false) {
                 before.max_length = None;
                 before.max_length_bytes = None;

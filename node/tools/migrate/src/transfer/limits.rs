@@ -16,7 +16,7 @@ use crate::http::{self, Flags};
 
 pub const TARGET_API: Flags = Flags { url: "--target-api", password_file: "HTTP_TARGET_CLUSTER", ca_file: "--ca-file" };
 
-/// The checks that a turn must make so that its target queue drops no messages.
+/// The checks to make while moving a queue's messages, so that the target queue drops none.
 #[derive(Clone, Copy, Default)]
 pub struct Precautions {
     /// The length beyond which the queue drops messages.
@@ -28,7 +28,7 @@ pub struct Precautions {
     pub needs_proof: bool,
 }
 
-/// Why a queue gets no turn.
+/// Why a queue's messages are not moved in this round.
 #[derive(Debug, thiserror::Error)]
 pub enum Unfit {
     #[error("the target could not be checked: {0}")]

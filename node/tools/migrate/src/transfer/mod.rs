@@ -68,7 +68,8 @@ pub struct Transfer<'a, 'c> {
     console: &'a mut Console<'c>,
     history: History,
     same_cluster: Option<bool>,
-    /// Shows the policies and bindings of a target without exact puts.
+    /// The target's HTTP API. It is used to check policies and bindings if the target may confirm a message and then
+    /// drop it, as RabbitMQ and Warren 0.3 may.
     pub target_api: Option<Api>,
     has_exact_puts: Option<bool>,
     /// The kinds and names of the source's objects that were looked for in the target.

@@ -23,7 +23,7 @@ use crate::error::Error;
 /// Bytes of rejected messages that are kept for the next round. Further ones go back to their queues.
 const MAX_WAITING_BYTES: usize = 256 << 20;
 
-/// What one turn at a queue did.
+/// The result of one turn: the batches of one queue that were moved in one round of the transfer.
 #[derive(Default)]
 pub struct TurnStats {
     /// The messages that the turn has taken, and how many of them the target confirmed or the source kept.
@@ -34,7 +34,7 @@ pub struct TurnStats {
     /// The confirmed messages that the target may have dropped without notice.
     pub unverified: u64,
     /// The other confirmed messages, counted by the Unix second in which they expire at the earliest. Empty for a
-    /// target with exact puts.
+    /// target with exact puts (Warren's publishes that keep a message's delivery count and due time).
     pub deadlines: BTreeMap<u64, u64>,
     pub has_transient: bool,
     /// The messages that are still ready or held by this command, if the queue could be asked.

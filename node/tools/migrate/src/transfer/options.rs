@@ -113,7 +113,7 @@ pub struct Options {
     /// that does not shrink counts as failing: its link holds messages that the target refuses.
     #[arg(skip)]
     pub is_cutover: bool,
-    /// Times to live are compared although the queues may differ otherwise.
+    /// Compare the message TTLs of source and target queues, even if the queues are allowed to differ otherwise.
     #[arg(skip)]
     pub compares_lifetimes: bool,
     /// The certificates for a source whose AMQP address is not given.

@@ -18,7 +18,7 @@ const IDLE: Duration = Duration::from_secs(3);
 
 /// A message that the source still has.
 pub struct Delivery {
-    /// Its delivery tag, or its position in a page of a take.
+    /// Its AMQP delivery tag or, if it was read through Warren's HTTP API, its position in that reply.
     pub tag: u64,
     pub exchange: String,
     pub routing_key: Vec<u8>,
@@ -26,7 +26,7 @@ pub struct Delivery {
     pub properties: Bytes,
     pub body: Bytes,
     pub is_persistent: bool,
-    /// The message's state in its queue, such as its due time. Only a take reports it, not an AMQP delivery.
+    /// The message's state in its queue, such as its due time. Only Warren's HTTP API reports it, not an AMQP delivery.
     pub terms: PutTerms,
 }
 

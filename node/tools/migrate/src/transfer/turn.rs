@@ -85,7 +85,7 @@ pub enum Failure {
 /// What earlier turns have found out about a queue.
 #[derive(Default)]
 pub struct Findings {
-    /// Messages left the queue after a take had read them, so another client uses it.
+    /// Messages left the queue after this command had read them over HTTP, so another client uses the queue.
     pub is_shared: bool,
     /// The number of confirmed messages that the target queue has dropped. Once this is set, no further batch is sent,
     /// since it could be dropped too.
@@ -118,8 +118,9 @@ impl QueueTransfer<'_> {
             return Err(Failure::Dropped(count));
         }
 
-        // Prefer deliveries, which keep other clients from getting the same message. Use a take only if it preserves
-        // more state (exact puts), or if the queue is paused or rate-limited.
+        // Prefer AMQP deliveries, which keep other clients from getting the same message. Use a take (a read over HTTP
+        // that delivers nothing) only if the target can keep the delivery counts and due times that it reports, or if
+        // the queue is paused or rate-limited.
         let is_useful = queue.is_warren && (self.destination.is_exact || queue.is_paused || queue.has_delivery_rate);
         let is_owned = queue.has_single_consumer && self.count(name)?.consumer_count > 0;
         if is_useful && !is_owned && self.held.waiting.is_empty() {

@@ -25,7 +25,7 @@ impl Copies {
     }
 }
 
-/// What a pass does about a topic.
+/// What one pass of copying retained messages does about a topic.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Action {
     Keep,
