@@ -224,7 +224,8 @@ impl Backup<'_> {
             return self.copy_without_leases(definitions, manifest, copies);
         }
 
-        // Count the moves before and after the queues are opened, to detect a hold that expired in between.
+        // Count how often shovels and jobs have moved messages, before and after the queues are opened. A difference
+        // shows that their suspension expired in between.
         let mut before = Moves::default();
         let mut after = Moves::default();
         let mut carriers = Vec::new();
@@ -264,7 +265,7 @@ impl Backup<'_> {
             let is_reopened = scan.is_complete && !was_complete;
             has_reopened |= is_reopened;
 
-            // Report no gap for a transient queue, whose messages a backup does not guarantee.
+            // Do not warn of missing messages for a transient queue, whose messages a backup does not guarantee.
             if entry.passes_on && !entry.is_transient && entry.skipped.is_none() {
                 let gap = match copy.gap {
                     _ if is_reopened && !copy.was_deleted => Some(Gap::Interrupted),
@@ -334,7 +335,8 @@ impl Backup<'_> {
             manifest.queues.iter().zip(copies.iter_mut()).partition(|(entry, _)| entry.is_origin && entry.passes_on);
         for (_, copy) in &mut origins {
             self.open_in_cut(copy, &mut leases)?;
-            // Read a small origin at once, but not under a rate limit, which would prolong the hold on the shovels.
+            // Read a small origin (a queue that no other queue passes messages to) at once, but not under a rate limit,
+            // which would keep the shovels suspended for longer.
             if self.options.rate.is_none() && copy.scan.lock().found <= Some(FEW_MESSAGES) {
                 self.copy_page(copy).or_else(|error| copy.postpone(error))?;
             }
@@ -404,7 +406,8 @@ impl Backup<'_> {
         }
         has_new_destination |= later.values().any(|entry| !entry.is_origin && !entry.is_transient);
 
-        // Clear an origin's gap: it needs no lease if every queue that it can reach was opened after it.
+        // Drop the warning of missing messages for an origin (a queue that no other queue passes messages to). If every
+        // queue that it can reach was opened after it, those scans include whatever it passed on.
         for (entry, copy) in manifest.queues.iter().zip(copies) {
             if entry.is_origin && !has_new_destination {
                 copy.gap.take_if(|gap| *gap != Gap::OldVersion);
@@ -557,8 +560,8 @@ struct QueueCopy {
     file: Mutex<PageFile>,
     /// Why the backup may lack messages that this queue has passed on.
     gap: Option<Gap>,
-    /// The queue no longer existed when the cut tried to open it. If a later attempt succeeds, it copies a new queue of
-    /// the same name.
+    /// The queue no longer existed when the backup first tried to open its scan. If a later attempt succeeds, it copies
+    /// a new queue of the same name.
     was_deleted: bool,
 }
 

@@ -193,8 +193,8 @@ impl Import<'_> {
         let Import { link, queue, progress, skip, .. } = *self;
         let ImportProgress { mark, unverified, .. } = *record;
         let Some(before) = mark else {
-            // The node reports no mark, as on Warren 0.3. Give only a notice, so that a correct `--skip` still succeeds
-            // there.
+            // The node reports no mark (the queue's identity and counters) to check against, as on Warren 0.3. Give
+            // only a notice, so that a correct `--skip` still succeeds there.
             if skip > 0 {
                 progress.notify(format!("{queue} cannot tell whether it has the {skip} messages that are left out"));
             }

@@ -65,7 +65,8 @@ pub enum Gap {
     OldVersion,
 }
 
-/// The leases under which queues keep what they pass on. Dropping them ends them.
+/// The leases that make queues keep the messages they would dead-letter or release to other queues. Dropping this value
+/// ends the leases.
 pub struct OutboxLeases<'a> {
     link: &'a dyn Link,
     backup: u64,

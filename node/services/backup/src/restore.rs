@@ -369,8 +369,8 @@ impl Restore<'_> {
     fn put_pages(&self, entry: &QueueEntry, first: u64, given: &mut Given) -> Result<()> {
         let file = entry.file_name();
         let admission = self.admission(entry);
-        // Joining must not depend on the options, so that a repeated restore resends all pages of an interrupted
-        // request.
+        // Whether pages share a request must not depend on the options, so that a repeated restore resends all pages of
+        // an interrupted request.
         let joins = self.has_warren_0_4 && entry.file.pages > LONG_FILE_PAGES;
 
         let mut pages: Vec<Bytes> = Vec::new();

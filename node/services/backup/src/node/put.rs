@@ -25,8 +25,8 @@ use crate::protocol::answers::Published;
 use crate::protocol::{Operation, Put};
 use crate::{Error, QueueName, Request};
 
-/// Serialises the puts into one queue. It guards the progress that this process wrote last, which is `None` if the next
-/// page is in doubt.
+/// Serialises the restoring of pages into one queue. It guards the progress that this process wrote last, which is
+/// `None` if it is unknown whether the next page was published.
 type PutLock = Arc<tokio::sync::Mutex<Option<RestoreProgress>>>;
 
 /// Once there are this many locks, the unused ones are removed.

@@ -35,7 +35,7 @@ use crate::{Error, QueueName, Reply, Request};
 /// pass it on.
 const MARGIN_MS: u64 = 2_000;
 
-/// One step of a take.
+/// One request of a tool that moves a queue's messages: delete those that it has moved, and read the next ones.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Take {

@@ -77,7 +77,7 @@ pub struct Survey {
     pub vhosts: Vec<String>,
     /// Whether `warren_0.4.0` is enabled.
     pub has_warren_0_4: bool,
-    /// The moves on the answering node alone.
+    /// What shovels and jobs have moved on the answering node alone.
     #[serde(flatten)]
     pub own_moves: Moves,
 }
@@ -113,7 +113,7 @@ pub struct Drains {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Leased {
-    /// The lease has had no break.
+    /// The lease, which makes the queue keep the messages that it would pass to other queues, has never lapsed.
     pub unbroken: bool,
     /// The queue's machine version is too old for a lease.
     pub has_no_outbox: bool,
@@ -156,7 +156,7 @@ pub struct Published {
     pub overflowed: u64,
 }
 
-/// Answers an `Import` that asks for a mark.
+/// Answers an `Import` that asks for the queue's mark: its identity and counters, by which a tool detects losses.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Marked {

@@ -185,7 +185,7 @@ pub enum Operation {
     /// Asks whether a queue that this node knows to be deleted still passes messages on. Gives a notice for each
     /// node that is down and may have one.
     Drains,
-    /// Begins or renews a hold on every node, or ends it with a `ttl_ms` of 0.
+    /// Suspends moves of messages or queue expiry on every node, or renews that suspension. A `ttl_ms` of 0 ends it.
     Hold {
         hold: Suspension,
         ttl_ms: u32,
@@ -202,7 +202,8 @@ pub enum Operation {
     Take(QueueName, Take),
 }
 
-/// Which mark of a queue a tool asks for.
+/// Which mark a tool asks for. A mark is a reading of a queue's identity and counters. A tool compares the marks from
+/// before and after it fills the queue to detect lost messages.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum Marking {
     Current,
