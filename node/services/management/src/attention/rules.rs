@@ -23,7 +23,7 @@ pub struct Evidence<'a> {
     pub paused_by: Option<String>,
     /// The queue keeps messages by design, so its backlog is not reported.
     pub is_meant_to_hold: bool,
-    /// Ready messages over the window of growth, oldest first.
+    /// Samples of the number of ready messages over the period that is checked for growth, oldest first.
     pub ready_history: [u64; GROWTH_STEPS + 1],
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct Signs {
     pub slow_write_ms: Option<u64>,
     /// The name and address of each process that this node has recently refused for using a running peer's name.
     pub duplicates: Vec<(String, String)>,
-    /// The groups of the queues whose outboxes are stalled.
+    /// The group ids of the queues that make no progress in forwarding their dead letters or held messages.
     pub stalled_outboxes: Vec<u64>,
     /// The configured nodes that the cluster lacks. Releases before 0.5 do not report this.
     pub shortfall: Shortfall,

@@ -27,7 +27,7 @@ pub struct ConfigStatus {
     pub shared: BTreeMap<String, String>,
 }
 
-/// What a node reports for these findings.
+/// What a node reports about problems that will appear after a restart or in some days.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Outlook {

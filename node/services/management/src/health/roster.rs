@@ -46,7 +46,7 @@ impl Shortfall {
 struct Roster {
     /// The most members that the cluster has had at once.
     peak_size: usize,
-    /// The names of past and present members, and the entries that have led to one.
+    /// The names of past and present members, and of the configured peers whose addresses have led to a member.
     found: BTreeSet<String>,
     /// The cluster of the node at each entry's address, if it had one when it was last asked.
     elsewhere: BTreeMap<String, u64>,

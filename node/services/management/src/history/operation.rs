@@ -26,7 +26,7 @@ pub struct Operation {
     fields: Map<String, Value>,
 }
 
-/// What becomes of an operation that continues a series.
+/// How to record an operation that the same user has recently performed on the same object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Repeats {
     /// It is kept among the routine entries.

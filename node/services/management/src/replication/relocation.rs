@@ -229,7 +229,7 @@ fn warnings(broker: &Broker, proposal: &Proposal) -> Vec<String> {
         };
         warnings.push(format!("{sort} {} is deleted with the node", describe(queue)));
     }
-    // Sorting puts the warnings on durable queues first, so that they survive the cut below.
+    // Sorting puts the warnings on durable queues first, so that they are kept if the list is truncated below.
     warnings.sort();
     if warnings.len() > MAX_NAMED {
         let more = warnings.split_off(MAX_NAMED).len();

@@ -109,7 +109,8 @@ impl Rows {
 #[derive(Debug)]
 pub struct ListingPermit<'a> {
     estimate: usize,
-    /// `None` for a small listing, which counts as a reply from the start.
+    /// The memory reserved for building the listing. `None` for a small listing, which is charged to the memory budget
+    /// for replies from the start.
     _reservation: Option<Reservation<'a>>,
     reply: Charge,
 }

@@ -29,7 +29,7 @@ pub(super) struct Bindings<'a> {
     vhost: &'a str,
     headers: PropertiesRef<'a>,
     by_exchange: BTreeMap<Arc<str>, Arc<[Binding]>>,
-    /// What is left of [`MAX_READ`].
+    /// How many more bindings or queue names may be read, out of [`MAX_READ`].
     budget: usize,
 }
 

@@ -50,7 +50,7 @@ pub enum Kind {
     Channels,
     /// By the connection's key, with one field: `sessions`.
     Sessions,
-    /// Pairs among `channel_pid`, `exchange` and `queue`, selected by the key of either.
+    /// The traffic between any two of a channel, an exchange and a queue. A row is selected by the key of either end.
     Flows,
     /// A row of findings for each queue, by the queue's key, and a row for each node, by name, with the queues that it
     /// serves.
