@@ -77,6 +77,8 @@ def test_a_classic_queue_drops_the_keys_that_it_holds(channel, from_data, queue)
 
 def test_the_history_names_who_purged_and_deleted(ctl, from_data):
     entries = json.loads(ctl("list_history", "--limit", "1000", "--formatter", "json"))
+    # An operation on the whole cluster, such as a rebalance, names no object.
+    entries = [entry for entry in entries if entry["name"]]
     scraps = sorted((entry["name"], entry["event"], entry["user"]) for entry in entries if entry["name"].startswith("scrap-"))
     names = [f"scrap-{half}-{node}" for half in range(2) for node in (1, 2, 3)] if from_data else []
     assert scraps == [(name, event, "app") for name in names for event in ("queue.created", "queue.deleted", "queue.purged")]
