@@ -107,8 +107,8 @@ impl Replicas {
             return None;
         }
 
-        // Members that are down are removed first, and then drained ones, since each removal needs a majority of those
-        // that stay.
+        // Each removal needs a majority of the remaining members, so remove the least available ones first: those that
+        // are down, then those on nodes in maintenance mode.
         let is_drained = |member: &Member| self.maintenance.nodes_in_maintenance().contains(&member.node);
         let urgency = |member: &&Member| (role(member).is_none(), is_drained(member), member.node != self.me);
         if let Some(member) = surplus.iter().max_by_key(urgency) {

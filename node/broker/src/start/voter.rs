@@ -46,8 +46,8 @@ impl LeavingVoter {
         let broker = &self.broker;
         membership::wait_for_metadata(broker).await?;
         broker.metadata.set_current();
-        // Maintenance mode keeps policies from giving this node back the replicas that the removal takes away. The
-        // node's next boot ends the mode.
+        // Removing this node takes its replicas away. Enter maintenance mode so that policies do not place them here
+        // again meanwhile. The node's next boot ends the mode.
         broker.maintenance.begin_maintenance().await?;
 
         let dismissed = Arc::new(Notify::new());

@@ -239,7 +239,7 @@ pub struct FlagId(pub(super) u16);
 pub struct Entry {
     /// What peers and operators see of the flag.
     pub properties: Properties,
-    /// Its code.
+    /// The migration that runs when the flag is enabled, if it has one.
     pub callback: Option<Arc<dyn Callback>>,
 }
 

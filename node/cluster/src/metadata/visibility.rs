@@ -11,8 +11,8 @@
 //! | [`ANNOUNCE`] | answers at once, and [holds its publishes](super::lag) until it has caught up | while the node is reachable |
 //! | [`APPLIED`] | answers once it has applied the write | for [`DEFAULT_WAIT`] |
 //!
-//! If `metadata_store.visibility_wait` is set, the reply waits that long at most for both.
-//! Without `warren_0.6.0` nothing is announced.
+//! If `metadata_store.visibility_wait` is set, it replaces both limits in the last column. `ANNOUNCE` is only sent once
+//! the feature flag `warren_0.6.0` is enabled.
 
 use std::collections::HashMap;
 use std::sync::Arc;

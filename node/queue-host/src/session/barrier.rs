@@ -29,7 +29,7 @@ impl Barrier {
         Barrier { repeated_acks: MAX_REPEATED_ACKS, ..self }
     }
 
-    /// The point behind all operations on a queue so far.
+    /// A barrier placed after all operations that the session has issued to the queue so far.
     pub(super) fn behind(streams: &StreamTable, group: GroupId) -> Self {
         streams.get(&group).map_or(Barrier { group, command: 0, repeated_acks: 0 }, Barrier::at_end)
     }

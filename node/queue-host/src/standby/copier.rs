@@ -145,8 +145,9 @@ impl Copier {
 
     /// Fetches and applies what the copies lack, up to a bound. First demotes any of `groups` that is not yet a copy.
     ///
-    /// `complete_ms` is the complete time that the caller is about to store, and `stored_complete_ms` the one that a
-    /// promotion would use now.
+    /// The *complete time* is the time up to which the standby has the state of every queue. `stored_complete_ms` is
+    /// its value in the metadata, which a promotion would use now. `complete_ms` is the value that the caller will
+    /// store next.
     #[warren_env::boxed]
     pub async fn round(
         &mut self,

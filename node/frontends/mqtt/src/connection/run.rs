@@ -60,7 +60,8 @@ impl Connection {
             let writing = throttled || self.transport.has_output();
             let stalled = !self.has_room() || self.replay.is_some();
             let reads_ahead = !reading && self.may_read_ahead();
-            // A hangup does not end the wait for routes, so the timer looks for it then.
+            // While a PUBLISH waits for this node's routing metadata to catch up, do not watch the socket for a hangup:
+            // the PUBLISH has to wait even if the client is gone. `tick_held` checks for a hangup on each tick instead.
             let ignores_socket =
                 !reads_ahead && (self.awaits_routes() || (self.pacing.has_just_paused() && self.is_saturated()));
             let transport = &self.transport;

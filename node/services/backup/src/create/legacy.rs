@@ -25,8 +25,8 @@ impl Backup<'_> {
         *copies = self.plan_copies(manifest);
         copies.iter().try_for_each(|copy| self.start(copy).or_else(|error| copy.postpone(error)))?;
         let mut after = self.moves();
-        // Ignore the per-queue warnings. The backup may lack messages of any queue that dead-letters or releases them
-        // to other queues, and one warning below covers them all.
+        // Discard the per-queue warnings that `finish_all` returns. Without a consistent cut, any message that moves
+        // between queues (a dead letter, say) can be missed, and the single `NO_CUT` warning below says so.
         self.finish_all(&mut manifest.queues, copies, &mut after)?;
 
         manifest.warnings.extend(carriers.into_iter().map(transit_warning));

@@ -135,7 +135,9 @@ impl Line {
         let mut payload = Bytes::new();
         if let Some(stored) = message(item) {
             let shown = stored.clone().into_amqp091();
-            // An AMQP 1.0 body with a footer or several sections is shown as it is encoded.
+            // The content is split into `head` and `payload`, so the payload must be a suffix of it. Prefer the AMQP
+            // 0-9-1 body. If that is not a suffix (AMQP 1.0 with a footer or several sections), use the body as it is
+            // stored.
             let bodies = [shown.body(), stored.body()];
             payload = bodies.into_iter().find(|body| item.content.ends_with(body)).cloned().unwrap_or_default();
             line = Line::showing(&shown);

@@ -59,7 +59,8 @@ impl Store {
         Ok(segments)
     }
 
-    /// Appends lines, which have no line ends, and deletes the segments for which there is no room then.
+    /// Appends `lines`, which must not contain newlines. Then deletes the oldest segments until the category fits its
+    /// size limit.
     pub fn append(&self, category: Category, lines: &[String]) -> io::Result<()> {
         fs::create_private_dir_all(&self.directory)?;
         let segment_bytes = (self.category_bytes / MIN_SEGMENTS).min(MAX_SEGMENT_BYTES);

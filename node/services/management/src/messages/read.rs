@@ -48,7 +48,8 @@ pub async fn get(
     let (mut session, _events) = open_session(broker, caller);
     let fetched = fetch(&mut session, &queue, count, rendering).await;
     let _ = session.settle(0, true, if fetched.is_ok() { settlement } else { Settlement::Requeue { failed: false } });
-    // The settlements may still be applied after the timeout, so the caller gets the messages in any case.
+    // Return the messages even if closing times out: the settlements may still be applied and remove them from the
+    // queue.
     let _ = tokio::time::timeout(CONFIRM_TIMEOUT, session.close()).await;
     fetched
 }

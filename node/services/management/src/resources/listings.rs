@@ -26,7 +26,7 @@ const SMALL: usize = 1 << 20;
 // Estimates in bytes, for each object.
 /// A row with statistics, counting its three copies: gathered, merged and serialised.
 const FULL_ROW: usize = 8 << 10;
-/// A row without statistics, or what it takes to sort a full one.
+/// A row without statistics. Also the cost of each object when a listing is sorted to choose a page.
 const PLAIN_ROW: usize = 2 << 10;
 /// An object that is only counted, or an entry of the metadata tree.
 const COUNTED: usize = 512;

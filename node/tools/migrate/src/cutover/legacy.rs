@@ -1,4 +1,5 @@
-//! Federates the queues of a target without `warren_0.4.0`, whose upstreams cannot ask for all queues.
+//! Sets up queue federation on a target cluster that lacks the feature flag `warren_0.4.0`. Without that flag, an
+//! upstream cannot be configured to federate all queues.
 //!
 //! Such a target federates queues by policy, and only one policy applies to a queue. So each policy gets a twin of
 //! higher priority that also names the upstream, and a policy with the lowest priority covers the remaining queues.

@@ -109,8 +109,8 @@ impl Leader {
     /// Ends the term, and refers the sessions that wait for a reply to the next leader.
     pub fn step_down(self, replica: &mut Replica, cx: &GroupCx<'_>) {
         self.pending.abandon(replica, cx);
-        // Leave the dead letters to the next leader, unless the queue is deleted. Followers of an older version do not
-        // wait for a deleted queue to drain, so it gets no next leader.
+        // Stop forwarding the dead letters that the queue keeps, since the next leader takes them over. A deleted queue
+        // keeps forwarding: it may get no next leader, as followers of older versions do not wait for it to drain.
         if !replica.is_deleted() {
             replica.end_legacy_checkout();
         }
