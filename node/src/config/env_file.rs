@@ -17,6 +17,8 @@ use crate::data_dir::{has_node, node_dir};
 
 /// The variables that make up a node's name.
 const NAMING: [&str; 2] = ["NODENAME", "USE_LONGNAME"];
+/// The values that turn a variable on or off.
+const SWITCH_VALUES: [&str; 9] = ["1", "true", "yes", "on", "0", "false", "no", "off", ""];
 
 /// Variables of `rabbitmq-env.conf` without which a node would be more open than intended.
 const PROTECTIVE: [&str; 7] = [
@@ -80,7 +82,16 @@ impl EnvFile {
         if overrides.node.is_some() || Bitnami::detect(overrides, environment).names_node() {
             self.unread.retain(|line| line.name != "NODENAME");
         }
-        let is_naming = |line: &Unread| NAMING.contains(&line.name.as_str());
+
+        // A switch that is neither on nor off stays among the unread lines, each of which gets a warning.
+        let is_mistyped = |line: &Unread| {
+            line.name == "USE_LONGNAME" && line.value.as_deref().is_some_and(|value| !SWITCH_VALUES.contains(&value))
+        };
+        for line in self.unread.iter_mut().filter(|line| is_mistyped(line)) {
+            line.reason = "its value is neither `true` nor `false`";
+        }
+
+        let is_naming = |line: &Unread| NAMING.contains(&line.name.as_str()) && !is_mistyped(line);
         let is_computed = |line: &Unread| is_naming(line) && line.value.is_none();
         if !self.unread.iter().any(is_naming) || self.unread.iter().any(is_computed) {
             return false;
@@ -90,7 +101,7 @@ impl EnvFile {
         let with_data = choices.into_iter().find(|names| self.with(names).finds_data(overrides, environment));
         let applied = with_data.unwrap_or(&NAMING);
         self.taken = self.with(applied).taken;
-        self.unread.retain(|line| !applied.contains(&line.name.as_str()));
+        self.unread.retain(|line| !applied.contains(&line.name.as_str()) || is_mistyped(line));
         self.unread.iter_mut().filter(|line| is_naming(line)).for_each(|line| line.reason = HAS_FORMER_NAME);
         self.taken.get("NODENAME").is_some_and(|name| !name.is_empty())
     }

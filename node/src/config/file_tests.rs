@@ -227,6 +227,10 @@ fn the_env_file_allows_long_names_without_naming_the_node() {
     std::fs::create_dir(root.path().join(&short)).unwrap();
     std::fs::write(root.path().join(&short).join("node.json"), "").unwrap();
     assert_eq!(boot(None), short);
+
+    std::fs::write(root.path().join("env"), "USE_LONGNAME=maybe").unwrap();
+    let found = load(&Overrides::default(), &Environment::new(&read)).unwrap();
+    assert!(found.warnings.iter().any(|warning| warning.text.contains("neither `true` nor `false`")));
 }
 
 #[test]
