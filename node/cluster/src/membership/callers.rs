@@ -90,7 +90,7 @@ impl Callers {
         let question =
             MembershipQuery { cluster: cluster.id, member: warren_env::random::id(), from: self.own.clone() };
         match removal::ask(caller, &question, transport).await {
- Ok(status) => status.nodes.iter().any(|node| node.name == self.own.name),
+            Ok(status) => status.nodes.iter().any(|node| node.name == self.own.name),
             // Without a majority the caller cannot be sure. Its last known list of nodes is used, so that this node
             // does not form a second cluster.
             Err(_) => hello.nodes.contains(&self.own.name),
