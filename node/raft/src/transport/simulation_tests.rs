@@ -192,6 +192,7 @@ fn peers_reconnect_while_the_name_server_fails_or_is_silent() {
 
         network.heal(a.ip, b.ip);
         network.heal(b.ip, a.ip);
+        a.transport.enable_metadata_lane();
         let remote = a.transport.inner.remote(b.transport.me()).unwrap();
         run_until(&network, &[&a, &b], || a.sees(&b) && b.sees(&a) && remote.lanes.iter().all(|lane| lane.is_open()));
     }
