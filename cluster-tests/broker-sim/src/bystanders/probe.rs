@@ -25,6 +25,8 @@ use crate::world::{Attempt, World};
 
 /// How long a probe may wait to be connected, and for a message's confirm and delivery.
 const BOUND: Duration = Duration::from_secs(1);
+/// How often a probe that waits looks at its node's metadata.
+const POLL: Duration = Duration::from_millis(100);
 const EXCHANGE: &str = "amq.topic";
 /// A flood sends this much before each message, until it has sent twice what makes a link count as congested.
 const FLOOD_BYTES: usize = 512 << 10;
@@ -134,6 +136,30 @@ impl Probe {
         is_direct(self.node).then_some(Scope { since, client: self.node, host, followers, followers_needed })
     }
 
+    /// Waits for a message. A node that is behind has to hold publishes, and if it has lost the metadata's leader, it
+    /// gets the time to reconnect. Being behind for any other reason excuses nothing.
+    async fn in_time(&self, served: impl Future<Output = Attempt>) -> Attempt {
+        let mut served = std::pin::pin!(served);
+        let began = now();
+        let mut allowance_ms = 0;
+        while now() < began + BOUND.as_millis() as u64 + allowance_ms {
+            if let Ok(result) = timeout(POLL, &mut served).await {
+                return result;
+            }
+            if self.is_behind_without_leader() {
+                allowance_ms = RECONNECT_MS;
+            }
+        }
+        Err("a message takes too long".into())
+    }
+
+    fn is_behind_without_leader(&self) -> bool {
+        self.world.nodes[self.node].borrow().broker().is_some_and(|(broker, _)| {
+            let metadata = broker.metadata();
+            metadata.route_barrier("/").is_closed() && metadata.leader().is_none_or(|leader| !metadata.is_up(leader))
+        })
+    }
+
     async fn session(&self, scope: &Scope) -> Attempt {
         let world = &self.world;
         let mut client = timeout(BOUND, self.open()).await.map_err(|_| "connecting takes too long")??;
@@ -147,7 +173,7 @@ impl Probe {
             publisher::publish(&mut client, EXCHANGE, &self.queue.name, &body);
 
             let served = confirms_and_delivery(&mut client, (first..=published).collect(), &body);
-            timeout(BOUND, served).await.map_err(|_| "a message takes too long")??;
+            self.in_time(served).await?;
             if !world.health.borrow().condition().is_sound() {
                 world.probes_amid_faults.set(world.probes_amid_faults.get() + 1);
             }
