@@ -14,6 +14,7 @@ const WITH_RATE: u8 = 1;
 const SCHEDULE_IDS: u8 = 2;
 const DEAD_LETTERS_REJECTED: u8 = 4;
 const REQUEUES_TO_BACK: u8 = 8;
+const ATOMIC_COMMIT: u8 = 16;
 
 /// The part of a queue's configuration that came with version 6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +33,8 @@ pub struct Options {
     /// A message that its consumer [returns](super::Command::Return) as failed goes behind the ready ones of the default
     /// priority, unless it has a group or waits for a retry.
     pub requeues_to_back: bool,
+    /// Channels commit their settlements and their publishes in one entry of this queue's log. From version 8.
+    pub atomic_commit: bool,
 }
 
 /// A number of deliveries that are spread evenly over a period.
@@ -88,6 +91,7 @@ impl Default for Options {
             schedule_ids: false,
             dead_letters_rejected: false,
             requeues_to_back: false,
+            atomic_commit: false,
         }
     }
 }
@@ -99,12 +103,20 @@ impl Options {
     }
 
     pub(super) fn encode(&self, out: &mut impl BufMut) {
-        let Options { group_concurrency, delivery_rate, schedule_ids, dead_letters_rejected, requeues_to_back } = *self;
+        let Options {
+            group_concurrency,
+            delivery_rate,
+            schedule_ids,
+            dead_letters_rejected,
+            requeues_to_back,
+            atomic_commit,
+        } = *self;
         out.put_u8(
             delivery_rate.map_or(0, |_| WITH_RATE)
                 | (u8::from(schedule_ids) * SCHEDULE_IDS)
                 | (u8::from(dead_letters_rejected) * DEAD_LETTERS_REJECTED)
-                | (u8::from(requeues_to_back) * REQUEUES_TO_BACK),
+                | (u8::from(requeues_to_back) * REQUEUES_TO_BACK)
+                | (u8::from(atomic_commit) * ATOMIC_COMMIT),
         );
         put_varint(out, group_concurrency.into());
         if let Some(DeliveryRate { messages, period_ms }) = delivery_rate {
@@ -115,7 +127,7 @@ impl Options {
 
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let flags = r.u8()?;
-        if flags & !(WITH_RATE | SCHEDULE_IDS | DEAD_LETTERS_REJECTED | REQUEUES_TO_BACK) != 0 {
+        if flags & !(WITH_RATE | SCHEDULE_IDS | DEAD_LETTERS_REJECTED | REQUEUES_TO_BACK | ATOMIC_COMMIT) != 0 {
             return Err(DecodeError::Value("option flags"));
         }
 
@@ -130,6 +142,7 @@ impl Options {
             schedule_ids: flags & SCHEDULE_IDS != 0,
             dead_letters_rejected: flags & DEAD_LETTERS_REJECTED != 0,
             requeues_to_back: flags & REQUEUES_TO_BACK != 0,
+            atomic_commit: flags & ATOMIC_COMMIT != 0,
         })
     }
 }
