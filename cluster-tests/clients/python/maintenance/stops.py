@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 
+import pika
 import pytest
 from freezing import freeze
 
@@ -109,6 +110,22 @@ def test_a_shared_subscription_outlasts_a_restart_of_its_queues_node(cluster: Cl
     assert {*received, "1", *receive_until(member, "end")} == set(NUMBERS)
 
 
+class Amqp091LastCommit(Amqp091Transacted):
+    """Counts a commit as successful once `tx.commit-ok` has arrived.
+
+    If pika's blocking adapter reads that reply and `connection.close` together, it reports only the close.
+    """
+
+    def commit(self, queues: list[str], body: str) -> None:
+        replies = []
+        self.channel._impl.add_callback(replies.append, [pika.spec.Tx.CommitOk])
+        try:
+            super().commit(queues, body)
+        except pika.exceptions.ConnectionClosedByBroker:
+            if not replies:
+                raise
+
+
 def commit_during(command: tuple[str, str], cluster: Cluster, vhost: Vhost, client: Open, protocol: type) -> bool:
     """Checks that the command lets a commit finish. Returns false if the commit took longer than a node has to wait."""
     leaving, slow, _ = cluster.nodes
@@ -146,7 +163,7 @@ def commit_during(command: tuple[str, str], cluster: Cluster, vhost: Vhost, clie
         cluster.start(leaving)
 
 
-@pytest.mark.parametrize("protocol", [Amqp091Transacted, Stomp], ids=["amqp", "stomp"])
+@pytest.mark.parametrize("protocol", [Amqp091LastCommit, Stomp], ids=["amqp", "stomp"])
 @pytest.mark.parametrize("command", [("upgrade", "drain"), ("ctl", "shutdown")], ids=["drain", "stop"])
 def test_a_commit_that_has_begun_finishes(cluster: Cluster, vhost: Vhost, client: Open, protocol: type, command: tuple[str, str]) -> None:
     # On a starved host, the paused node can take too long to reconnect to its peers.
