@@ -54,8 +54,8 @@ const SNAPSHOT_COPIES: u64 = 3;
 
 /// How long shutdown waits for a feature flag change that this node coordinates.
 const FLAG_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long shutdown waits for client connections to close. It outlasts the five seconds that a commit gets to finish.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long shutdown waits for client connections to close. Their commits finish first.
+const CLOSE_TIMEOUT: Duration = CloseReason::COMMIT_GRACE.saturating_add(Duration::from_secs(1));
 
 /// Receives the name of each boot phase.
 pub type Progress = Arc<dyn Fn(&str) + Send + Sync>;

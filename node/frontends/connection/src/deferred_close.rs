@@ -3,13 +3,8 @@
 //! A commit first publishes and then acknowledges. A close between the two steps would leave a worker's results in their
 //! queue and give its job to another worker.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 use warren_broker::CloseReason;
-
-/// How long a close waits for commits. A drain and a shutdown wait just as long for their connections.
-const COMMIT_GRACE: Duration = Duration::from_secs(5);
 
 /// A close that waits for the connection's commits. The connection must begin no further commit meanwhile.
 #[derive(Debug)]
@@ -23,7 +18,7 @@ pub struct DeferredClose {
 impl DeferredClose {
     /// Starts the grace period.
     pub fn new(reason: CloseReason) -> Box<Self> {
-        Box::new(DeferredClose { reason, deadline: Instant::now() + COMMIT_GRACE })
+        Box::new(DeferredClose { reason, deadline: Instant::now() + CloseReason::COMMIT_GRACE })
     }
 
     /// Whether the connection has to close now.

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashSet;
@@ -70,6 +71,9 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
+    /// How long a drain or a stop lets a connection finish the commits that it has begun.
+    pub const COMMIT_GRACE: Duration = Duration::from_secs(5);
+
     /// Whether the close is part of planned maintenance, and so can wait for a commit that has begun.
     pub fn is_planned(&self) -> bool {
         matches!(self, CloseReason::Shutdown | CloseReason::Maintenance)

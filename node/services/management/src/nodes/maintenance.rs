@@ -12,8 +12,8 @@ use warren_proto::table::FieldTable;
 
 use crate::{Actor, Process, ProcessFuture, Result};
 
-/// How long clients may take to complete the close handshake. It outlasts the 5 s that a commit gets to finish.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long clients may take to complete the close handshake. Their commits finish first.
+const CLOSE_TIMEOUT: Duration = CloseReason::COMMIT_GRACE.saturating_add(Duration::from_secs(1));
 /// Interval between comparisons of the node with its stored state.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a stop hook's drain waits for the metadata. It is longer than an election takes.
