@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::json;
 use tokio::time::sleep;
-use warren_broker::operations::members::{InitialRole, MemberError};
+use warren_broker::replicas::{InitialRole, MemberError};
 use warren_client::amqp091::Client;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{BasicAck, BasicConsume, BasicQos, ConfirmSelect, Method, QueueBind, QueueDeclare};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use tokio::time::sleep;
 use warren_broker::operations::Actor;
-use warren_broker::operations::members::MemberError;
+use warren_broker::replicas::MemberError;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::QueueDelete;
 use warren_proto::mqtt::{Publish, Qos, kind};

@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 use warren_broker::operations::Actor;
-use warren_broker::operations::members::MemberError;
+use warren_broker::replicas::MemberError;
 use warren_client::amqp091::{Client, Event};
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::operations::admin::DeleteConditions;
-use warren_broker::operations::members::InitialRole;
+use warren_broker::replicas::InitialRole;
 use warren_management::attention::{self, Scope, Thresholds};
 use warren_management::members::{Bulk, QueueOutcome, Safety, Strategy};
 use warren_management::messages::{self, Rendering};

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use warren_broker::metadata::WriteError;
-use warren_broker::operations::members::{InitialRole, MemberError, Safety};
+use warren_broker::replicas::{InitialRole, MemberError, Safety};
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_raft::log_store::Membership;

@@ -4,9 +4,9 @@ use std::rc::Rc;
 
 use serde_json::json;
 use warren_broker::operations::Actor;
-use warren_broker::operations::members::MemberError;
 use warren_broker::operations::policy::PolicySpec;
 use warren_broker::policy::Kind;
+use warren_broker::replicas::MemberError;
 use warren_metastore::records::QueueKind;
 
 use crate::bystanders;

@@ -9,7 +9,7 @@ use warren_queues::quorum::{Config, Mode, Overflow};
 
 use super::to_quorum::DROPPED;
 use super::{ConvertError, check_convertible};
-use crate::operations::members::Replicas;
+use crate::replicas::Replicas;
 
 /// Something that works differently after a conversion, and does not prevent it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -25,7 +25,7 @@ use warren_queues::quorum::{MV4, MV5, MV8};
 use super::StepError;
 use super::copy::{Copier, blocking, sync_store};
 use super::member::SoleMember;
-use crate::operations::members::Replicas;
+use crate::replicas::Replicas;
 
 /// The copy has caught up when at most this many chunks are left. They are copied in the last freeze.
 const FINAL_CHUNKS: u64 = 2;

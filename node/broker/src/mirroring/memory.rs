@@ -13,7 +13,7 @@ use warren_queues::quorum::Deduplication;
 
 use super::StepError;
 use super::member::SoleMember;
-use crate::operations::members::Replicas;
+use crate::replicas::Replicas;
 
 /// A chunk as it is read, encoded and written, with the records of its messages.
 const BUFFER_BYTES: u64 = 3 << 20;

@@ -27,7 +27,7 @@ use warren_metastore::records::{Delta, Queue, QueueKind};
 use warren_proto::ids::{GroupId, NodeId};
 
 use self::plan::{Step, is_moving};
-use crate::operations::members::{InitialRole, MemberError, Replicas, Safety};
+use crate::replicas::{InitialRole, MemberError, Replicas, Safety};
 
 pub use differences::Difference;
 pub use to_quorum::{ConvertError, Obstacle};

@@ -10,7 +10,7 @@ use warren_raft::log_store::{MemberRole, Membership};
 use warren_raft::machine::Role;
 
 use super::check_enabled;
-use crate::operations::members::Replicas;
+use crate::replicas::Replicas;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {

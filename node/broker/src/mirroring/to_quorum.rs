@@ -13,7 +13,7 @@ use warren_queues::quorum::{Config, MV4};
 
 use super::{Disabled, StepError, check_convertible};
 use crate::operations::exchange::bare;
-use crate::operations::members::Replicas;
+use crate::replicas::Replicas;
 
 /// Arguments that quorum queues refuse and that do not change what clients see. A highest priority above 0 is an
 /// obstacle.

@@ -15,9 +15,9 @@ use warren_metastore::records::{Binding, DestinationKind, Queue, Stored};
 use warren_proto::ids::GroupId;
 use warren_queue_host::error::BrokerError;
 
-use super::members::AT_ONCE;
 use super::seal::Seals;
 use crate::operations::Topology;
+use crate::replicas::AT_ONCE;
 
 /// Interval between scans.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ pub(crate) async fn run(
         if new.is_empty() {
             topology
                 .classic
-                .end_those_that(|node| super::forget::has_left(&topology.metadata, &topology.queue_transport, node));
+                .end_those_that(|node| crate::forget::has_left(&topology.metadata, &topology.queue_transport, node));
             topology.classic.drop_evicted_consumers();
 
             let queues = topology.metadata.queues();

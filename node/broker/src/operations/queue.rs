@@ -1,6 +1,6 @@
 //! Declaring, deleting and purging queues, and finding them for consumers.
 
-mod placement;
+mod record;
 mod redeclare;
 
 use std::sync::Arc;

@@ -11,8 +11,8 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::majority::{self, Fitness};
 
 use super::proposal::{PlannedMove, Proposal, describe};
-use crate::operations::forget::ForgetError;
-use crate::operations::members::Replicas;
+use crate::forget::ForgetError;
+use crate::replicas::Replicas;
 
 /// How long a command waits for current metadata, and for the last step of an earlier decommission.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -21,7 +21,7 @@ use super::planner::{Leadership, Move, spread_leaders};
 use super::proposal::{PlannedMove, Proposal, describe};
 use super::survey::Survey;
 use crate::node::Broker;
-use crate::operations::members::{MemberError, Placement, Replicas};
+use crate::replicas::{MemberError, Placement, Replicas};
 
 /// Moves under way. They share disks and links with the clients.
 const MAX_MOVES: usize = 4;

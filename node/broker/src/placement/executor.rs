@@ -18,8 +18,8 @@ use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use super::model::hosts;
 use super::planner::{self, Goal};
 use super::proposal::PlannedMove;
-use crate::operations::members::{ADD_TIME, InitialRole, MemberError, Replicas, Safety, TRANSFER_TIME};
-use crate::operations::orders::Order;
+use crate::replicas::orders::Order;
+use crate::replicas::{ADD_TIME, InitialRole, MemberError, Replicas, Safety, TRANSFER_TIME};
 
 /// The pause between two looks at a move is a tenth of its age, within these bounds.
 const MIN_POLL: Duration = Duration::from_millis(20);

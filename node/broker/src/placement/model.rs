@@ -12,7 +12,7 @@ use warren_proto::table::{FieldTable, FieldValue};
 use super::REDUNDANT;
 use super::planner::{Group, Node, State, Zones};
 use crate::operations::arguments;
-use crate::operations::members::Replicas;
+use crate::replicas::Replicas;
 
 /// The queue argument that names the tag of the zones.
 pub(crate) const ZONE_ARGUMENT: &str = "x-member-placement-tag";

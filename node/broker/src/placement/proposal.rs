@@ -11,7 +11,7 @@ use warren_queues::quorum::MV4;
 use super::model::hosts;
 use super::planner::{self, Goal, Group, Node, Shortage, State};
 use super::survey::Survey;
-use crate::operations::members::Replicas;
+use crate::replicas::Replicas;
 
 /// Why a queue cannot leave a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]

@@ -20,7 +20,7 @@ use warren_raft::machine::Role;
 use super::model::ALL_NODES;
 use super::planner::Node;
 use crate::config::Reconciliation;
-use crate::operations::members::{InitialRole, MemberError, Replicas, Safety};
+use crate::replicas::{InitialRole, MemberError, Replicas, Safety};
 
 /// The most queues whose members one round changes.
 const MAX_CHANGES: usize = 256;

@@ -11,7 +11,7 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 
-use crate::operations::members::Replicas;
+use crate::replicas::Replicas;
 
 /// The peer call that is answered with the pages of a [`Report`]. Needs `warren_0.6.0`.
 const REPORT: Method<(), Report> = Method::new("placement/report", Codec::EMPTY, Codec::JSON);

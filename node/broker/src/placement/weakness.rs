@@ -5,7 +5,7 @@ use warren_proto::ids::NodeId;
 
 use super::REDUNDANT;
 use super::model::hosts;
-use crate::operations::members::Replicas;
+use crate::replicas::Replicas;
 
 /// Why a queue stops with one node or zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,8 +14,8 @@ use warren_cluster::metadata::Observer;
 use warren_metastore::records::{Delta, Queue, Stored};
 use warren_proto::ids::GroupId;
 
-use crate::operations::members::Replicas;
-use crate::operations::reconcile::SeenDifferences;
+use crate::replicas::Replicas;
+use crate::replicas::reconcile::SeenDifferences;
 
 /// How often everything is compared.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);

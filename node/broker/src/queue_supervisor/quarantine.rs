@@ -12,7 +12,7 @@ use warren_metastore::records::{self, Queue};
 use warren_proto::ids::{GroupId, MemberUid};
 use warren_raft::runtime::HostError;
 
-use crate::operations::members::{MemberError, Replicas, Safety};
+use crate::replicas::{MemberError, Replicas, Safety};
 
 /// A copy must leave this much disk space free, above the limit of the disk alarm.
 const ROOM: u64 = 256 << 20;

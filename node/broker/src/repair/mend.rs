@@ -10,7 +10,7 @@ use warren_raft::machine::Role;
 use warren_raft::repair::{PeerSnapshot, Request, Supply};
 
 use super::{Repairs, peers};
-use crate::operations::members::Replicas;
+use crate::replicas::Replicas;
 
 /// Bytes that are verified from each suspect on.
 const STEP_BYTES: u64 = 4 << 20;

@@ -23,8 +23,8 @@ use warren_queue_host::queue::quarantine::Quarantine;
 use warren_raft::log_store::StoreError;
 use warren_raft::storage::{Damage, Database};
 
-use crate::operations::members::Replicas;
 use crate::queue_supervisor::QueueChange;
+use crate::replicas::Replicas;
 pub use scrub::{ScrubError, Scrubbed};
 use suspects::Suspects;
 

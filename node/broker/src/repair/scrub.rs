@@ -16,7 +16,7 @@ use warren_raft::log_store::StoreError;
 
 use super::Repairs;
 use crate::node::Broker;
-use crate::operations::members::Replicas;
+use crate::replicas::Replicas;
 
 /// A node that has just started needs its disk to catch up.
 const FIRST_DELAY: Duration = Duration::from_secs(10 * 60);

@@ -16,10 +16,10 @@ use warren_queue_host::symptoms::UnroutableCleanup;
 use super::queues::QueueReports;
 use super::{peers, stores};
 use crate::node::Broker;
-use crate::operations::{expiry, forget, maintenance, orphans};
+use crate::operations::{expiry, orphans};
 use crate::placement::{coordinator, regrowth};
 use crate::queue_supervisor::{self, QueueChange};
-use crate::{mirroring, quota, sampler};
+use crate::{forget, maintenance, mirroring, quota, sampler};
 
 /// Wraps a task's receiver so that it survives a restart of the task.
 fn inbox<R>(receiver: R) -> Arc<Mutex<R>> {

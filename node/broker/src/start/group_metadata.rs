@@ -8,7 +8,7 @@ use warren_cluster::policy::QuorumSettings;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId};
 use warren_queue_host::queue::group::GroupMetadata;
 
-use crate::operations::forget::Unreachable;
+use crate::forget::Unreachable;
 
 pub(super) struct NodeMetadata {
     pub metadata: Metadata,

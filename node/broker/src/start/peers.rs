@@ -117,8 +117,7 @@ impl Broker {
     /// list.
     fn remove_departed(&self, leaving: &mut Vec<NodeId>) {
         leaving.retain(|node| !self.metadata.has_node(*node));
-        let has_left =
-            |node: &mut NodeId| crate::operations::forget::has_left(&self.metadata, &self.queue_transport, *node);
+        let has_left = |node: &mut NodeId| crate::forget::has_left(&self.metadata, &self.queue_transport, *node);
         for node in leaving.extract_if(.., has_left) {
             self.transport.remove_peer(node);
             self.queue_transport.evictions().forget(node);

@@ -24,7 +24,7 @@ use warren_raft::log_store::{LogStore, StoreError};
 
 use super::group_metadata::NodeMetadata;
 use super::{Boot, StartError, raft};
-use crate::operations::forget::Unreachable;
+use crate::forget::Unreachable;
 
 /// What queues report to background tasks.
 pub(super) struct QueueReports {

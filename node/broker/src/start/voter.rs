@@ -12,8 +12,8 @@ use warren_raft::transport::{CallHandler, Transport};
 
 use super::{Boot, Progress, StartError, membership};
 use crate::config::NodeConfig;
+use crate::forget::{DISMISS, VOTING};
 use crate::node::Broker;
-use crate::operations::forget::{DISMISS, VOTING};
 
 /// Interval between looks for new members, and for leaderships to hand over.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

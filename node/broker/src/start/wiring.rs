@@ -25,17 +25,17 @@ use crate::access;
 use crate::access::Access;
 use crate::config::NodeConfig;
 use crate::connections::Connections;
+use crate::forget::NodeRemoval;
 use crate::limits::ConnectionLimits;
+use crate::maintenance::Maintenance;
 use crate::node::Broker;
 use crate::operations::Topology;
 use crate::operations::admin::Accounts;
-use crate::operations::forget::NodeRemoval;
 use crate::operations::legacy::Legacy;
-use crate::operations::maintenance::Maintenance;
-use crate::operations::members::Replicas;
 use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
 use crate::repair::Repairs;
+use crate::replicas::Replicas;
 use crate::uri_cipher::UriCipher;
 
 impl Boot {

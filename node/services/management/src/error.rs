@@ -2,13 +2,13 @@
 
 use warren_broker::BrokerError;
 use warren_broker::error::Unavailable;
+use warren_broker::forget::ForgetError;
 use warren_broker::membership::join::JoinError;
 use warren_broker::metadata::WriteError;
 use warren_broker::operations::admin::AdminError;
-use warren_broker::operations::forget::ForgetError;
-use warren_broker::operations::members::MemberError;
 use warren_broker::operations::policy::SetError;
 use warren_broker::operations::{Denied, rules};
+use warren_broker::replicas::MemberError;
 use warren_metastore::records;
 use warren_metastore::tree::{AbortCode, MetaError};
 

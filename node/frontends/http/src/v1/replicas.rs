@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use serde_json::json;
-use warren_broker::operations::members::InitialRole;
+use warren_broker::replicas::InitialRole;
 use warren_management::members::{self, Bulk, QueueOutcome, Strategy};
 use warren_management::queues::Selector;
 use warren_management::{Progress, groups, rebalance};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde::{Serialize, Serializer};
 use warren_broker::Broker;
-pub use warren_broker::operations::members::Safety;
-use warren_broker::operations::members::{InitialRole, MemberError, Placement};
+pub use warren_broker::replicas::Safety;
+use warren_broker::replicas::{InitialRole, MemberError, Placement};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use warren_broker::Broker;
-use warren_broker::operations::members::Placement;
 use warren_broker::placement::planner::{Leadership, spread_leaders};
+use warren_broker::replicas::Placement;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::NodeId;
 

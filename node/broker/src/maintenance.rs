@@ -21,8 +21,8 @@ use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 use warren_raft::runtime::Host;
 
-use super::members::TRANSFER_TIME;
 use crate::config::NodeConfig;
+use crate::replicas::TRANSFER_TIME;
 
 /// The most leadership transfers that run at a time.
 const TRANSFERS_AT_ONCE: usize = 8;

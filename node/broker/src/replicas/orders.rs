@@ -17,7 +17,7 @@ use warren_raft::machine::Role;
 use warren_raft::majority::{Fitness, NoMajority};
 use warren_raft::transport::CallError;
 
-use super::members::{InitialRole, MemberError, PAUSE, REPLY_TIMEOUT, Replicas, Safety, TRANSFER_TIME};
+use super::{InitialRole, MemberError, PAUSE, REPLY_TIMEOUT, Replicas, Safety, TRANSFER_TIME};
 
 /// The peer call that sends an [`Order`] to a queue's leader.
 pub(crate) const ORDER: Method<OrderFor, ()> =

@@ -12,9 +12,9 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_raft::majority::{Fitness, NoMajority};
 
-use super::members::{MemberError, REMOVE_TIME, Safety};
 use super::orders::Refused;
-use crate::operations::members::Replicas;
+use super::{MemberError, REMOVE_TIME, Safety};
+use crate::replicas::Replicas;
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(200);
 

@@ -8,6 +8,10 @@
 //! deleted. So the leader rewrites the record before each addition, and a removal's write fails if the record has
 //! changed since the removal began.
 
+pub(crate) mod orders;
+pub mod reconcile;
+mod stream_history;
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -32,9 +36,9 @@ use warren_raft::runtime::Host;
 use warren_raft::transport::Transport;
 
 use crate::config::NodeConfig;
+use crate::maintenance::Maintenance;
 use crate::operations::legacy::Legacy;
-use crate::operations::maintenance::Maintenance;
-use crate::operations::orders::{ChangeLocks, Order};
+use crate::replicas::orders::{ChangeLocks, Order};
 
 /// A member is added within this time, or the change is undone.
 pub const ADD_TIME: Duration = Duration::from_secs(20);
@@ -43,13 +47,13 @@ pub const REMOVE_TIME: Duration = Duration::from_secs(15);
 /// Leadership moves within this time.
 pub const TRANSFER_TIME: Duration = Duration::from_secs(5);
 /// Pause before a leader is asked again.
-pub(super) const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE: Duration = Duration::from_millis(200);
 /// Queues whose members are completed or repaired at once.
-pub(super) const AT_ONCE: usize = 32;
+pub(crate) const AT_ONCE: usize = 32;
 /// How long a forced shrink looks for a leader first. It is longer than an election takes.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader's node may take to reply.
-pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a queue's members or its leader were not changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -142,7 +146,7 @@ impl InitialRole {
         }
     }
 
-    pub(super) fn role(self) -> MemberRole {
+    fn role(self) -> MemberRole {
         match self {
             // The leader replaces the 0 by the log index that the member must reach to be promoted.
             InitialRole::Promotable => MemberRole::Promotable { target: 0 },

@@ -312,7 +312,7 @@ impl NodeRemoval {
     pub fn log_lost_queue(queue: &Queue) {
         let vhost = &*queue.vhost;
         let queue = &*queue.name;
-        let user = super::Actor::Operator.name();
+        let user = crate::operations::Actor::Operator.name();
         tracing::warn!(queue, vhost, user, "queue deleted with its node, and may have had messages");
     }
 

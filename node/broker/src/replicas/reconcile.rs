@@ -14,8 +14,8 @@ use warren_raft::driver::GroupStatus;
 use warren_raft::log_store::Membership;
 use warren_raft::machine::Role;
 
-use super::members::{AT_ONCE, MemberError, REMOVE_TIME, Replicas, Safety};
 use super::orders::Order;
+use super::{AT_ONCE, MemberError, REMOVE_TIME, Replicas, Safety};
 pub use crate::config::Reconciliation;
 
 /// Consecutive scans after which a member that the record lacks is removed from the group.
