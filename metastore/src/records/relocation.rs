@@ -68,6 +68,12 @@ pub struct Relocation {
     /// What holds it up, for people.
     #[prost(string, optional, tag = "13")]
     pub waiting: Option<String>,
+    /// The names of the nodes that are decommissioned together with `node`. Needs `warren_0.7.0`.
+    #[prost(string, repeated, tag = "14")]
+    pub further_nodes: Vec<String>,
+    /// The leaving nodes to which `accepts_loss` does not apply, because they were running when it was given.
+    #[prost(fixed64, repeated, tag = "15")]
+    pub spared: Vec<u64>,
 }
 
 impl Record for Relocation {
@@ -79,7 +85,7 @@ impl Record for Relocation {
     }
 
     fn decode(payload: &Payload) -> Result<Self, Invalid> {
-        Ok(stored::decode::<Self, Self>(payload, 13)?.0)
+        Ok(stored::decode::<Self, Self>(payload, 15)?.0)
     }
 }
 
@@ -101,7 +107,22 @@ impl Relocation {
         !matches!(self.state(), RelocationState::Done | RelocationState::Cancelled)
     }
 
-    /// The node that is being decommissioned.
+    /// The names of all nodes to decommission. A rebalance has none.
+    pub fn nodes(&self) -> impl Iterator<Item = &str> {
+        self.node.iter().chain(&self.further_nodes).map(String::as_str)
+    }
+
+    /// The nodes that are being decommissioned. There are none once the relocation has ended.
+    pub fn leaving_nodes(&self) -> Vec<NodeId> {
+        self.nodes().filter(|_| self.is_active()).map(NodeId::of_name).collect()
+    }
+
+    /// Whether the queues that only this leaving node has may be deleted while it is down.
+    pub fn accepts_loss_of(&self, node: NodeId) -> bool {
+        self.accepts_loss && !self.spared.contains(&node.0)
+    }
+
+    /// The first of the [leaving nodes](Self::leaving_nodes).
     pub fn leaving(&self) -> Option<NodeId> {
         self.node.as_deref().filter(|_| self.is_active()).map(NodeId::of_name)
     }

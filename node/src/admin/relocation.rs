@@ -41,7 +41,7 @@ fn wish(Call { state, request, .. }: Call<'_>) -> Result<Wish> {
         Some("all" | "classic" | "quorum" | "stream") => Ok(Wish::Rebalance(queues::selector(request)?)),
         Some(other) => Err(invalid(format!("type must be `all`, `classic`, `quorum` or `stream`, not `{other}`"))),
         None => Ok(Wish::Decommission {
-            node: cluster::member(state, request)?.to_string(),
+            nodes: vec![cluster::member(state, request)?.to_string()],
             allows_fewer: request.flag("allow-fewer-replicas"),
             accepts_loss: request.flag("i-accept-data-loss"),
         }),

@@ -94,8 +94,12 @@ pub async fn five_to_three(world: &World) -> Attempt {
         relocate(world, Wish::Rebalance(Selector::default()), 0).await?;
         for node in [0, 1] {
             world.nodes[node].borrow_mut().is_given_up = true;
-            relocate(world, Wish::Decommission { node: name(node), allows_fewer: false, accepts_loss: false }, node)
-                .await?;
+            relocate(
+                world,
+                Wish::Decommission { nodes: vec![name(node)], allows_fewer: false, accepts_loss: false },
+                node,
+            )
+            .await?;
             while world.nodes[node].borrow().status() != Status::Down {
                 sleep(Duration::from_millis(100)).await;
             }

@@ -63,7 +63,7 @@ async fn carry_out(world: &World, operation: Operation, node: usize) -> Attempt 
         Operation::Rebalance => relocate(world, node, Wish::Rebalance(Selector::default())).await?,
         Operation::Decommission => {
             world.nodes[node].borrow_mut().is_given_up = true;
-            let wish = Wish::Decommission { node: name(node), allows_fewer: true, accepts_loss: false };
+            let wish = Wish::Decommission { nodes: vec![name(node)], allows_fewer: true, accepts_loss: false };
             relocate(world, (node + 1) % nodes, wish).await?;
             await_status(world, node, Status::Down).await;
 

@@ -65,7 +65,7 @@ async fn rebalance(call: Call) -> Result {
 async fn decommission(call: Call) -> Result {
     let body = strict_body(&call, DECOMMISSION)?;
     let wish = Wish::Decommission {
-        node: nodes::existing(&call)?.to_owned(),
+        nodes: vec![nodes::existing(&call)?.to_owned()],
         allows_fewer: body.flag("allow_fewer_replicas", false)?,
         accepts_loss: body.flag("accept_data_loss", false)?,
     };

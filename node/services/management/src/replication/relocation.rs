@@ -1,5 +1,7 @@
 //! Rebalancing replicas and decommissioning nodes. These calls return at once, and the cluster does the work.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
 use warren_broker::placement::{PlannedMove, Proposal, RelocationError};
@@ -26,19 +28,19 @@ const MAX_NAMED: usize = 5_000;
 pub enum Wish {
     /// Spread the replicas of these queues evenly, and then their leaders.
     Rebalance(Selector),
-    /// Empty a node, and remove it from the cluster.
+    /// Empty some nodes, and remove them from the cluster.
     Decommission {
-        /// Its name.
-        node: String,
+        /// Their names.
+        nodes: Vec<String>,
         /// Queues may end with fewer replicas, or in fewer zones.
         allows_fewer: bool,
-        /// If the node is down, the queues that only it has are deleted.
+        /// If one of the nodes is down, the queues that only it has are deleted.
         accepts_loss: bool,
     },
 }
 
 impl Wish {
-    fn into_record(self) -> Relocation {
+    fn into_record(self) -> Result<Relocation> {
         let mut record = Relocation::default();
         match self {
             Wish::Rebalance(selector) => {
@@ -46,13 +48,17 @@ impl Wish {
                 record.queue_pattern = selector.names;
                 record.queue_type = selector.kind.map(|kind| kind.name().to_owned());
             }
-            Wish::Decommission { node, allows_fewer, accepts_loss } => {
-                record.node = Some(node);
+            Wish::Decommission { nodes, allows_fewer, accepts_loss } => {
+                // Sort the names, so that a repeated request is recognised whatever their order.
+                let mut names = BTreeSet::from_iter(nodes).into_iter();
+                let missing = || Error::new(Code::Invalid, "name at least one node to decommission");
+                record.node = Some(names.next().ok_or_else(missing)?);
+                record.further_nodes = names.collect();
                 record.allows_fewer = allows_fewer;
                 record.accepts_loss = accepts_loss;
             }
         }
-        record
+        Ok(record)
     }
 }
 
@@ -82,8 +88,11 @@ pub struct Status {
     pub id: String,
     /// Where it stands.
     pub state: State,
-    /// The node to decommission. A rebalance has none.
+    /// The first of `nodes`.
     pub node: Option<String>,
+    /// The nodes to decommission. A rebalance has none, and releases before 0.7 report only `node`.
+    #[serde(default)]
+    pub nodes: Vec<String>,
     /// Moves in all.
     pub total: u64,
     /// The number of finished moves.
@@ -108,6 +117,7 @@ impl Status {
                 RelocationState::Cancelled => State::Cancelled,
                 _ => State::Moving,
             },
+            nodes: record.nodes().map(str::to_owned).collect(),
             node: record.node,
             total: record.moves,
             done: record.moves.saturating_sub(record.moves_left),
@@ -120,12 +130,17 @@ impl Status {
     /// The progress, for people.
     pub fn describe(&self) -> String {
         let Status { total, done, .. } = self;
-        let what = self.node.as_ref().map_or_else(|| "Rebalance".to_owned(), |node| format!("Decommission of {node}"));
+        let (names, noun) = match self.nodes.len() {
+            0 | 1 => (self.node.clone(), "node"),
+            _ => (Some(self.nodes.join(", ")), "nodes"),
+        };
+        let what = names.map_or_else(|| "Rebalance".to_owned(), |names| format!("Decommission of {names}"));
+
         let progress = match self.state {
             State::None => return "No replicas have been moved".to_owned(),
             State::Moving => format!("{done} of {total} moves done, {} left", readable(self.bytes_left)),
-            State::Draining => "draining the node".to_owned(),
-            State::Removing => "removing the node".to_owned(),
+            State::Draining => format!("draining the {noun}"),
+            State::Removing => format!("removing the {noun}"),
             State::Done => format!("done after {total} moves"),
             // Show no count, since it would miss the moves that were too far along to be cancelled.
             State::Cancelled => "cancelled; the replicas that were copied already stay on their new nodes".to_owned(),
@@ -187,7 +202,7 @@ pub struct Plan {
 #[warren_env::boxed]
 pub async fn plan(broker: &Broker, actor: &Actor, wish: Wish) -> Result<Plan> {
     actor.require_administrator()?;
-    let proposal = broker.replicas().plan_relocation(&wish.into_record()).await?;
+    let proposal = broker.replicas().plan_relocation(&wish.into_record()?).await?;
     let mut moves: Vec<MoveInfo> = proposal.moves.iter().map(|planned| MoveInfo::of(broker, planned)).collect();
     moves.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     Ok(Plan { moves, warnings: warnings(broker, &proposal) })
@@ -197,7 +212,7 @@ pub async fn plan(broker: &Broker, actor: &Actor, wish: Wish) -> Result<Plan> {
 #[warren_env::boxed]
 pub async fn start(broker: &Broker, actor: &Actor, wish: Wish) -> Result<Status> {
     actor.require_administrator()?;
-    let (record, proposal) = broker.replicas().start_relocation(&wish.into_record()).await?;
+    let (record, proposal) = broker.replicas().start_relocation(&wish.into_record()?).await?;
     tracing::info!(%actor, node = record.node, moves = record.moves, "relocation requested");
     Ok(Status { warnings: warnings(broker, &proposal), ..Status::of(record) })
 }
