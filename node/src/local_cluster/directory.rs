@@ -1,5 +1,6 @@
 //! The directory of a local cluster, and how other commands find its nodes.
 
+use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -53,6 +54,33 @@ impl Directory {
     pub fn running_node(&self) -> Option<NodeName> {
         let mut nodes = (1..=MAX_NODES).filter_map(|number| self.node(&format!("w{number}")));
         nodes.find(|node| data_dir::connect(&data_dir::admin_socket(&self.data(), node)).is_ok())
+    }
+
+    /// The data of the node with this short name, such as `w2`.
+    pub(super) fn node_data(&self, name: &str) -> PathBuf {
+        self.data().join(format!("{name}@localhost"))
+    }
+
+    /// Moves a removed node's data out of the way, so that the node can start as a new one. The data is kept, since a
+    /// node that was forgotten may hold the only copy of its classic queues.
+    pub(super) fn archive(&self, name: &str) -> io::Result<()> {
+        let archives = self.archives(name);
+        fs::create_dir_all(&archives)?;
+        let mut number = 1_u32;
+        while archives.join(number.to_string()).exists() {
+            number += 1;
+        }
+        fs::rename(self.node_data(name), archives.join(number.to_string()))
+    }
+
+    /// Whether the node was removed from the cluster, and has not been started since.
+    pub(super) fn is_removed(&self, name: &str) -> bool {
+        self.archives(name).exists() && !self.node_data(name).exists()
+    }
+
+    /// Holds a numbered directory for each time that the node was removed.
+    fn archives(&self, name: &str) -> PathBuf {
+        self.data().join("removed").join(name)
     }
 
     pub(super) fn configuration(&self, name: &str) -> PathBuf {

@@ -30,7 +30,12 @@ pub fn print(nodes: &[&Node], directory: &Directory, program: &Path) {
     let ctl = if is_default(directory) {
         format!("{} ctl", quoted(program))
     } else {
-        format!("WARREN_DATA_DIR={} {} ctl -n w1@localhost", quoted(&directory.data()), quoted(program))
+        format!(
+            "WARREN_DATA_DIR={} {} ctl -n {}@localhost",
+            quoted(&directory.data()),
+            quoted(program),
+            first.layout.name
+        )
     };
     say!(
         "
@@ -49,8 +54,9 @@ Try it from Python (pip install 'pika<1.5'):
 Look at it:      {ctl} cluster_status"
     );
     if let [_, second, _, ..] = nodes {
-        say!("Lose a node:     kill -9 {}     (that is w2; the others carry on)", second.pid());
-        say!("Bring it back:   {}", start_command(program, directory, "w2"));
+        let name = &second.layout.name;
+        say!("Lose a node:     kill -9 {}     (that is {name}; the others carry on)", second.pid());
+        say!("Bring it back:   {}", start_command(program, directory, name));
     }
     if env!("WARREN_OPT_LEVEL") == "0" {
         say!("Measure it:      not with this build, which is unoptimised: run `make bench`, or use `make release`");

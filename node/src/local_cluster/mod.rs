@@ -34,7 +34,7 @@ pub struct Options {
     /// Keeps the nodes' data and logs [default: $WARREN_RUN_DIR, else ./run]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Starts a node of the running cluster again, such as w2
+    /// Starts a node of the running cluster again, such as w2. A removed node joins as a new one
     #[arg(long, value_name = "NODE", conflicts_with = "nodes")]
     start: Option<String>,
 }
@@ -54,6 +54,10 @@ enum Error {
     Spawn(PathBuf, io::Error),
     #[error("{name} failed to start; its log, {}, ends with:\n{tail}", .log.display())]
     Start { name: String, log: PathBuf, tail: String },
+    #[error("{name} was removed from the cluster. Add it as a new, empty node:  {command}")]
+    Removed { name: String, command: String },
+    #[error("cannot move the data of the removed node {0} aside: {1}")]
+    Archive(String, io::Error),
     #[error("a cluster is already running in {}: --dir chooses another directory", .0.display())]
     InUse(PathBuf),
     #[error("no cluster is running in {}: --dir names its directory", .0.display())]
@@ -90,16 +94,16 @@ pub fn run(options: Options) -> Exit {
 }
 
 async fn run_until_signal(count: u16, directory: Directory) -> Result<(), Error> {
-    if directory.data().join(format!("w{}@localhost", count + 1)).exists() {
+    if (i64::from(count) + 1..=MAX_NODES).any(|number| directory.node_data(&format!("w{number}")).exists()) {
         return Err(Error::LargerCluster(directory.path().to_owned()));
     }
     let (layouts, _reservations) = Layout::choose(count)?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let mut supervisor = Supervisor::new(directory.clone())?;
+    let mut supervisor = Supervisor::new(directory.clone(), layouts)?;
     let result = tokio::select! {
-        result = supervisor.run(layouts) => result,
+        result = supervisor.run() => result,
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
         _ = hangup.recv() => Ok(()),

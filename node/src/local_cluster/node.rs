@@ -8,10 +8,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+use warren_broker::start::StartError;
 use warren_management::wire::{AREA, Request};
 use warren_raft::transport::{CallError, CallTarget, client_call};
 
 use super::{Directory, Error, Layout};
+use crate::process::exit::Exit;
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between reports of what a starting node waits for.
@@ -59,7 +61,7 @@ impl Node {
             // second signal would cut the shutdown short.
             .process_group(0)
             .spawn()?;
-        let node_dir = directory.data().join(node);
+        let node_dir = directory.node_data(name);
         let started = Instant::now();
         Ok(Node { layout, log, process, node_dir, log_start, started, reported: started })
     }
@@ -70,6 +72,13 @@ impl Node {
 
     pub fn is_running(&mut self) -> bool {
         matches!(self.process.try_wait(), Ok(None))
+    }
+
+    /// Whether the node has exited because it was decommissioned or forgotten. Only its log tells, since other failures
+    /// have the same exit status.
+    pub fn was_removed(&mut self) -> bool {
+        let status = self.process.try_wait().ok().flatten().and_then(|status| status.code());
+        status == Some(Exit::Config as i32) && self.log_tail().contains(&StartError::Removed.to_string())
     }
 
     /// Asks it to stop.
@@ -113,14 +122,18 @@ impl Node {
     }
 
     fn failure(&self) -> Error {
+        Error::Start { name: self.layout.name.clone(), log: self.log.clone(), tail: self.log_tail() }
+    }
+
+    /// The last lines that this run of the node has logged.
+    fn log_tail(&self) -> String {
         let mut bytes = Vec::new();
         // If the log cannot be read, the report just quotes nothing from it.
         let _ = File::open(&self.log)
             .and_then(|mut file| file.seek(SeekFrom::Start(self.log_start)).and_then(|_| file.read_to_end(&mut bytes)));
         let text = String::from_utf8_lossy(&bytes);
         let lines: Vec<&str> = text.lines().collect();
-        let tail = lines[lines.len().saturating_sub(LOG_TAIL)..].join("\n");
-        Error::Start { name: self.layout.name.clone(), log: self.log.clone(), tail }
+        lines[lines.len().saturating_sub(LOG_TAIL)..].join("\n")
     }
 }
 
