@@ -166,6 +166,7 @@ fn print_parser_error(error: &clap::Error, arguments: &[OsString]) -> Exit {
         && let Some(meant) = cli::suggestion::without_tool(word, &parser())
     {
         complain!("Command '{word}' not found. Did you mean '{meant}'?");
+        complain!("`warren help` lists the commands.");
         return Exit::Usage;
     }
     let _ = error.print();

@@ -51,6 +51,19 @@ fn a_mistyped_verb_gets_a_suggestion() {
 }
 
 #[test]
+fn an_unknown_command_points_to_the_help_of_its_tool() {
+    for (arguments, help) in [
+        (&["ctl", "xyzzy"][..], "`warren ctl help`"),
+        (&["queues", "rebalanse"], "`warren queues help`"),
+        (&["status"], "`warren help`"),
+    ] {
+        let ran = warren(arguments);
+        assert_eq!(ran.code, Some(64));
+        assert!(ran.stderr.contains(help), "{}", ran.stderr);
+    }
+}
+
+#[test]
 fn wrong_options_formatters_and_counts_are_usage_errors() {
     for arguments in [
         &["ctl"][..],

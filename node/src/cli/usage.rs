@@ -176,6 +176,7 @@ pub fn unknown(tool: Tool, name: &str) -> Exit {
         Some(similar) => complain!("Command '{name}' not found. Did you mean '{similar}'?"),
         None => complain!("Command '{name}' not found."),
     }
+    complain!("`warren {} help` lists the commands.", tool.subcommand());
     Exit::Usage
 }
 
