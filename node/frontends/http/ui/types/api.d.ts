@@ -239,6 +239,9 @@ declare namespace Api {
     deduplication_evictions?: number;
     messages_deduplicated?: number;
     messages_dlx?: number;
+    /** Results of atomic commits that their targets do not have yet. They are not part of `messages`. */
+    results_waiting?: number;
+    result_bytes_waiting?: number;
     delivery_limit?: number | string;
     publishers?: number;
     /** In seconds. */

@@ -155,7 +155,13 @@ const SETTING_BADGES = {
   limit: ["max-length", "max-length-bytes"],
   "delivery limit": ["delivery-limit"],
 };
-const ARGUMENTS_SHOWN_ELSEWHERE = ["queue-type", ...Object.values(SETTING_BADGES).flat()].map((key) => `x-${key}`);
+const ARGUMENTS_SHOWN_ELSEWHERE = ["queue-type", "atomic-commit", ...Object.values(SETTING_BADGES).flat()].map(
+  (key) => `x-${key}`,
+);
+
+/** The argument outranks the policy, and other types of queue ignore both. @param {Api.Queue} queue */
+export const hasAtomicCommit = ({ type, arguments: own, effective_policy_definition: policy }) =>
+  type === "quorum" && (own?.["x-atomic-commit"] ?? policy?.["atomic-commit"]) === true;
 
 /** Each badge's tooltip has the values, and where they come from. @param {Api.Queue | Api.Exchange} resource */
 function settingBadges(resource) {
@@ -183,6 +189,7 @@ export function features(resource) {
     when("exclusive" in resource && resource.exclusive, badge("exclusive")),
     when(resource.internal, badge("internal")),
     settingBadges(resource),
+    when("exclusive" in resource && hasAtomicCommit(resource), badge("atomic commit")),
     when(names.length, badge("arguments", "", names.join(", "))),
     when(resource.policy, badge(`policy: ${resource.policy}`)),
     when("protected_from_deletion" in resource && resource.protected_from_deletion, badge("protected", "good")),

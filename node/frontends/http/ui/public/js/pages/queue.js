@@ -10,6 +10,7 @@ import {
   card,
   facts,
   features,
+  hasAtomicCommit,
   heading,
   link,
   note,
@@ -78,6 +79,7 @@ const detailsCard = (queue) =>
       "Keys evicted early": when(queue.deduplication_evictions, count(queue.deduplication_evictions)),
       Paused: when(queue.paused, `by ${queue.paused_by} on ${dateTime(queue.paused_at)}`),
       Size: bytes(queue.message_bytes),
+      "Size of waiting results": when(queue.results_waiting, bytes(queue.result_bytes_waiting)),
       Memory: when(queue.memory, bytes(queue.memory)),
       "Idle since": queue.idle_since && new Date(queue.idle_since).toLocaleString(),
     }),
@@ -175,6 +177,7 @@ export const queuePage = async (vhost, name) => {
     jobs,
     stats({
       ...depths(queue),
+      "Waiting results": when(hasAtomicCommit(queue) || queue.results_waiting, count(queue.results_waiting)),
       "Oldest message": [when(queue.oldest_message_age_is_lower_bound, "≥ "), age(queue.oldest_message_age)],
       Dropped: when(queue.type !== "stream", count(queue.messages_dropped)),
       Publishers: count(queue.publishers),

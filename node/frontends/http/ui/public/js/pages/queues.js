@@ -7,7 +7,7 @@ import { badge, button, features, heading, queueLink, stateBadge, when } from ".
 import { checkbox, inline, nameField, select, vhostField } from "../components/fields.js";
 import { TableEditor } from "../components/table-editor.js";
 import { pagedTable } from "../components/table.js";
-import { bytes } from "../format.js";
+import { bytes, count } from "../format.js";
 import { html } from "../vendor.js";
 import { QUEUE_TYPES, queueArguments } from "./queue-settings.js";
 import { mirrorBadge } from "./replicas.js";
@@ -28,16 +28,20 @@ function placement({ node, leader, members = [], online = members }) {
 
 const MIRRORING = ["mirrored", "conversion", "conversion_progress"];
 const FEATURES = ["durable", "auto_delete", "exclusive", "protected_from_deletion"];
-const SETTINGS = ["arguments", "policy", "effective_policy_definition"];
+const SETTINGS = ["type", "arguments", "policy", "effective_policy_definition"];
+
+/** Waiting results are in no other count, so a queue that holds only those would look empty. */
+const resultsBadge = (results = 0) =>
+  when(results, badge(`${count(results)} ${results === 1 ? "result" : "results"} waiting`));
 
 /** A phone has no room for the columns of the virtual host and the state. @param {Api.Queue} queue */
-const nameCell = ({ vhost, name, paused, state }) =>
-  html`${queueLink(vhost, name)} ${when(paused, badge("paused", "warn"))}
+const nameCell = ({ vhost, name, paused, state, results_waiting }) =>
+  html`${queueLink(vhost, name)} ${when(paused, badge("paused", "warn"))} ${resultsBadge(results_waiting)}
     <small class="phone">${when(vhost !== "/", vhost)} ${when(state !== "running", stateBadge(state))}</small>`;
 
 /** @type {Column<Api.Queue>[]} */
 const COLUMNS = [
-  { title: "Name", key: "name", needs: ["paused", "state"], cell: nameCell },
+  { title: "Name", key: "name", needs: ["paused", "state", "results_waiting"], cell: nameCell },
   wide(VHOST),
   wide({ title: "Type", key: "type", needs: MIRRORING, cell: (queue) => [queue.type, " ", mirrorBadge(queue)] }),
   wide({ title: "Features", needs: [...FEATURES, ...SETTINGS], cell: features }),
@@ -48,6 +52,7 @@ const COLUMNS = [
   numberColumn("Ready", "messages_ready"),
   numberColumn("Unacked", "messages_unacknowledged"),
   optional(numberColumn("Total", "messages")),
+  optional(numberColumn("Waiting results", "results_waiting")),
   wide(numberColumn("Size", "message_bytes", bytes)),
   optional(numberColumn("Dropped", "messages_dropped")),
   wide(rateColumn("In", "publish")),

@@ -3,6 +3,7 @@
 const HELP = new Map(
   Object.entries({
     "alternate-exchange": "The exchange that gets the messages which this one cannot route.",
+    "atomic-commit": "true commits a transaction's acknowledgements and publishes together. Quorum queues only.",
     "cache-size": "How many deduplication keys are remembered at most.",
     "cache-ttl": "Milliseconds for which a deduplication key is remembered.",
     "consumer-disconnected-timeout": "Milliseconds for which a consumer on an unreachable node keeps its messages.",
