@@ -39,7 +39,7 @@ module.exports = {
     const [from, to] = (await ui.api('GET', ['cluster'])).nodes.map(({ name }) => name);
     const moves = [{ vhost: '/', name: MARKUP, from, to, bytes: 2048, stage: 'copying' }];
     const idle = await ui.api('GET', ['moves']);
-    const json = { ...idle, state: 'moving', node: from, done: 1, total: 2, bytes_left: 2048, moves };
+    const json = { ...idle, state: 'moving', nodes: [from], done: 1, total: 2, bytes_left: 2048, moves };
     await ui.page.route('**/api/moves', (route) => route.fulfill({ json }));
 
     await ui.open('nodes');

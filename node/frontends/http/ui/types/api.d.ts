@@ -600,9 +600,21 @@ declare namespace Api {
     stage: string;
   }
 
+  interface RelocationPlan {
+    moves: Move[];
+    warnings: string[];
+  }
+
+  interface RelocationStart {
+    id: string;
+    warnings?: string[];
+  }
+
   interface Relocation {
+    id: string;
     state: "none" | "moving" | "draining" | "removing" | "done" | "cancelled";
-    node: string | null;
+    /** The nodes to decommission. A rebalance has none. */
+    nodes: string[];
     total: number;
     done: number;
     bytes_left: number;

@@ -72,7 +72,7 @@ const arrow = (a, b, text) => {
   return svg`<path class="move" d="M-9 -9 L12 0 L-9 9 L-4 0 Z" transform=${place}><title>${text}</title></path>`;
 };
 
-/** @param {Api.Cluster} cluster @param {Api.Move[]} moves @param {string | null} leaving */
+/** @param {Api.Cluster} cluster @param {Api.Move[]} moves @param {string[]} leaving */
 export function clusterMap({ nodes, links, metadata_leader }, moves, leaving) {
   const centres = ring(nodes.length);
   /** @type {(axis: keyof Point, size: number) => [start: number, length: number]} */
@@ -103,7 +103,7 @@ export function clusterMap({ nodes, links, metadata_leader }, moves, leaving) {
   const boxes = nodes.map((node, index) => {
     const isRelay = links.some(({ via }) => via.includes(node.name));
     const roles = [node.name === metadata_leader ? "metadata leader" : "", isRelay ? "relay" : ""];
-    if (node.name === leaving) roles.push("leaving");
+    if (leaving.includes(node.name)) roles.push("leaving");
     return nodeBox(node, centres[index], roles.filter(Boolean));
   });
 

@@ -17,7 +17,7 @@ const TOAST_MS = 5000;
  * @property {(values: Record<string, string>, form: HTMLFormElement) => Promise<View | void>} submit
  *   A result is shown below the form. Without one, the dialog closes.
  * @property {boolean} [danger]
- * @property {string} [outcome] What the toast says after the dialog has closed, if not "done".
+ * @property {string | null} [outcome] What the toast says after the dialog has closed, if not "done". Null for no toast.
  */
 
 /** @param {string} text */
@@ -75,7 +75,7 @@ export function openForm({ title, verb, fields, submit, danger, outcome = "done"
     refresh();
     if (result) return form.querySelector("footer + *")?.scrollIntoView({ block: "nearest" });
     dialog.close();
-    toast(`${title}: ${outcome}`);
+    if (outcome) toast(`${title}: ${outcome}`);
   });
   draw();
   dialog.showModal();

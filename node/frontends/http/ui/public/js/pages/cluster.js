@@ -3,15 +3,28 @@
 import { get, post } from "../api.js";
 import { clusterMap } from "../components/cluster-map.js";
 import { actionsColumn, numberColumn, stateColumn, textColumn, VHOST } from "../components/columns.js";
-import { confirmButton } from "../components/dialog.js";
-import { badge, bar, card, empty, heading, link, note, sideBySide, stateBadge, when } from "../components/display.js";
+import { openForm } from "../components/dialog.js";
+import {
+  badge,
+  bar,
+  button,
+  card,
+  empty,
+  heading,
+  link,
+  note,
+  sideBySide,
+  stateBadge,
+  when,
+} from "../components/display.js";
 import { pagedTable, table } from "../components/table.js";
 import { bytes, count, UNKNOWN } from "../format.js";
 import { hasRole } from "../session.js";
 import { html } from "../vendor.js";
 import { groupLink, healthCard, someGroups } from "./health.js";
-import { isActive, movesCard } from "./moves.js";
+import { isActive, loadRelocation, movesCard } from "./moves.js";
 import { maintenanceButton, nodeState } from "./node.js";
+import { decommission, rebalanceReplicas } from "./relocation-forms.js";
 
 /** The replicas that are furthest behind. The table of groups has all. */
 const CATCH_UPS_SHOWN = 5;
@@ -84,28 +97,34 @@ const GROUP_COLUMNS = [
   stateColumn("health"),
 ];
 
+const rebalanceLeaders = () =>
+  openForm({
+    title: "Rebalance leaders",
+    verb: "Rebalance",
+    fields: () => html`<p>Queue leaders are spread evenly over the nodes, in the background.</p>`,
+    submit: () => post("rebalance/queues"),
+  });
+
 /** @type {Page} */
 export const clusterPage = async () => {
   /** @type {Api.Cluster} */
   const cluster = await get("cluster");
-  /** @type {Api.Relocation} */
-  const relocation = await get("moves");
-  const map = clusterMap(cluster, relocation.moves, isActive(relocation) ? relocation.node : null);
-  const rebalance = confirmButton(
-    "Rebalance",
-    "leaders",
-    "Queue leaders are spread evenly over the nodes, in the background.",
-    () => post("rebalance/queues"),
-  );
+  const relocation = await loadRelocation();
+  const map = clusterMap(cluster, relocation.moves, isActive(relocation) ? relocation.nodes : []);
+  const actions = [
+    button("Rebalance leaders", rebalanceLeaders),
+    button("Rebalance replicas", rebalanceReplicas),
+    button("Decommission", () => decommission(cluster.nodes), "danger"),
+  ];
   return [
     heading(
       "Cluster",
       "Stop one node at a time. Lag is the number of log entries behind the leader.",
-      when(hasRole("administrator"), rebalance),
+      when(hasRole("administrator"), actions),
     ),
+    movesCard(relocation),
     healthCard(cluster),
     sideBySide(card("Map", map), catchUpCard(cluster)),
-    movesCard(relocation),
     card("Nodes", table("nodes", cluster.nodes, NODE_COLUMNS)),
     await pagedTable("groups", "cluster/groups", [...GROUP_COLUMNS, ...cluster.nodes.map(replicaColumn)]),
   ];

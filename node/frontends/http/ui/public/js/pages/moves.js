@@ -1,40 +1,91 @@
 // The progress of a rebalance of replicas or of a decommission.
 
-import { remove } from "../api.js";
+import { get, remove } from "../api.js";
 import { numberColumn, textColumn, VHOST } from "../components/columns.js";
 import { confirmButton } from "../components/dialog.js";
-import { bar, card, note, notice, when } from "../components/display.js";
+import { bar, button, card, note, notice, when } from "../components/display.js";
 import { table } from "../components/table.js";
 import { bytes, count } from "../format.js";
 import { hasRole } from "../session.js";
+import { refresh } from "../state.js";
+import { html } from "../vendor.js";
 
 /** @type {Column<Api.Move>[]} */
-const COLUMNS = [
+export const MOVE_COLUMNS = [
   textColumn("Queue", "name"),
   VHOST,
   textColumn("From", "from"),
-  textColumn("To", "to"),
+  { title: "To", key: "to", cell: ({ to }) => to ?? "not replaced" },
   numberColumn("Size", "bytes", bytes),
-  textColumn("Stage", "stage"),
 ];
+
+/**
+ * The relocation that this tab started or saw running. The cluster remembers its latest one for good, so only this
+ * one's outcome is shown.
+ * @type {Api.RelocationStart | null}
+ */
+let followed = null;
+
+/** Behind a load balancer, a node of version 0.6 may reply, which has only `node`. @returns {Promise<Api.Relocation>} */
+export async function loadRelocation() {
+  /** @type {Omit<Api.Relocation, "nodes"> & {node: string | null}} */
+  const reply = await get("moves");
+  return { nodes: reply.node ? [reply.node] : [], ...reply };
+}
+
+/** @param {Api.RelocationStart} relocation */
+export function follow(relocation) {
+  followed = relocation;
+}
+
+function dismiss() {
+  followed = null;
+  refresh();
+}
 
 /** @param {Api.Relocation} relocation */
 export const isActive = ({ state }) => ["moving", "draining", "removing"].includes(state);
 
+/** @param {number} moves */
+export const countMoves = (moves) => (moves === 1 ? "1 move" : `${count(moves)} moves`);
+
+/** What a relocation deletes or leaves out. @param {string[]} warnings */
+export const warningsNotice = (warnings = []) =>
+  when(warnings.length, html`<div class="warnings">${notice("warn", warnings.join("\n"))}</div>`);
+
+/** @param {Api.Relocation} relocation */
+function progress({ state, nodes, done, total, bytes_left }) {
+  if (state === "done") return notice("good", `Done after ${countMoves(total)}.`);
+  if (state === "cancelled") return notice("", "Stopped. Replicas that were already copied stay on their new nodes.");
+
+  const leaving = nodes.length === 1 ? "the node" : "the nodes";
+  const step =
+    state === "moving"
+      ? `${count(done)} of ${countMoves(total)} done, ${bytes(bytes_left)} to go`
+      : `All moves are done; ${state} ${leaving}`;
+  return [bar("Moves", done, total), note(step)];
+}
+
 /** @param {Api.Relocation} relocation */
 export function movesCard(relocation) {
-  const { node, state, done, total, bytes_left, waiting, moves } = relocation;
+  const { id, nodes, waiting, moves } = relocation;
+  // Moves are still being undone for a while after a cancellation.
+  const isBusy = isActive(relocation) || moves.length > 0;
+  if (isBusy && followed?.id !== id) follow({ id });
+  if (followed?.id !== id) return null;
+
   const cancel = confirmButton("Stop", "moving replicas", "Finished moves stay, and unfinished ones are undone.", () =>
     remove("moves"),
   );
-  return when(
-    isActive(relocation) || moves.length,
-    card(node ? `Decommission of ${node}` : "Rebalance", [
-      bar("Moves", done, total),
-      note(`${state}: ${count(done)} of ${count(total)} moves done, ${bytes(bytes_left)} to go`),
+  return card(
+    nodes.length ? `Decommission of ${nodes.join(", ")}` : "Rebalance",
+    [
+      progress(relocation),
       when(waiting, notice("warn", `Waiting: ${waiting}`)),
-      table("moves", moves, COLUMNS),
-      when(isActive(relocation) && hasRole("administrator"), cancel),
-    ]),
+      when(relocation.state !== "cancelled", warningsNotice(followed.warnings)),
+      when(moves.length, table("moves", moves, [...MOVE_COLUMNS, textColumn("Stage", "stage")])),
+    ],
+    when(isActive(relocation) && hasRole("administrator"), cancel),
+    when(!isBusy, button("Dismiss", dismiss)),
   );
 }
