@@ -15,7 +15,13 @@ const SUITES = {
     ...require('./web_ui/navigation'),
     ...require('./web_ui/operations'),
   },
-  'on-call': { ...require('./web_ui/recovery'), ...require('./web_ui/diagnosis'), ...require('./web_ui/inspection') },
+  'on-call': {
+    ...require('./web_ui/recovery'),
+    ...require('./web_ui/diagnosis'),
+    ...require('./web_ui/inspection'),
+    ...require('./web_ui/atomic'),
+  },
+  resizing: require('./web_ui/resizing'),
 };
 
 const OPTIONS = {

@@ -65,3 +65,18 @@ fn be_on_call() {
     assert!(!cluster[0].ctl(&["list_attention", "--older-than", "soon"]).status.success());
     assert!(!cluster[0].ctl(&["list_attention", "-p", "missing"]).status.success());
 }
+
+#[test]
+fn an_operator_rebalances_and_shrinks_a_cluster_from_the_browser() {
+    if can_isolate() { isolated(resize) } else { resize() }
+}
+
+fn resize() {
+    let cluster = Setup::new().http().start(3);
+    Program::node("web_ui.js")
+        .arg("--suite", "resizing")
+        .arg("--ports", cluster.ports())
+        .arg("--url", format!("http://127.0.0.1:{}/", cluster.http_port(0)))
+        .arg("--limit", 500)
+        .pass();
+}

@@ -133,4 +133,16 @@ module.exports = {
     await ui.sees('Published while the queue was unavailable', ui.card('Dropped messages'));
     await ui.sees('It dropped 3 messages that arrived while it was unavailable');
   },
+
+  async 'the plan to decommission a dead node names the queue that would be lost'(ui) {
+    await ui.open('nodes');
+    await ui.click('Decommission');
+    const consent = ui.dialog.getByLabel('only copy');
+    assert.equal(await consent.count(), 0);
+    for (const label of ['(down)', 'fewer replicas']) await ui.dialog.getByLabel(label).check();
+    await ui.submit("'stranded'");
+    await consent.check();
+    await ui.submit("durable queue 'stranded' in vhost '/' is deleted");
+    await ui.click('Cancel', ui.dialog);
+  },
 };
