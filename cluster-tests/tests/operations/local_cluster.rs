@@ -37,8 +37,13 @@ impl Script {
 
     /// Everything up to the line that says how to stop.
     fn greeting(&mut self) -> String {
+        self.read_until("Ctrl-C")
+    }
+
+    /// Everything up to the line that contains `wanted`.
+    fn read_until(&mut self, wanted: &str) -> String {
         let mut text = String::new();
-        while !text.contains("Ctrl-C") {
+        while !text.contains(wanted) {
             let read = self.out.read_line(&mut text).expect("it prints text");
             assert!(read > 0, "the script ended early: {text}");
         }
@@ -153,10 +158,7 @@ fn commands_beside_it_find_its_nodes_and_start_a_killed_one_again() {
 
     let pid = fs::read_to_string(run.join("data/w1@localhost.pid")).unwrap();
     kill_process(Pid::from_raw(pid.trim().parse().unwrap()).unwrap(), Signal::KILL).unwrap();
-    let mut line = String::new();
-    while !line.contains("w1 has exited") {
-        assert!(script.out.read_line(&mut line).unwrap() > 0, "the script ended early: {line}");
-    }
+    script.read_until("w1 has exited");
     expect("ctl ping -n w1", 69, "the node is not running");
     expect("ctl ping", 0, "w2@localhost");
 
@@ -180,4 +182,29 @@ fn commands_beside_it_find_its_nodes_and_start_a_killed_one_again() {
     script.child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
     assert!(errors.contains("w3 failed to start") && errors.contains("expected a list"), "{errors}");
     assert_eq!(script.child.wait().unwrap().code(), Some(69));
+}
+
+#[test]
+fn a_decommissioned_node_stays_out_until_it_is_added_as_a_new_one() {
+    let home = tempfile::tempdir().unwrap();
+    let run = home.path().join("run");
+    let claim = PortBlock::new();
+    let ports: Vec<u16> = (0..3).map(|node| claim.amqp(node)).chain((0..3).map(|node| claim.peer(node))).collect();
+    let expect = |words, text| expect_in(home.path(), words, 0, text);
+    let mut script = Script::start(&run, &ports);
+    script.greeting();
+    expect("ctl add_vhost kept", "");
+
+    expect("ctl decommission w1@localhost -n w2", "done");
+    let report = script.read_until("--start w1");
+    assert!(report.contains("w1 was removed from the cluster"), "{report}");
+    assert!(run.join("data/removed/w1/1/node.json").exists());
+    script.end();
+
+    let mut script = Script::start(&run, &ports);
+    let greeting = script.greeting();
+    assert!(greeting.contains("w1 was removed") && !greeting.contains("w1@localhost"), "{greeting}");
+
+    expect("local-cluster --start w1", "");
+    expect("ctl list_vhosts -n w1", "kept");
 }
