@@ -8,12 +8,14 @@ use warren_metastore::records::QueueKind;
 
 use super::{nodes, replicas};
 use crate::Role::{Administrator, Monitoring};
-use crate::body::choice;
+use crate::body::{choice, missing};
 use crate::{ApiError, Call, Json, Result, Route, no_content, ok, reply};
 
 const REBALANCE: &[&str] =
     &["type:all|classic|quorum|stream?", "vhost_pattern:string?", "queue_pattern:string?", "dry_run:boolean?"];
 const DECOMMISSION: &[&str] = &["allow_fewer_replicas:boolean?", "accept_data_loss:boolean?", "dry_run:boolean?"];
+const DECOMMISSION_SEVERAL: &[&str] =
+    &["nodes:array", "allow_fewer_replicas:boolean?", "accept_data_loss:boolean?", "dry_run:boolean?"];
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -28,6 +30,9 @@ pub fn routes() -> Vec<Route> {
         )
         .recorded_as("decommission")
         .body(DECOMMISSION),
+        Route::new("POST /decommission", Administrator, "Start emptying and removing nodes", decommission_several)
+            .recorded_as("decommission")
+            .body(DECOMMISSION_SEVERAL),
         Route::new("GET /moves", Monitoring, "The latest rebalance or decommission, with its moves", status),
         Route::new("DELETE /moves", Administrator, "Cancel a rebalance or decommission", cancel)
             .recorded_as("cancel_moves"),
@@ -64,12 +69,22 @@ async fn rebalance(call: Call) -> Result {
 
 async fn decommission(call: Call) -> Result {
     let body = strict_body(&call, DECOMMISSION)?;
-    let wish = Wish::Decommission {
-        nodes: vec![nodes::existing(&call)?.to_owned()],
+    let wish = decommission_of(vec![nodes::existing(&call)?.to_owned()], &body)?;
+    start(&call, &body, wish).await
+}
+
+async fn decommission_several(call: Call) -> Result {
+    let body = strict_body(&call, DECOMMISSION_SEVERAL)?;
+    let wish = decommission_of(body.list("nodes")?.ok_or_else(|| missing("nodes"))?, &body)?;
+    start(&call, &body, wish).await
+}
+
+fn decommission_of(nodes: Vec<String>, body: &Json) -> Result<Wish> {
+    Ok(Wish::Decommission {
+        nodes,
         allows_fewer: body.flag("allow_fewer_replicas", false)?,
         accepts_loss: body.flag("accept_data_loss", false)?,
-    };
-    start(&call, &body, wish).await
+    })
 }
 
 async fn start(call: &Call, body: &Json, wish: Wish) -> Result {
