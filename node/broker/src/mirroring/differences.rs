@@ -1,6 +1,7 @@
 //! What clients would notice if a classic queue became a quorum queue, beyond the [obstacles](super::Obstacle) to that.
 
 use warren_cluster::policy;
+use warren_cluster::policy::settings::SETTINGS;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 use warren_proto::table::FieldTable;
@@ -69,14 +70,15 @@ impl Replicas {
             config.delivery_limit.map(|limit| Difference::DeliveryLimit { limit, outcome }),
             (config.overflow == Overflow::RejectPublish).then_some(Difference::RejectPublish),
             config.single_active.then_some(Difference::SingleActiveConsumer),
-            config.at_least_once().then_some(Difference::NewSetting("dead-letter-strategy")),
-            config.delayed_retry.map(|_| Difference::NewSetting("delayed-retry-type")),
-            policy::quorum_options(&arguments, &policies)
-                .delivery_rate
-                .map(|_| Difference::NewSetting("delivery-rate")),
-            Some("x-quorum-target-group-size").filter(has).map(Difference::NewSetting),
         ];
+
+        let options = policy::quorum_options(&arguments, &policies);
+        let in_force =
+            SETTINGS.iter().filter(|setting| setting.is_in_force.is_some_and(|test| test(&config, &options)));
+        let keys = in_force.filter_map(|setting| Some(setting.key?.name));
+        let new = keys.chain(Some("x-quorum-target-group-size").filter(has)).map(Difference::NewSetting);
+
         let dropped = DROPPED.into_iter().filter(has).map(Difference::DroppedArgument);
-        Ok(of_config.into_iter().flatten().chain(dropped).collect())
+        Ok(of_config.into_iter().flatten().chain(new).chain(dropped).collect())
     }
 }

@@ -1,109 +1,23 @@
-//! The arguments of queues.
+//! Checks and compares the arguments of queues, by the rows of [`SETTINGS`].
 //!
 //! An argument that some node would not act on is refused, never ignored: a queue that quietly lacks its limit or
 //! its dead letters loses messages later. What RabbitMQ stores without looking at it is accepted with a warning,
 //! because programs and exported definitions contain it.
 
-use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::now_ms;
-use warren_cluster::policy::{MAX_DEDUPLICATION_KEYS, MAX_OPTION, has_message_groups, locator};
+use warren_cluster::policy::settings::{Argument, Refusal, SETTINGS, Setting, Support, Values};
+use warren_cluster::policy::{has_message_groups, locator};
+use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{BrokerError, Precondition};
-use warren_queues::quorum::{MV3, MV4, MV6, PriorityMode};
+use warren_queues::quorum::{MV3, MV4, PriorityMode};
 
 use crate::placement::ZONE_ARGUMENT;
-
-/// How a queue type takes an argument.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Support {
-    /// The argument takes effect, and is compared when the queue is declared again.
-    Yes,
-    /// Like `Yes`, once the feature flag `warren_0.2.0` says that every node acts on it.
-    Flagged,
-    /// It is accepted and does nothing, as in RabbitMQ.
-    Ignored,
-    /// It belongs to other queue types.
-    No,
-}
-
-/// Each argument's name, its support in classic queues, and its support in quorum queues. Other arguments are stored
-/// and have no effect.
-const ARGUMENTS: &[(&str, Support, Support)] = {
-    use Support::{Flagged, Ignored, No, Yes};
-    &[
-        ("x-queue-type", Yes, Yes),
-        ("x-expires", Flagged, Yes),
-        ("x-message-ttl", Flagged, Yes),
-        ("x-dead-letter-exchange", Flagged, Yes),
-        ("x-dead-letter-routing-key", Flagged, Yes),
-        ("x-dead-letter-strategy", No, Yes),
-        ("x-max-length", Flagged, Yes),
-        ("x-max-length-bytes", Flagged, Yes),
-        ("x-overflow", Flagged, Yes),
-        ("x-max-priority", Flagged, No),
-        ("x-single-active-consumer", Flagged, Yes),
-        ("x-queue-mode", Ignored, No),
-        ("x-queue-version", Ignored, No),
-        ("x-queue-leader-locator", Yes, Yes),
-        ("x-queue-master-locator", Yes, No),
-        ("x-quorum-initial-group-size", No, Yes),
-        ("x-quorum-target-group-size", No, Yes),
-        ("x-delivery-limit", No, Yes),
-        ("x-priority-mode", No, Yes),
-        (ZONE_ARGUMENT, No, Yes),
-        ("x-delayed-retry-type", No, Yes),
-        ("x-delayed-retry-min", No, Yes),
-        ("x-delayed-retry-max", No, Yes),
-        ("x-consumer-timeout", Flagged, Yes),
-        ("x-consumer-disconnected-timeout", No, Yes),
-        ("x-message-deduplication", Yes, Yes),
-        ("x-cache-size", Yes, Yes),
-        ("x-cache-ttl", No, Yes),
-        ("x-message-groups", No, Yes),
-        ("x-group-batch-size", No, Yes),
-        ("x-group-concurrency", No, Yes),
-        ("x-delivery-rate", No, Yes),
-        ("x-delivery-rate-period", No, Yes),
-        (Hold::SCHEDULE_IDS, No, Yes),
-        (Hold::ARGUMENT, No, No),
-        ("x-max-in-memory-length", No, Ignored),
-        ("x-max-in-memory-bytes", No, Ignored),
-        ("x-max-age", No, No),
-        ("x-stream-max-segment-size-bytes", No, No),
-        ("x-stream-filter-size-bytes", No, No),
-        ("x-initial-cluster-size", No, No),
-    ]
-};
-
-/// The arguments that streams support.
-const STREAM_ARGUMENTS: &[&str] = &[
-    "x-queue-type",
-    "x-queue-leader-locator",
-    "x-max-length-bytes",
-    "x-max-age",
-    "x-stream-max-segment-size-bytes",
-    "x-stream-filter-size-bytes",
-    "x-initial-cluster-size",
-    ZONE_ARGUMENT,
-];
-
-/// Arguments that RabbitMQ accepts for every queue type, and does not compare when a queue is declared again.
-const UNCOMPARED: &[&str] = &[
-    "x-consumer-timeout",
-    "x-quorum-target-group-size",
-    "x-stream-filter-size-bytes",
-    "x-message-deduplication",
-    "x-cache-size",
-    "x-cache-ttl",
-];
-/// Arguments of which RabbitMQ stores any value.
-const UNVALIDATED: &[&str] =
-    &["x-consumer-timeout", "x-quorum-target-group-size", "x-delivery-limit", "x-queue-master-locator"];
 
 /// Interval between warnings about repeated declares: frameworks declare a queue with each publish.
 const REDECLARE_WARNING_INTERVAL_MS: u64 = 60_000;
@@ -116,12 +30,11 @@ pub(crate) struct Named<'a> {
 }
 
 fn support(kind: QueueKind, name: &str) -> Option<Support> {
-    ARGUMENTS.iter().find(|(argument, ..)| *argument == name).map(|(_, classic, quorum)| match kind {
-        QueueKind::Classic | QueueKind::MqttQos0 => *classic,
-        QueueKind::Quorum => *quorum,
-        QueueKind::Stream if STREAM_ARGUMENTS.contains(&name) => Support::Flagged,
-        QueueKind::Stream => Support::No,
-    })
+    Setting::of_argument(name).map(|setting| setting.support(kind))
+}
+
+fn argument(name: &str) -> Option<Argument> {
+    Setting::of_argument(name)?.argument
 }
 
 fn invalid(name: &str, queue: Named<'_>, why: &str) -> BrokerError {
@@ -156,13 +69,14 @@ pub(crate) fn queue_kind(arguments: &FieldTable, queue: Named<'_>) -> Result<Opt
 /// Checks every argument of a new queue.
 pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -> Result<(), BrokerError> {
     for (name, value) in arguments.iter() {
+        let Some(Argument { is_compared, is_validated, .. }) = argument(name) else { continue };
         match support(kind, name) {
             None => {}
-            Some(Support::No) if UNCOMPARED.contains(&name) => {}
+            Some(Support::No) if !is_compared => {}
             // Do not validate these arguments on a classic queue: programs written for RabbitMQ's deduplication plugin
             // pass values of any type.
-            Some(Support::Yes) if kind == QueueKind::Classic && UNCOMPARED.contains(&name) => {}
-            Some(Support::Yes | Support::Flagged) if UNVALIDATED.contains(&name) => {}
+            Some(Support::Yes) if kind == QueueKind::Classic && !is_compared => {}
+            Some(Support::Yes | Support::Flagged) if !is_validated => {}
             Some(Support::Yes | Support::Flagged | Support::Ignored) => check_value(name, value, arguments, queue)?,
             Some(Support::No) => {
                 return Err(Precondition::ArgumentOfOtherType {
@@ -186,8 +100,10 @@ pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &Featu
     if arguments.get(ZONE_ARGUMENT).is_some() && Capabilities::of(kind).replicated {
         flags.require_warren_0_3(&format!("arg '{}'", ZONE_ARGUMENT))?;
     }
-    if let Some(name) = first_option(arguments).filter(|_| kind == QueueKind::Quorum) {
-        flags.require_warren_0_5(&format!("arg '{name}'"))?;
+    for (name, setting) in options_turned_on(arguments) {
+        if let Some(release) = setting.release.filter(|_| kind == QueueKind::Quorum) {
+            release.require(flags, &format!("arg '{name}'"))?;
+        }
     }
 
     let mut flagged = arguments.iter().filter(|(name, _)| support(kind, name) == Some(Support::Flagged));
@@ -195,131 +111,84 @@ pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &Featu
         .try_for_each(|(name, _)| flags.require_warren_0_2(&format!("arg '{name}' of {} queues", kind.name())))?)
 }
 
-/// The first argument that asks for something that only machine version 6 does.
-fn first_option(arguments: &FieldTable) -> Option<&'static str> {
+/// The arguments that turn on an option of the quorum machine. One that only states the default needs no upgrade.
+fn options_turned_on(arguments: &FieldTable) -> Vec<(&'static str, &'static Setting)> {
     let options = warren_cluster::policy::quorum_options(arguments, &Default::default());
     let asked = [
         ("x-group-concurrency", options.is_fair()),
         ("x-delivery-rate", options.delivery_rate.is_some()),
         (Hold::SCHEDULE_IDS, options.schedule_ids),
     ];
-    asked.into_iter().find_map(|(name, is_asked)| is_asked.then_some(name))
+    asked
+        .into_iter()
+        .filter(|(_, is_on)| *is_on)
+        .filter_map(|(name, _)| Some((name, Setting::of_argument(name)?)))
+        .collect()
 }
 
-/// The longest time that a message or queue may be given, in ms: ten years.
-const MAX_EXPIRY: i64 = 315_360_000_000;
-
 fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Named<'_>) -> Result<(), BrokerError> {
-    let wrong = |why: &str| Err(invalid(name, queue, why));
-    match name {
-        "x-delivery-limit" => integer(name, value, queue, i64::MIN..=i64::MAX),
-        "x-max-length"
-        | "x-max-length-bytes"
-        | "x-max-in-memory-length"
-        | "x-max-in-memory-bytes"
-        | "x-consumer-timeout"
-        | "x-consumer-disconnected-timeout" => integer(name, value, queue, 0..=i64::MAX),
-        "x-initial-cluster-size" => integer(name, value, queue, 1..=i64::MAX),
-        "x-stream-max-segment-size-bytes" => integer(name, value, queue, 0..=3_000_000_000),
-        "x-stream-filter-size-bytes" => match value.as_int() {
-            Some(16..=255) => Ok(()),
-            _ => wrong("expected 16 to 255"),
+    let Some(Setting { values, argument: Some(argument), .. }) = Setting::of_argument(name) else { return Ok(()) };
+    if let Some(reason) = missing_prerequisite(name, value, arguments) {
+        return Err(invalid(name, queue, reason));
+    }
+
+    let reason = match (is_among(*values, value), argument.refusal) {
+        (Some(true), _) => return Ok(()),
+        (_, Refusal::Always(reason)) | (Some(false), Refusal::WrongValue(reason)) => reason.to_owned(),
+        (Some(false), refusal) => match value.as_int() {
+            Some(n @ ..=0) if refusal == Refusal::NonPositive => format!("{{value_non_positive,{n}}}"),
+            Some(n @ ..0) => format!("{{value_negative,{n}}}"),
+            Some(0) => "{value_zero,0}".to_owned(),
+            Some(n) => format!("{{value_too_big,{n}}}"),
+            None => "unknown value".to_owned(),
         },
-        "x-max-age" => match warren_proto::stream::parse_age(text(name, value, queue)?) {
-            Some(1..) => Ok(()),
-            _ => wrong("invalid_max_age"),
-        },
-        "x-max-priority" => integer(name, value, queue, 0..=u8::MAX.into()),
-        "x-cache-size" => integer(name, value, queue, 1..=MAX_DEDUPLICATION_KEYS as i64),
-        "x-message-ttl" | "x-cache-ttl" => integer(name, value, queue, 0..=MAX_EXPIRY),
-        "x-expires" => integer(name, value, queue, 1..=MAX_EXPIRY),
-        "x-delayed-retry-min" | "x-delayed-retry-max" => integer(name, value, queue, 1..=i64::MAX),
-        "x-quorum-initial-group-size" | "x-quorum-target-group-size" => match value.as_int() {
-            Some(n) if n < 1 => wrong(&format!("{{value_non_positive,{n}}}")),
-            _ => integer(name, value, queue, 1..=i64::MAX),
-        },
-        ZONE_ARGUMENT => match text(name, value, queue)? {
-            "" => wrong("expected the name of a node tag"),
-            _ => Ok(()),
-        },
-        "x-dead-letter-exchange" => text(name, value, queue).map(drop),
-        "x-dead-letter-routing-key" => {
-            text(name, value, queue)?;
-            if arguments.get("x-dead-letter-exchange").is_none() {
-                return wrong("routing_key_but_no_dlx_defined");
-            }
-            Ok(())
-        }
-        "x-dead-letter-strategy" => match text(name, value, queue)? {
-            "at-most-once" | "at-least-once" => Ok(()),
-            _ => wrong("invalid_dlx_strategy"),
-        },
-        "x-overflow" => match text(name, value, queue)? {
-            "drop-head" | "reject-publish" | "reject-publish-dlx" => Ok(()),
-            _ => wrong("invalid_overflow"),
-        },
-        "x-priority-mode" => match text(name, value, queue)? {
-            "strict" | "fair" => Ok(()),
-            _ => wrong("expected 'strict' or 'fair'"),
-        },
-        "x-delayed-retry-type" => match text(name, value, queue)? {
-            "disabled" | "all" | "failed" | "returned" => Ok(()),
-            _ => wrong("invalid_delayed_retry_type"),
-        },
-        "x-single-active-consumer" | "x-message-deduplication" | "x-message-groups" | Hold::SCHEDULE_IDS => {
-            match value.as_bool() {
-                Some(_) => Ok(()),
-                None => Err(unacceptable(name, value, queue)),
-            }
-        }
-        "x-group-batch-size" => match value.as_int() {
-            _ if !has_message_groups(arguments) => wrong("it needs x-message-groups"),
-            _ if arguments.get("x-group-concurrency").and_then(FieldValue::as_int).is_some_and(|n| n != 1) => {
-                wrong("it needs an x-group-concurrency of 1")
-            }
-            Some(1..=10_000) => Ok(()),
-            _ => wrong("expected 1 to 10000"),
-        },
-        "x-group-concurrency" if !has_message_groups(arguments) => wrong("it needs x-message-groups"),
-        "x-group-concurrency" => integer(name, value, queue, 0..=MAX_OPTION),
-        "x-delivery-rate-period" if arguments.get("x-delivery-rate").is_none() => wrong("it needs x-delivery-rate"),
-        "x-delivery-rate" | "x-delivery-rate-period" => integer(name, value, queue, 1..=MAX_OPTION),
-        "x-queue-mode" => match value.as_str() {
-            Some("lazy" | "default") => Ok(()),
-            _ => wrong("unsupported queue mode"),
-        },
-        "x-queue-version" => match value.as_int() {
-            Some(1 | 2) => Ok(()),
-            _ => wrong("expected 1 or 2"),
-        },
-        "x-queue-leader-locator" | "x-queue-master-locator" => match value.as_str() {
-            Some(text) if locator(text).is_some() => Ok(()),
-            _ => wrong("unknown leader locator"),
-        },
-        _ => Ok(()),
+        (None, _) => wrong_type(*values, value),
+    };
+    Err(invalid(name, queue, &reason))
+}
+
+/// Whether `value` is one of `values`, or `None` if it has the wrong type.
+fn is_among(values: Values, value: &FieldValue) -> Option<bool> {
+    let text = value.as_str();
+    match values {
+        Values::Any => Some(true),
+        Values::AtLeast(least) => value.as_int().map(|n| n >= least),
+        Values::Between(least, most) => value.as_int().map(|n| (least..=most).contains(&n)),
+        Values::Boolean => value.as_bool().map(|_| true),
+        Values::Text => text.map(|_| true),
+        Values::Name => text.map(|text| !text.is_empty()),
+        Values::Pattern => text.map(|text| ResourcePattern::fault(text).is_none()),
+        Values::OneOf(words) => text.map(|text| words.contains(&text)),
+        Values::Locator => text.map(|text| locator(text).is_some()),
+        Values::Age => text.map(|text| matches!(warren_proto::stream::parse_age(text), Some(1..))),
     }
 }
 
-fn unacceptable(name: &str, value: &FieldValue, queue: Named<'_>) -> BrokerError {
-    invalid(name, queue, &format!("{{unacceptable_type,{}}}", value.type_name()))
-}
-
-fn integer(name: &str, value: &FieldValue, queue: Named<'_>, range: RangeInclusive<i64>) -> Result<(), BrokerError> {
-    let Some(n) = value.as_int() else { return Err(unacceptable(name, value, queue)) };
-    let why = match n {
-        _ if range.contains(&n) => return Ok(()),
-        0 => "value_zero",
-        ..0 => "value_negative",
-        1.. => "value_too_big",
-    };
-    Err(invalid(name, queue, &format!("{{{why},{n}}}")))
-}
-
-/// A text; exchanges and routing keys that are not UTF-8 cannot be named.
-fn text<'v>(name: &str, value: &'v FieldValue, queue: Named<'_>) -> Result<&'v str, BrokerError> {
+/// The reason for refusing a value that [`is_among`] could not read.
+fn wrong_type(values: Values, value: &FieldValue) -> String {
+    let expects_text = !matches!(values, Values::AtLeast(_) | Values::Between(..) | Values::Boolean);
     match value {
-        FieldValue::LongStr(_) => value.as_str().ok_or_else(|| invalid(name, queue, "not UTF-8")),
-        _ => Err(unacceptable(name, value, queue)),
+        // Exchanges and routing keys that are not UTF-8 cannot be named.
+        FieldValue::LongStr(_) if expects_text => "not UTF-8".to_owned(),
+        _ => format!("{{unacceptable_type,{}}}", value.type_name()),
+    }
+}
+
+/// The reason for refusing an argument that works only together with another one.
+fn missing_prerequisite(name: &str, value: &FieldValue, arguments: &FieldTable) -> Option<&'static str> {
+    let lacks = |other: &str| arguments.get(other).is_none();
+    let concurrency = arguments.get("x-group-concurrency").and_then(FieldValue::as_int).unwrap_or(1);
+    match name {
+        // RabbitMQ reports a routing key of the wrong type before it looks for the exchange.
+        "x-dead-letter-routing-key" if value.as_str().is_some() && lacks("x-dead-letter-exchange") => {
+            Some("routing_key_but_no_dlx_defined")
+        }
+        "x-group-batch-size" | "x-group-concurrency" if !has_message_groups(arguments) => {
+            Some("it needs x-message-groups")
+        }
+        "x-group-batch-size" if concurrency != 1 => Some("it needs an x-group-concurrency of 1"),
+        "x-delivery-rate-period" if lacks("x-delivery-rate") => Some("it needs x-delivery-rate"),
+        _ => None,
     }
 }
 
@@ -357,8 +226,15 @@ pub(crate) fn check_version(arguments: &FieldTable, machine_version: u16, queue:
         return Err(invalid("x-priority-mode", queue, "'fair' needs machine version 3 on all of the queue's nodes"));
     }
 
-    if let Some(name) = first_option(arguments).filter(|_| machine_version < MV6.0) {
-        return Err(invalid(name, queue, "it needs machine version 6 on all of the queue's nodes"));
+    for (name, setting) in options_turned_on(arguments) {
+        let needed = setting.machine_version;
+        if machine_version < needed {
+            return Err(invalid(
+                name,
+                queue,
+                &format!("it needs machine version {needed} on all of the queue's nodes"),
+            ));
+        }
     }
 
     let is_old_quorum = machine_version < MV4.0 && matches!(queue_kind(arguments, queue), Ok(Some(QueueKind::Quorum)));
@@ -378,7 +254,7 @@ pub(super) fn equivalent(
     wanted: &FieldTable,
     queue: Named<'_>,
 ) -> Result<(), BrokerError> {
-    for (name, ..) in ARGUMENTS.iter().filter(|(name, ..)| is_compared(kind, name)) {
+    for name in SETTINGS.iter().filter_map(|setting| compared_argument(kind, setting)) {
         let current = existing.get(name);
         let received = wanted.get(name);
         let same = match (current, received) {
@@ -387,7 +263,7 @@ pub(super) fn equivalent(
 
             // An absent argument equals its default.
             (None, Some(value)) | (Some(value), None) => matches!(
-                (*name, value.as_str()),
+                (name, value.as_str()),
                 ("x-queue-type", Some("classic")) | ("x-priority-mode", Some("strict"))
             ),
         };
@@ -433,8 +309,14 @@ pub(super) fn equivalent_across_types(
     equivalent(QueueKind::Quorum, &compared(existing), &compared(wanted), queue)
 }
 
+/// The name of the setting's argument, if a repeated declare of such a queue must have the same value for it.
+fn compared_argument(kind: QueueKind, setting: &Setting) -> Option<&'static str> {
+    let argument = setting.argument.filter(|argument| argument.is_compared)?;
+    matches!(setting.support(kind), Support::Yes | Support::Flagged).then_some(argument.name)
+}
+
 fn is_compared(kind: QueueKind, name: &str) -> bool {
-    matches!(support(kind, name), Some(Support::Yes | Support::Flagged)) && !UNCOMPARED.contains(&name)
+    Setting::of_argument(name).and_then(|setting| compared_argument(kind, setting)).is_some()
 }
 
 /// The arguments of an [`equivalent`] declare that ask for something that the queue does not have.
@@ -476,6 +358,8 @@ pub(crate) fn needs_type_argument(kind: QueueKind) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use warren_cluster::policy::settings::MAX_EXPIRY;
+
     use super::*;
 
     const QUEUE: Named<'_> = Named { vhost: "/", name: "q" };

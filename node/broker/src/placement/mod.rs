@@ -20,7 +20,7 @@ mod survey;
 mod weakness;
 
 pub use commands::RelocationError;
-pub(crate) use model::{ZONE_ARGUMENT, ZONE_POLICY_KEY};
+pub(crate) use model::ZONE_ARGUMENT;
 pub use proposal::{Obstacle, PlannedMove, Proposal};
 pub use weakness::Weakness;
 

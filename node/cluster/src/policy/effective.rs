@@ -1,81 +1,48 @@
 //! Combines a queue's arguments and policies into its settings. All functions here are pure.
 
 use serde_json::Value;
-use warren_metastore::records::Definition;
+use warren_metastore::records::{Definition, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::classic;
 use warren_queues::quorum::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, RetryOn};
 
 use super::LeaderLocator;
 use super::merge::delivery_limit;
-
-/// A queue's arguments and policies, looked up by one key: the policy key `KEY` corresponds to the argument `x-KEY`.
-pub(super) struct Sources<'a> {
-    pub arguments: &'a FieldTable,
-    pub policies: &'a Definition,
-}
-
-impl<'a> Sources<'a> {
-    fn argument(&self, key: &str) -> Option<&'a FieldValue> {
-        self.arguments.get(&format!("x-{key}"))
-    }
-
-    fn numbers(&self, key: &str) -> (Option<i64>, Option<i64>) {
-        (self.argument(key).and_then(FieldValue::as_int), self.policies.get(key).and_then(Value::as_i64))
-    }
-
-    fn texts(&self, key: &str) -> (Option<&'a str>, Option<&'a str>) {
-        (self.argument(key).and_then(FieldValue::as_str), self.policies.get(key).and_then(Value::as_str))
-    }
-
-    /// The lower of the argument and the policy value, where either may be absent.
-    pub fn least(&self, key: &str) -> Option<u64> {
-        let (argument, policy) = self.numbers(key);
-        argument.into_iter().chain(policy).filter_map(|n| u64::try_from(n).ok()).min()
-    }
-
-    fn argument_first(&self, key: &str) -> Option<&'a str> {
-        let (argument, policy) = self.texts(key);
-        argument.or(policy)
-    }
-
-    pub fn policy_first(&self, key: &str) -> Option<&'a str> {
-        let (argument, policy) = self.texts(key);
-        policy.or(argument)
-    }
-}
+use super::sources::Sources;
 
 /// The `consumer-disconnected-timeout` that a quorum queue's arguments or policies set.
 pub fn disconnected_timeout_ms(arguments: &FieldTable, policies: &Definition) -> Option<u64> {
-    Sources { arguments, policies }.least("consumer-disconnected-timeout")
+    Sources { kind: QueueKind::Quorum, arguments, policies }.number("consumer-disconnected-timeout")
 }
 
 /// The configuration of a quorum queue's machine. `policies` is its [effective definition](super::merged); settings
 /// that neither the arguments nor the policies give come from `default`.
 pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Config) -> Config {
-    let sources = Sources { arguments, policies };
+    let sources = Sources { kind: QueueKind::Quorum, arguments, policies };
+    let declared_limit = arguments.get("x-delivery-limit");
+    let policy_limit = policies.get("delivery-limit").and_then(Value::as_i64);
     Config {
-        delivery_limit: match sources.numbers("delivery-limit") {
+        delivery_limit: match (declared_limit.and_then(FieldValue::as_int), policy_limit) {
             // RabbitMQ treats a limit that is not a number as no limit. The default would drop messages that RabbitMQ
             // keeps.
-            (None, None) if sources.argument("delivery-limit").is_some() => None,
+            (None, None) if declared_limit.is_some() => None,
             (None, None) => default.delivery_limit,
             (Some(argument), Some(policy)) => u32::try_from(delivery_limit(argument, policy)).ok(),
             (Some(limit), None) | (None, Some(limit)) => u32::try_from(limit).ok(),
         },
         consumer_disconnected_timeout_ms: disconnected_timeout_ms(arguments, policies)
             .unwrap_or(default.consumer_disconnected_timeout_ms),
-        consumer_timeout_ms: sources.least("consumer-timeout"),
-        max_length: sources.least("max-length"),
-        max_length_bytes: sources.least("max-length-bytes"),
-        overflow: match sources.policy_first("overflow") {
+        consumer_timeout_ms: sources.number("consumer-timeout"),
+        max_length: sources.number("max-length"),
+        max_length_bytes: sources.number("max-length-bytes"),
+        overflow: match sources.text("overflow") {
             Some("reject-publish") => Overflow::RejectPublish,
             // `reject-publish-dlx` ends up here too. It is handled separately, by `quorum_options`.
             _ => Overflow::DropHead,
         },
-        message_ttl_ms: sources.least("message-ttl"),
-        expires_ms: sources.least("expires").filter(|_| !super::protection::protects(policies)),
-        single_active: sources.argument("single-active-consumer").and_then(FieldValue::as_bool).unwrap_or_default(),
+        message_ttl_ms: sources.number("message-ttl"),
+        expires_ms: sources.number("expires").filter(|_| !super::protection::protects(policies)),
+        single_active: arguments.get("x-single-active-consumer").and_then(FieldValue::as_bool).unwrap_or_default(),
         dead_letter: dead_letter(&sources),
         delayed_retry: delayed_retry(&sources),
     }
@@ -83,12 +50,12 @@ pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Co
 
 /// The configuration of a classic queue's machine. `policies` is its [effective definition](super::merged).
 pub fn classic_config(arguments: &FieldTable, policies: &Definition) -> classic::Config {
-    let sources = Sources { arguments, policies };
+    let sources = Sources { kind: QueueKind::Classic, arguments, policies };
     let shared = quorum_config(arguments, policies, &Config::default());
     classic::Config {
         max_length: shared.max_length,
         max_length_bytes: shared.max_length_bytes,
-        overflow: match sources.argument_first("overflow") {
+        overflow: match sources.text("overflow") {
             Some("reject-publish") => classic::Overflow::RejectPublish,
             Some("reject-publish-dlx") => classic::Overflow::RejectPublishDlx,
             _ => classic::Overflow::DropHead,
@@ -96,7 +63,7 @@ pub fn classic_config(arguments: &FieldTable, policies: &Definition) -> classic:
         message_ttl_ms: shared.message_ttl_ms,
         expires_ms: shared.expires_ms,
         dead_letter: shared.dead_letter,
-        max_priority: sources.numbers("max-priority").0.and_then(|n| u8::try_from(n).ok()).unwrap_or(0),
+        max_priority: arguments.get("x-max-priority").and_then(|n| u8::try_from(n.as_int()?).ok()).unwrap_or(0),
         single_active: shared.single_active,
         consumer_timeout_ms: shared.consumer_timeout_ms,
     }
@@ -116,9 +83,9 @@ pub fn warn_of_fallback(config: &Config, vhost: &str, queue: &str) {
 
 fn dead_letter(sources: &Sources<'_>) -> Option<DeadLetter> {
     Some(DeadLetter {
-        exchange: sources.argument_first("dead-letter-exchange")?.to_owned(),
-        routing_key: sources.argument_first("dead-letter-routing-key").map(str::to_owned),
-        strategy: match sources.argument_first("dead-letter-strategy") {
+        exchange: sources.text("dead-letter-exchange")?.to_owned(),
+        routing_key: sources.text("dead-letter-routing-key").map(str::to_owned),
+        strategy: match sources.text("dead-letter-strategy") {
             Some("at-least-once") => DeadLetterStrategy::AtLeastOnce,
             _ => DeadLetterStrategy::AtMostOnce,
         },
@@ -126,24 +93,23 @@ fn dead_letter(sources: &Sources<'_>) -> Option<DeadLetter> {
 }
 
 fn delayed_retry(sources: &Sources<'_>) -> Option<DelayedRetry> {
-    let on = match sources.policy_first("delayed-retry-type")? {
+    let on = match sources.text("delayed-retry-type")? {
         "all" => RetryOn::All,
         "failed" => RetryOn::Failed,
         "returned" => RetryOn::Returned,
         _ => return None,
     };
-    let min_ms = sources.least("delayed-retry-min").filter(|min| *min > 0)?;
+    let min_ms = sources.number("delayed-retry-min").filter(|min| *min > 0)?;
     // Raise the maximum to the minimum if needed. One can come from an argument and the other from a policy, and those
     // are validated separately.
-    let max_ms = sources.least("delayed-retry-max").unwrap_or(min_ms).max(min_ms);
+    let max_ms = sources.number("delayed-retry-max").unwrap_or(min_ms).max(min_ms);
     Some(DelayedRetry { on, min_ms, max_ms })
 }
 
 /// The members that a quorum queue is to have.
 pub fn target_group_size(arguments: &FieldTable, policies: &Definition) -> Option<usize> {
-    let argument = arguments.get("x-quorum-target-group-size").and_then(FieldValue::as_int);
-    let policy = policies.get("target-group-size").and_then(Value::as_i64);
-    argument.into_iter().chain(policy).filter_map(|n| usize::try_from(n).ok()).filter(|n| *n > 0).max()
+    let size = Sources { kind: QueueKind::Quorum, arguments, policies }.number("target-group-size")?;
+    usize::try_from(size).ok().filter(|size| *size > 0)
 }
 
 /// Where a new queue's arguments and policies want its leader, or a classic queue its home.

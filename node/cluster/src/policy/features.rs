@@ -2,21 +2,16 @@
 
 use serde_json::Value;
 use warren_metastore::projections::Applied;
-use warren_metastore::records::{Definition, Hold};
+use warren_metastore::records::{Definition, Hold, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::quorum::{Deduplication, Features};
 
-use super::effective::Sources;
+use super::sources::Sources;
 
 /// Memory for the deduplication keys of one queue, on each of its nodes.
 const MAX_KEY_BYTES: u64 = 96 << 20;
 /// The most deduplication keys that one queue keeps.
 pub const MAX_DEDUPLICATION_KEYS: u64 = MAX_KEY_BYTES / Deduplication::KEY_BYTES;
-/// The policy keys of deduplication. The second is how RabbitMQ's plugin spells the first.
-pub const DEDUPLICATION_KEYS: [&str; 4] =
-    ["message-deduplication", "x-message-deduplication", "cache-size", "cache-ttl"];
-/// The keys with which RabbitMQ's plugin configures the deduplication window. Nodes before Warren 0.4 do not know them.
-pub const PLUGIN_CACHE_KEYS: [&str; 3] = ["x-cache-size", "x-cache-ttl", "x-cache-persistence"];
 
 /// Whether a quorum queue has message groups.
 pub fn has_message_groups(arguments: &FieldTable) -> bool {
@@ -30,13 +25,14 @@ pub fn hold(arguments: &FieldTable) -> Option<Hold> {
 
 /// The features of a quorum queue's machine. `policies` is its [effective definition](super::merged).
 pub fn quorum_features(arguments: &FieldTable, policies: &Definition) -> Features {
-    let sources = Sources { arguments, policies };
+    let sources = Sources { kind: QueueKind::Quorum, arguments, policies };
     let forwards = hold(arguments).is_some();
-    let by_policy = || DEDUPLICATION_KEYS[..2].iter().find_map(|key| policies.get(*key)).and_then(Value::as_bool);
-    let is_on = arguments.get("x-message-deduplication").and_then(FieldValue::as_bool).or_else(by_policy) == Some(true);
+    // RabbitMQ's plugin spells its policy keys with `x-`.
+    let is_on = ["message-deduplication", "x-message-deduplication"].into_iter().find_map(|key| sources.boolean(key))
+        == Some(true);
     let least = |key: &str| {
         let as_in_plugin = policies.get(&format!("x-{key}")).and_then(Value::as_u64);
-        sources.least(key).into_iter().chain(as_in_plugin).min()
+        sources.number(key).into_iter().chain(as_in_plugin).min()
     };
     let deduplication = is_on.then(|| Deduplication {
         // By default, a holding queue remembers keys without a time limit. It forwards messages at once, so keys that

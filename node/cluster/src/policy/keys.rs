@@ -1,4 +1,4 @@
-//! The keys of policies, and what is wrong with a definition.
+//! Checks the definition of a policy against the rows of its keys.
 
 use std::fmt::Write as _;
 
@@ -7,8 +7,8 @@ use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::Definition;
 
 use super::effective::locator;
-use super::features::MAX_DEDUPLICATION_KEYS;
-use super::options::{MAX_OPTION, RATE_KEYS};
+use super::options::RATE_KEYS;
+use super::settings::{Key, SETTINGS, Values};
 
 /// Whether a definition is that of a policy or of an operator policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,131 +19,20 @@ pub enum Kind {
     Operator,
 }
 
-/// How an operator policy's value goes together with a policy's.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Merge {
-    /// The lower number counts.
-    Least,
-    /// The higher number counts.
-    Most,
-    /// The operator's value counts.
-    Operators,
-    /// See [`delivery_limit`](super::merge::delivery_limit).
-    DeliveryLimit,
-}
-
-/// Values that a key may have.
-#[derive(Clone, Copy)]
-enum Values {
-    /// An integer of at least this value.
-    From(i64),
-    /// An integer between these.
-    Between(i64, i64),
-    /// Not checked here, because its valid values depend on another key.
-    Any,
-    /// Any integer.
-    Integer,
-    /// True or false.
-    Boolean,
-    /// A text.
-    Text,
-    /// A text that is not empty.
-    Name,
-    /// A regular expression.
-    Pattern,
-    /// One of these texts.
-    OneOf(&'static [&'static str]),
-    /// The name of a leader locator.
-    Locator,
-    /// A number and a unit of time.
-    Age,
-}
-
-/// A key of policies.
-pub(super) struct Key {
-    name: &'static str,
-    values: Values,
-    /// Completes the error message "VALUE is not ...".
-    valid: &'static str,
-    /// How it merges, if operator policies may have it.
-    pub operator: Option<Merge>,
-}
-
-const fn key_of(name: &'static str, values: Values, valid: &'static str, operator: Option<Merge>) -> Key {
-    Key { name, values, valid, operator }
-}
-
-const KEYS: &[Key] = {
-    use Merge::{DeliveryLimit, Least, Most, Operators};
-    use Values::{Age, Between, Boolean, From, Integer, Locator, Name, OneOf, Text};
-    const OVERFLOWS: Values = OneOf(&["drop-head", "reject-publish", "reject-publish-dlx"]);
-    const RETRIES: Values = OneOf(&["disabled", "all", "failed", "returned"]);
-    &[
-        key_of("alternate-exchange", Text, "a valid alternate exchange name", None),
-        key_of("cache-size", Between(1, MAX_DEDUPLICATION_KEYS as i64), "a valid cache size", Some(Least)),
-        key_of("cache-ttl", From(0), "a valid cache TTL", Some(Least)),
-        key_of("consumer-timeout", From(0), "a valid consumer timeout", None),
-        key_of("consumer-disconnected-timeout", From(0), "a valid consumer disconnected timeout", None),
-        key_of("dead-letter-exchange", Text, "a valid dead letter exchange name", None),
-        key_of("dead-letter-routing-key", Text, "a valid dead letter routing key", None),
-        key_of("dead-letter-strategy", OneOf(&["at-most-once", "at-least-once"]), "a valid dead letter strategy", None),
-        key_of("delayed-retry-max", From(1), "a valid delayed retry maximum", Some(Least)),
-        key_of("delayed-retry-min", From(1), "a valid delayed retry minimum", Some(Most)),
-        key_of("delayed-retry-type", RETRIES, "a valid delayed retry type", Some(Operators)),
-        key_of("delivery-limit", Integer, "a valid delivery limit", Some(DeliveryLimit)),
-        key_of("delivery-rate", Between(1, MAX_OPTION), "a valid delivery rate", Some(Least)),
-        key_of("delivery-rate-period", Between(1, MAX_OPTION), "a valid delivery rate period", Some(Most)),
-        key_of("expires", From(1), "a valid queue expiry", Some(Least)),
-        key_of("federation-upstream", Text, "a valid federation upstream name", None),
-        key_of("federation-upstream-pattern", Values::Pattern, "a valid federation upstream pattern", None),
-        key_of("federation-upstream-set", Text, "a valid federation upstream set name", None),
-        key_of("ha-mode", OneOf(&["all", "exactly", "nodes"]), "a valid ha-mode value", Some(Operators)),
-        key_of("ha-params", Values::Any, "a valid ha-params value", Some(Most)),
-        key_of("ha-promote-on-failure", OneOf(&["always", "when-synced"]), "a valid ha-promote-on-failure value", None),
-        key_of(
-            "ha-promote-on-shutdown",
-            OneOf(&["always", "when-synced"]),
-            "a valid ha-promote-on-shutdown value",
-            None,
-        ),
-        key_of("ha-sync-batch-size", From(1), "a valid ha-sync-batch-size value", None),
-        key_of("ha-sync-mode", OneOf(&["automatic", "manual"]), "a valid ha-sync-mode value", Some(Operators)),
-        key_of("initial-cluster-size", From(0), "a valid cluster size", None),
-        key_of("max-age", Age, "a valid max age", None),
-        key_of("max-in-memory-bytes", From(0), "a valid maximum memory in bytes", Some(Least)),
-        key_of("max-in-memory-length", From(0), "a valid maximum memory in bytes", Some(Least)),
-        key_of("max-length", From(0), "a valid maximum length", Some(Least)),
-        key_of("max-length-bytes", From(0), "a valid maximum length in bytes", Some(Least)),
-        key_of("member-placement-tag", Name, "a valid member placement tag", Some(Operators)),
-        key_of("message-deduplication", Boolean, "a valid message-deduplication value", None),
-        key_of("message-ttl", From(0), "a valid message TTL", Some(Least)),
-        key_of("overflow", OVERFLOWS, "a valid overflow value", Some(Operators)),
-        key_of(super::PROTECTION_KEY, Boolean, "a valid protected-from-deletion value", Some(Operators)),
-        key_of("queue-leader-locator", Locator, "a valid queue leader locator value", None),
-        key_of("queue-master-locator", Locator, "a valid queue leader locator value", Some(Operators)),
-        key_of("queue-mode", OneOf(&["default", "lazy"]), "a valid queue-mode value", None),
-        key_of("queue-version", Between(1, 2), "a valid queue version", Some(Operators)),
-        key_of("stream-filter-size-bytes", Between(16, 255), "a valid filter size. Valid range is 16-255", None),
-        key_of("stream-max-segment-size-bytes", Between(0, 3_000_000_000), "a valid segment size", None),
-        key_of("target-group-size", From(1), "a valid target group size", Some(Most)),
-        key_of("x-cache-persistence", OneOf(&["disk", "memory"]), "a valid cache persistence", None),
-        key_of("x-cache-size", From(1), "a valid cache size", None),
-        key_of("x-cache-ttl", From(1), "a valid cache TTL", None),
-        key_of("x-message-deduplication", Boolean, "a valid x-message-deduplication value", None),
-    ]
-};
-
-pub(super) fn key(name: &str) -> Option<&'static Key> {
-    KEYS.iter().find(|key| key.name == name)
+/// The keys that a policy of this kind may have, each with its values.
+fn keys(kind: Kind) -> impl Iterator<Item = (Key, Values)> {
+    SETTINGS.iter().filter_map(move |setting| {
+        let key = setting.key.filter(|key| kind == Kind::Policy || key.operator.is_some())?;
+        Some((key, key.wider_values.unwrap_or(setting.values)))
+    })
 }
 
 impl Values {
     fn hold(self, value: &Value) -> bool {
         match self {
-            Values::From(least) => value.as_i64().is_some_and(|n| n >= least),
+            Values::AtLeast(least) => value.as_i64().is_some_and(|n| n >= least),
             Values::Between(least, most) => value.as_i64().is_some_and(|n| (least..=most).contains(&n)),
             Values::Any => true,
-            Values::Integer => value.as_i64().is_some(),
             Values::Boolean => value.is_boolean(),
             Values::Text => value.is_string(),
             Values::Name => value.as_str().is_some_and(|text| !text.is_empty()),
@@ -174,9 +63,9 @@ pub fn problems(kind: Kind, definition: &Value) -> Vec<String> {
     let mut problems = Vec::new();
     let mut unknown = Map::new();
     for (name, value) in definition {
-        match key(name).filter(|key| kind == Kind::Policy || key.operator.is_some()) {
-            Some(key) if key.values.hold(value) => {}
-            Some(key) => problems.push(format!("{} is not {}", term(value), key.valid)),
+        match keys(kind).find(|(key, _)| key.name == name.as_str()) {
+            Some((_, values)) if values.hold(value) => {}
+            Some((key, _)) => problems.push(format!("{} is not a valid {}", term(value), key.noun)),
             None => drop(unknown.insert(name.clone(), value.clone())),
         }
     }
@@ -203,7 +92,7 @@ fn similar_key(kind: Kind, name: &str) -> Option<&'static str> {
 
     let name = name.to_ascii_lowercase().replace('_', "-");
     let name = name.strip_prefix("x-").unwrap_or(&name);
-    let allowed = KEYS.iter().filter(|key| kind == Kind::Policy || key.operator.is_some());
+    let allowed = keys(kind).map(|(key, _)| key);
     // Comparing lengths first bounds the work for a very long name.
     let candidates = allowed.filter(|key| key.name.len().abs_diff(name.len()) <= MAX_EDITS);
     let (edits, key) = candidates.map(|key| (strsim::osa_distance(name, key.name), key.name)).min()?;
@@ -305,7 +194,7 @@ mod tests {
             definition[key] = wrong;
             assert!(!problems(Kind::Policy, &definition).is_empty(), "{key}");
         }
-        assert_eq!(KEYS.len(), 46, "every key is in the lists above");
+        assert_eq!(keys(Kind::Policy).count(), 46, "every key is in the lists above");
     }
 
     #[test]

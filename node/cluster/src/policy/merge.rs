@@ -4,9 +4,9 @@ use serde_json::Value;
 use warren_metastore::projections::Applied;
 use warren_metastore::records::Definition;
 
-use super::keys::{Merge, key};
 use super::mirroring::Mirrors;
 use super::options::{RATE_KEYS, policy_rate};
+use super::settings::{Merge, Setting};
 
 /// What the policy and the operator policy of a queue or exchange set together (`effective_policy_definition`).
 pub fn merged(applied: &Applied) -> Definition {
@@ -45,7 +45,7 @@ fn take_pair<R: Ord + Copy>(
 /// Chooses the value of a key that both policies set. Unless both are numbers, the operator's wins.
 fn both<'v>(name: &str, policys: &'v Value, operators: &'v Value) -> &'v Value {
     let (Some(a), Some(b)) = (policys.as_i64(), operators.as_i64()) else { return operators };
-    let policys_counts = match key(name).and_then(|key| key.operator) {
+    let policys_counts = match Setting::of_key(name).and_then(|setting| setting.key?.operator) {
         Some(Merge::Least) => a < b,
         Some(Merge::Most) => a > b,
         Some(Merge::DeliveryLimit) => delivery_limit(a, b) == a,

@@ -11,6 +11,8 @@ mod mirroring;
 mod options;
 mod priority_mode;
 mod protection;
+pub mod settings;
+mod sources;
 mod stream;
 
 pub use effective::{
@@ -18,8 +20,7 @@ pub use effective::{
     warn_of_fallback,
 };
 pub use features::{
-    DEDUPLICATION_KEYS, MAX_DEDUPLICATION_KEYS, PLUGIN_CACHE_KEYS, classic_deduplication, exchange_features,
-    has_message_groups, hold, quorum_features,
+    MAX_DEDUPLICATION_KEYS, classic_deduplication, exchange_features, has_message_groups, hold, quorum_features,
 };
 pub use keys::term;
 pub use keys::{Kind, problems};
@@ -27,7 +28,7 @@ pub use leader_locator::LeaderLocator;
 pub use merge::merged;
 pub use mirroring::{Mirrors, has_mirroring_keys, mirroring_notes};
 pub use options::{
-    MAX_OPTION, QuorumSettings, RATE_KEYS, dead_letters_rejected, has_schedule_ids, predates_options, quorum_options,
+    MAX_OPTION, QuorumSettings, dead_letters_rejected, has_schedule_ids, predates_options, quorum_options,
 };
 pub use priority_mode::priority_mode;
 pub use protection::PROTECTION_KEY;

@@ -9,10 +9,10 @@ use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::PauseEpoch;
 use warren_queues::quorum::{ClassicRules, Config, DeliveryRate, Features, MV6, Options};
 
-use super::effective::Sources;
+use super::sources::Sources;
 
 /// The policy keys of a delivery rate. They count only as a pair.
-pub const RATE_KEYS: [&str; 2] = ["delivery-rate", "delivery-rate-period"];
+pub(super) const RATE_KEYS: [&str; 2] = ["delivery-rate", "delivery-rate-period"];
 /// The highest rate, the longest period in ms, and the highest concurrency of a group.
 pub const MAX_OPTION: i64 = i32::MAX as i64;
 const DEFAULT_PERIOD_MS: u64 = 1_000;
@@ -102,7 +102,7 @@ pub fn quorum_options(arguments: &FieldTable, policies: &Definition) -> Options 
         declared_rate.into_iter().chain(policy_rate(policies)).max_by_key(|rate| rate.interval_ns());
     options.schedule_ids = has_schedule_ids(arguments);
     options.dead_letters_rejected =
-        Sources { arguments, policies }.policy_first("overflow") == Some(REJECT_PUBLISH_DLX);
+        Sources { kind: QueueKind::Quorum, arguments, policies }.text("overflow") == Some(REJECT_PUBLISH_DLX);
     options
 }
 

@@ -1,16 +1,17 @@
 //! Validating, setting and clearing policies and operator policies.
 
+use std::cmp::Reverse;
+
 use serde_json::Value;
 use warren_cluster::events::Attributed;
 use warren_cluster::feature_flags::{Feature, FeatureDenied, FlagRequired};
-use warren_cluster::policy::{Kind, RATE_KEYS, dead_letters_rejected, problems, term};
+use warren_cluster::policy::settings::{SETTINGS, Setting};
+use warren_cluster::policy::{Kind, dead_letters_rejected, problems, term};
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{ApplyTo, OperatorPolicy, Policy, Unknown};
-use warren_queues::quorum::MV6;
 
 use super::{Parameters, SetError, name_fault, unrecognised, value_fault};
 use crate::operations::{Actor, Denied};
-use crate::placement::ZONE_POLICY_KEY;
 
 /// A policy as it was requested, before validation.
 #[derive(Debug, Clone)]
@@ -70,16 +71,19 @@ impl Parameters {
         if is_current { policy.rejecting_in_older_queues() } else { policy }
     }
 
-    /// Refuses a delivery rate while a node's configuration keeps queues at a machine version that would ignore it.
+    /// Refuses a key while a node's configuration keeps queues at a machine version that would ignore it.
     fn check_machine_versions(&self, policy: &Policy) -> Result<(), SetError> {
-        let key = RATE_KEYS[0];
-        match self.metadata.nodes().iter().find(|node| (1..MV6.0).contains(&node.machine_version)) {
-            Some(node) if policy.definition.contains_key(key) => Err(SetError::Invalid(vec![format!(
-                "the policy key '{key}' needs machine version 6, which node {} does not offer",
-                node.name
-            )])),
-            _ => Ok(()),
+        let nodes = self.metadata.nodes();
+        for (key, setting) in settings_of(policy) {
+            let needed = setting.machine_version;
+            if let Some(node) = nodes.iter().find(|node| (1..needed).contains(&node.machine_version)) {
+                return Err(SetError::Invalid(vec![format!(
+                    "the policy key '{key}' needs machine version {needed}, which node {} does not offer",
+                    node.name
+                )]));
+            }
         }
+        Ok(())
     }
 
     /// Refuses a policy that uses a deprecated feature that is denied.
@@ -104,20 +108,10 @@ impl Parameters {
 
     /// Fails for keys that a node might ignore because it is not upgraded yet.
     pub(crate) fn check_flagged_keys(&self, policy: &Policy) -> Result<(), FlagRequired> {
-        if let Some(key) = RATE_KEYS.iter().find(|key| policy.definition.contains_key(**key)) {
-            self.flags.require_warren_0_5(&format!("the policy key '{key}'"))?;
-        }
-        if let Some(key) =
-            warren_cluster::policy::PLUGIN_CACHE_KEYS.iter().find(|key| policy.definition.contains_key(**key))
-        {
-            self.flags.require_warren_0_4(&format!("the policy key '{key}'"))?;
-        }
-
-        let mut flagged = warren_cluster::policy::DEDUPLICATION_KEYS
-            .into_iter()
-            .chain([ZONE_POLICY_KEY, warren_cluster::policy::PROTECTION_KEY]);
-        match flagged.find(|key| policy.definition.contains_key(*key)) {
-            Some(key) => self.flags.require_warren_0_3(&format!("the policy key '{key}'")),
+        // Each release's flag depends on the one before it, so only the newest needs checking.
+        let flagged = settings_of(policy).filter_map(|(key, setting)| Some((key, setting.release?)));
+        match flagged.min_by_key(|(_, release)| Reverse(*release)) {
+            Some((key, release)) => release.require(&self.flags, &format!("the policy key '{key}'")),
             None => Ok(()),
         }
     }
@@ -151,6 +145,12 @@ impl Parameters {
             Kind::Operator => actor.require_administrator(),
         }
     }
+}
+
+/// The keys of a policy, each with its row.
+fn settings_of(policy: &Policy) -> impl Iterator<Item = (&'static str, &'static Setting)> {
+    let all = SETTINGS.iter().filter_map(|setting| Some((setting.key?.name, setting)));
+    all.filter(move |(key, _)| policy.definition.contains_key(*key))
 }
 
 /// Validates a policy. The error lists every fault.

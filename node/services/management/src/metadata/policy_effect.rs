@@ -2,67 +2,29 @@
 //! all.
 
 use warren_broker::Broker;
+use warren_broker::policy::settings::Target::{Classic, Exchange, Quorum, Stream};
+use warren_broker::policy::settings::{Setting, Target};
 use warren_broker::policy::{Kind, QuorumSettings, dead_letters_rejected, predates_options};
 use warren_metastore::projections::{Policies, View};
 use warren_metastore::records::{ApplyTo, Definition, Hold, OperatorPolicy, Policy, QueueKind};
 use warren_queues::quorum::Config;
 
-use Target::{Classic, Exchange, Quorum, Stream};
-
 /// The most queue names that one call matches against patterns. After that, policies are checked by their `apply-to`
 /// alone.
 const MAX_MATCHES: usize = 200_000;
 
-/// What a policy can apply to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Target {
-    Classic,
-    Quorum,
-    Stream,
-    Exchange,
+/// Whether this type of target would accept a policy with this `apply-to` and these keys, if the name matched.
+fn takes(target: Target, apply_to: &ApplyTo, definition: Definition) -> bool {
+    let policies =
+        Policies::default().with_draft(Policy { apply_to: apply_to.clone(), definition, ..Policy::default() });
+    let applied = target.queue_kind().map_or_else(|| policies.of_exchange("x"), |kind| policies.of_queue("q", kind));
+    applied.policy.is_some()
 }
 
-impl Target {
-    fn queue_kind(self) -> Option<QueueKind> {
-        match self {
-            Classic => Some(QueueKind::Classic),
-            Quorum => Some(QueueKind::Quorum),
-            Stream => Some(QueueKind::Stream),
-            Exchange => None,
-        }
-    }
-
-    fn plural(self) -> &'static str {
-        match self {
-            Classic => "classic queues",
-            Quorum => "quorum queues",
-            Stream => "streams",
-            Exchange => "exchanges",
-        }
-    }
-
-    /// Whether this type of target would accept a policy with this `apply-to` and these keys, if the name matched.
-    fn takes(self, apply_to: &ApplyTo, definition: Definition) -> bool {
-        let policies =
-            Policies::default().with_draft(Policy { apply_to: apply_to.clone(), definition, ..Policy::default() });
-        let applied = self.queue_kind().map_or_else(|| policies.of_exchange("x"), |kind| policies.of_queue("q", kind));
-        applied.policy.is_some()
-    }
-
-    /// Whether `key` has an effect on this type of target, given that the policy applies.
-    fn acts_on(self, key: &str) -> bool {
-        match key {
-            "max-in-memory-bytes" | "max-in-memory-length" | "queue-mode" | "queue-version" => false,
-            "alternate-exchange" => self == Exchange,
-            "delivery-rate" | "delivery-rate-period" => self == Quorum,
-            "stream-filter-size-bytes" => self == Stream,
-            _ if key == "consumer-disconnected-timeout" || key.starts_with("delayed-retry-") => self == Quorum,
-            _ if key.contains("cache-") => self != Stream,
-            _ if key.ends_with("message-deduplication") => matches!(self, Classic | Quorum),
-            _ if key.starts_with("federation-") => true,
-            _ => self != Exchange,
-        }
-    }
+/// Whether `key` has an effect on this type of target, given that the policy applies. A key without a row may have been
+/// set through a newer node, so it is assumed to act on queues.
+fn acts_on(target: Target, key: &str) -> bool {
+    Setting::of_key(key).map_or(target != Exchange, |setting| setting.key_acts_on(target))
 }
 
 /// A policy that is partly or wholly without effect.
@@ -127,7 +89,7 @@ fn stored(view: &View, vhost: &str, kind: Kind) -> Vec<Policy> {
 
 fn judge(view: &View, kind: Kind, policy: &Policy, budget: &mut usize) -> Option<Ineffective> {
     let mut targets = vec![Classic, Quorum, Stream, Exchange];
-    targets.retain(|target| target.takes(&policy.apply_to, Definition::new()));
+    targets.retain(|target| takes(*target, &policy.apply_to, Definition::new()));
     targets.retain(|target| kind == Kind::Policy || *target != Exchange);
 
     // Match queue names only if the policy is ineffective on some queue type that it allows. Most policies are not,
@@ -228,12 +190,12 @@ fn missing_prerequisite(view: &View, kind: Kind, policy: &Policy, budget: &mut u
 fn reason(policy: &Policy, targets: &[Target]) -> Option<String> {
     let Policy { apply_to, definition, .. } = policy;
     let (taking, refusing): (Vec<Target>, Vec<Target>) =
-        targets.iter().partition(|target| target.takes(apply_to, definition.clone()));
+        targets.iter().partition(|target| takes(**target, apply_to, definition.clone()));
 
     if !refusing.is_empty() && taking.iter().all(|target| *target == Exchange) {
         let refusal = |target: &Target| {
             let is_refused = |key: &str, value: &serde_json::Value| {
-                !target.takes(apply_to, Definition::from_iter([(key.to_owned(), value.clone())]))
+                !takes(*target, apply_to, Definition::from_iter([(key.to_owned(), value.clone())]))
             };
             format!("{} do not support {}", target.plural(), keys(definition, is_refused))
         };
@@ -241,7 +203,7 @@ fn reason(policy: &Policy, targets: &[Target]) -> Option<String> {
         return Some(format!("applies to none of the queues that it names: {}", refusals.join("; ")));
     }
 
-    let idle = keys(definition, |key, _| !taking.iter().any(|target| target.acts_on(key)));
+    let idle = keys(definition, |key, _| !taking.iter().any(|target| acts_on(*target, key)));
     let names: Vec<&str> = taking.iter().map(|target| target.plural()).collect();
     (!idle.is_empty() && !names.is_empty()).then(|| format!("sets {idle} without effect on {}", names.join(" or ")))
 }
