@@ -115,6 +115,7 @@ pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &Featu
 fn options_turned_on(arguments: &FieldTable) -> Vec<(&'static str, &'static Setting)> {
     let options = warren_cluster::policy::quorum_options(arguments, &Default::default());
     let asked = [
+        ("x-atomic-commit", options.atomic_commit),
         ("x-group-concurrency", options.is_fair()),
         ("x-delivery-rate", options.delivery_rate.is_some()),
         (Hold::SCHEDULE_IDS, options.schedule_ids),
@@ -507,6 +508,14 @@ mod tests {
                 assert!(error(kind, &table).contains("of queue type"));
             }
         }
+    }
+
+    #[test]
+    fn atomic_commits_need_machine_version_8_only_if_they_are_turned_on() {
+        let atomic = |is_on: bool| FieldTable::new().with("x-atomic-commit", is_on);
+        assert!(check_version(&atomic(true), 7, QUEUE).unwrap_err().to_string().contains("machine version 8"));
+        assert_eq!(check_version(&atomic(true), 8, QUEUE), Ok(()));
+        assert_eq!(check_version(&atomic(false), 7, QUEUE), Ok(()));
     }
 
     #[test]

@@ -136,6 +136,7 @@ mod tests {
     fn every_key_has_values_that_are_right_and_wrong() {
         for (key, right, wrong) in [
             ("alternate-exchange", json!("x"), json!(1)),
+            ("atomic-commit", json!(true), json!("true")),
             ("cache-size", json!(1), json!(0)),
             ("cache-ttl", json!(0), json!(-1)),
             ("consumer-timeout", json!(0), json!(-1)),
@@ -194,7 +195,7 @@ mod tests {
             definition[key] = wrong;
             assert!(!problems(Kind::Policy, &definition).is_empty(), "{key}");
         }
-        assert_eq!(keys(Kind::Policy).count(), 46, "every key is in the lists above");
+        assert_eq!(keys(Kind::Policy).count(), 47, "every key is in the lists above");
     }
 
     #[test]

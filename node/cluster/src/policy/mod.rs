@@ -28,7 +28,8 @@ pub use leader_locator::LeaderLocator;
 pub use merge::merged;
 pub use mirroring::{Mirrors, has_mirroring_keys, mirroring_notes};
 pub use options::{
-    MAX_OPTION, QuorumSettings, dead_letters_rejected, has_schedule_ids, predates_options, quorum_options,
+    ATOMIC_COMMIT_KEY, MAX_OPTION, QuorumSettings, dead_letters_rejected, has_schedule_ids, predates_options,
+    quorum_options,
 };
 pub use priority_mode::priority_mode;
 pub use protection::PROTECTION_KEY;

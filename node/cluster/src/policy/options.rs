@@ -1,4 +1,5 @@
-//! Fair groups, the delivery rate, schedule ids and `reject-publish-dlx` of quorum queues, from arguments and policies.
+//! Fair groups, the delivery rate, schedule ids, atomic commits and `reject-publish-dlx` of quorum queues, from
+//! arguments and policies.
 
 use std::sync::Arc;
 
@@ -11,6 +12,8 @@ use warren_queues::quorum::{ClassicRules, Config, DeliveryRate, Features, MV6, O
 
 use super::sources::Sources;
 
+/// The policy key that makes commits atomic.
+pub const ATOMIC_COMMIT_KEY: &str = "atomic-commit";
 /// The policy keys of a delivery rate. They count only as a pair.
 pub(super) const RATE_KEYS: [&str; 2] = ["delivery-rate", "delivery-rate-period"];
 /// The highest rate, the longest period in ms, and the highest concurrency of a group.
@@ -92,6 +95,7 @@ pub fn has_schedule_ids(arguments: &FieldTable) -> bool {
 
 /// The options that a quorum queue asks for. `policies` is its [effective definition](super::merged).
 pub fn quorum_options(arguments: &FieldTable, policies: &Definition) -> Options {
+    let sources = Sources { kind: QueueKind::Quorum, arguments, policies };
     let number = |name: &str| arguments.get(name)?.as_int().and_then(|number| u64::try_from(number).ok());
     let declared_rate = rate(number("x-delivery-rate"), number("x-delivery-rate-period"));
     let concurrency = number("x-group-concurrency").filter(|_| super::has_message_groups(arguments));
@@ -101,8 +105,8 @@ pub fn quorum_options(arguments: &FieldTable, policies: &Definition) -> Options 
     options.delivery_rate =
         declared_rate.into_iter().chain(policy_rate(policies)).max_by_key(|rate| rate.interval_ns());
     options.schedule_ids = has_schedule_ids(arguments);
-    options.dead_letters_rejected =
-        Sources { kind: QueueKind::Quorum, arguments, policies }.text("overflow") == Some(REJECT_PUBLISH_DLX);
+    options.dead_letters_rejected = sources.text("overflow") == Some(REJECT_PUBLISH_DLX);
+    options.atomic_commit = sources.boolean(ATOMIC_COMMIT_KEY) == Some(true);
     options
 }
 
@@ -153,6 +157,17 @@ mod tests {
                 settings(6, &declared, policies).options.delivery_rate,
                 DeliveryRate::new(expected.0, expected.1)
             );
+        }
+    }
+
+    #[test]
+    fn the_argument_for_atomic_commits_counts_before_the_policy() {
+        let is_atomic = |arguments: &FieldTable, by_policy: bool| {
+            settings(8, arguments, [Some(policy(json!({"atomic-commit": by_policy}))), None]).options.atomic_commit
+        };
+        for wish in [true, false] {
+            assert_eq!(is_atomic(&FieldTable::new(), wish), wish);
+            assert_eq!(is_atomic(&FieldTable::new().with("x-atomic-commit", wish), !wish), wish);
         }
     }
 

@@ -150,6 +150,10 @@ impl Run<'_> {
         };
         let policy = checked_except(Kind::Policy, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
         self.target.parameters.check_deprecated_keys(&policy)?;
+        // A notice is not enough for this key: workers would rely on commits that an older node applies in parts.
+        if policy.definition.contains_key(warren_cluster::policy::ATOMIC_COMMIT_KEY) {
+            self.target.parameters.check_upgraded(&policy).map_err(Rejection::Setting)?;
+        }
         self.note_flagged_keys(&what, &policy);
 
         let bytes = policy.pattern.len() + Value::Object(policy.definition.clone()).to_string().len() + 100;

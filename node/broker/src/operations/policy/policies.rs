@@ -45,8 +45,7 @@ impl Parameters {
         let policy = self.with_current_overflow(checked(kind, spec)?);
         self.must_exist(&policy.vhost)?;
         self.check_deprecated_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
-        self.check_flagged_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
-        self.check_machine_versions(&policy)?;
+        self.check_upgraded(&policy)?;
         let disabled =
             |why| SetError::Invalid(vec![format!("the ha-* keys are not recognised policy settings: {why}")]);
         for note in self.check_mirroring(&policy.definition).map_err(disabled)? {
@@ -69,6 +68,12 @@ impl Parameters {
     pub(crate) fn with_current_overflow(&self, policy: Policy) -> Policy {
         let is_current = dead_letters_rejected(&policy.definition) && self.flags.has_warren_0_5();
         if is_current { policy.rejecting_in_older_queues() } else { policy }
+    }
+
+    /// Refuses a policy with a key that some node would not act on.
+    pub(crate) fn check_upgraded(&self, policy: &Policy) -> Result<(), SetError> {
+        self.check_flagged_keys(policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
+        self.check_machine_versions(policy)
     }
 
     /// Refuses a key while a node's configuration keeps queues at a machine version that would ignore it.

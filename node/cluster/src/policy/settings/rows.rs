@@ -1,7 +1,7 @@
 //! The table of settings.
 
 use warren_metastore::records::Hold;
-use warren_queues::quorum::{Config, MV6, Options};
+use warren_queues::quorum::{Config, MV6, MV8, Options};
 
 use super::Merge::{DeliveryLimit, Least, Most, Operators};
 use super::Precedence::{ArgumentFirst, Higher, Lower, LowerRate, PolicyFirst, PolicyUnlessClassic, StricterLimit};
@@ -11,7 +11,7 @@ use super::Values::{Age, Any, AtLeast, Between, Boolean, Locator, Name, OneOf, P
 use super::argument::argument;
 use super::key::key;
 use super::{Argument, Key, Precedence, Release, Setting, Target, Values};
-use crate::policy::{MAX_DEDUPLICATION_KEYS, MAX_OPTION, PROTECTION_KEY};
+use crate::policy::{ATOMIC_COMMIT_KEY, MAX_DEDUPLICATION_KEYS, MAX_OPTION, PROTECTION_KEY};
 
 /// The longest time that an argument may give a message or a queue, in ms: ten years.
 pub const MAX_EXPIRY: i64 = 315_360_000_000;
@@ -150,6 +150,14 @@ pub static SETTINGS: &[Setting] = &[
         .since(Release::V0_5)
         .machine(MV6.0),
     row(&[Quorum], Boolean).declared(argument(Hold::SCHEDULE_IDS)).since(Release::V0_5).machine(MV6.0),
+    // The argument comes first, so that no policy takes the guarantee from a program that has asked for it.
+    row(&[Quorum], Boolean)
+        .declared(argument("x-atomic-commit"))
+        .policy(key(ATOMIC_COMMIT_KEY, "atomic-commit value"))
+        .precedence(ArgumentFirst)
+        .since(Release::V0_7)
+        .machine(MV8.0)
+        .in_force_if(|_, options| options.atomic_commit),
     // Only the broker itself declares holding queues.
     row(&[], Any).declared(argument(Hold::ARGUMENT)),
     // Streams.
