@@ -24,6 +24,8 @@ mod settings;
 mod sign_in;
 mod turns;
 mod ui;
+#[cfg(test)]
+mod ui_settings;
 mod v1;
 mod v2;
 
