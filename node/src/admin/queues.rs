@@ -23,7 +23,8 @@ use super::{OPERATOR, ZONE_COLUMN, context, invalid, item_timeout, operation_tim
 /// Bytes of a payload that `peek` shows.
 const PEEK_BYTES: usize = 64;
 
-pub async fn list(broker: &Arc<Broker>, request: &Request) -> CommandResult {
+pub async fn list(process: &dyn Process, request: &Request) -> CommandResult {
+    let broker = process.broker()?;
     let flags = [("local", Filter::Local), ("online", Filter::Online), ("offline", Filter::Offline)];
     let filters: Vec<Filter> = flags.iter().filter(|(flag, _)| request.flag(flag)).map(|(_, filter)| *filter).collect();
     let live = request.wants("state") || request.columns.iter().any(|column| QueueCounts::has_column(column));
@@ -31,6 +32,9 @@ pub async fn list(broker: &Arc<Broker>, request: &Request) -> CommandResult {
     let mut found = queues::list(broker, &request.vhost, &filters, detail).await?;
     if request.wants("leader") || request.wants("pid") {
         queues::find_leaders(broker, &request.vhost, &mut found.items, item_timeout(request)).await;
+    }
+    if request.wants("messages_dropped") {
+        queues::count_drops(process, &request.vhost, &mut found.items).await?;
     }
     listing(found, "queues")
 }

@@ -53,6 +53,7 @@ pub const COMMANDS: &[Command] = &[
                 "messages_deduplicated",
                 "messages_dlx",
                 "message_bytes_dlx",
+                "messages_dropped",
                 "publishers",
                 "delivery_limit",
                 "single_active_consumer_tag",
@@ -87,7 +88,7 @@ pub const COMMANDS: &[Command] = &[
         ("online", "Lists only the queues that are running"),
         ("offline", "Lists only the queues that are not running"),
     ])
-    .runs(&async |c| queues::list(c.broker()?, c.request).await),
+    .runs(&async |c| queues::list(c.state, c.request).await),
     query(
         "list_attention",
         &[],

@@ -23,7 +23,8 @@ use warren_proto::ids::NodeId;
 use warren_raft::log_store::MemberRole;
 
 use crate::progress::{CONCURRENT_QUEUES, concurrently};
-use crate::{Listing, Pid, Progress, Result, peers};
+use crate::stats::{self, Query, drops};
+use crate::{Listing, Pid, Process, Progress, Result, peers};
 
 pub(crate) use counts::session_pid;
 pub use counts::{ConsumerInfo, QueueCounts, QuorumCounts};
@@ -61,6 +62,9 @@ pub struct QueueInfo {
     /// When the queue was paused, in milliseconds since the Unix epoch.
     pub paused_at: Option<u64>,
     pub protected_from_deletion: bool,
+    /// Absent unless [`count_drops`] has filled it in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub messages_dropped: Option<u64>,
     /// Absent if the queue was not asked or is unavailable.
     #[serde(flatten)]
     pub counts: Option<QueueCounts>,
@@ -154,6 +158,21 @@ pub async fn find_leaders(broker: &Arc<Broker>, vhost: &str, queues: &mut [Queue
             queue.leader = Some(peers::name(broker, leader));
         }
     }
+}
+
+/// Fills in `messages_dropped`. All nodes are asked, because former leaders and the nodes of publishers count drops too.
+#[warren_env::boxed]
+pub async fn count_drops(process: &dyn Process, vhost: &str, queues: &mut [QueueInfo]) -> Result<()> {
+    let metadata = process.broker()?.metadata();
+    let key_of = |queue: &QueueInfo| Some(metadata.queue_target(vhost, &queue.name)?.group.0.to_string());
+    let query = Query::all(stats::Kind::Queues).only(queues.iter().filter_map(key_of)).fields(&[drops::TOTAL]);
+    let report = stats::gather(process, query).await?;
+
+    for queue in queues {
+        queue.messages_dropped =
+            key_of(queue).and_then(|key| report.rows.get(&key)?.fields.get(drops::TOTAL)?.as_u64());
+    }
+    Ok(())
 }
 
 /// The queues that have enough nodes up and still do not reply within `timeout`.
@@ -281,6 +300,7 @@ pub fn info(broker: &Broker, target: &QueueTarget, stats: Option<&QueueStats>) -
         online: peers::names(broker, &online),
         state: if stats.is_some() { QueueState::Running } else { state(broker, target) },
         mirroring: MirrorInfo::of(broker, target, leader),
+        messages_dropped: None,
         counts: stats.map(|stats| QueueCounts::new(broker, target.kind, stats)),
     }
 }

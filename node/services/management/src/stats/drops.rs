@@ -14,7 +14,7 @@ use super::{Kind, Query, Reading, Row};
 /// The prefix of a reading's name. The reason for the drop follows it.
 const PREFIX: &str = "dropped:";
 /// The field that has a queue's drops for all reasons.
-const TOTAL: &str = "messages_dropped";
+pub const TOTAL: &str = "messages_dropped";
 
 /// One queue's drops for one reason.
 #[derive(Debug, Serialize)]
