@@ -31,6 +31,7 @@ pub mod plugins;
 pub mod publisher;
 mod queue_supervisor;
 pub mod quota;
+pub mod relocation;
 pub mod repair;
 pub mod replicas;
 mod sampler;

@@ -19,10 +19,10 @@ pub(crate) const ZONE_ARGUMENT: &str = "x-member-placement-tag";
 /// The policy key that names it.
 pub(crate) const ZONE_POLICY_KEY: &str = "member-placement-tag";
 /// The size that a queue asks for if it wants a replica on every node.
-pub(super) const ALL_NODES: usize = usize::MAX;
+pub(crate) const ALL_NODES: usize = usize::MAX;
 
 /// The nodes that have a queue's messages.
-pub(super) fn hosts(queue: &Queue) -> Vec<NodeId> {
+pub(crate) fn hosts(queue: &Queue) -> Vec<NodeId> {
     if queue.members.is_empty() { vec![queue.home] } else { queue.members.iter().map(|member| member.node).collect() }
 }
 
@@ -46,7 +46,7 @@ impl Replicas {
         self.zones_by(&arguments, &policies)
     }
 
-    pub(super) fn settings_of(&self, queue: &Queue) -> (FieldTable, Definition) {
+    pub(crate) fn settings_of(&self, queue: &Queue) -> (FieldTable, Definition) {
         // A classic queue stores the arguments of the other types, and ignores them.
         let arguments = FieldTable::decode_bare(&queue.arguments).ok().filter(|_| queue.kind != QueueKind::Classic);
         let policies = policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind));

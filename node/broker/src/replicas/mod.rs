@@ -10,6 +10,7 @@
 
 pub(crate) mod orders;
 pub mod reconcile;
+pub(crate) mod regrowth;
 mod stream_history;
 
 use std::sync::Arc;

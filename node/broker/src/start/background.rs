@@ -17,8 +17,9 @@ use super::queues::QueueReports;
 use super::{peers, stores};
 use crate::node::Broker;
 use crate::operations::{expiry, orphans};
-use crate::placement::{coordinator, regrowth};
 use crate::queue_supervisor::{self, QueueChange};
+use crate::relocation::coordinator;
+use crate::replicas::regrowth;
 use crate::{forget, maintenance, mirroring, quota, sampler};
 
 /// Wraps a task's receiver so that it survives a restart of the task.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
-use warren_broker::placement::{PlannedMove, Proposal, RelocationError};
+use warren_broker::relocation::{PlannedMove, Proposal, RelocationError};
 use warren_metastore::records::{MoveStage, Relocation, RelocationState};
 use warren_proto::ids::NodeId;
 

@@ -17,9 +17,9 @@ use warren_queue_host::stats::Protocol;
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 
-use super::model::ALL_NODES;
-use super::planner::Node;
 use crate::config::Reconciliation;
+use crate::placement::model::ALL_NODES;
+use crate::placement::planner::Node;
 use crate::replicas::{InitialRole, MemberError, Replicas, Safety};
 
 /// The most queues whose members one round changes.

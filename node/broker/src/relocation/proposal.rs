@@ -8,9 +8,9 @@ use warren_metastore::records::{MoveStage, Queue, QueueKind, Relocation, Replica
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queues::quorum::MV4;
 
-use super::model::hosts;
-use super::planner::{self, Goal, Group, Node, Shortage, State};
 use super::survey::Survey;
+use crate::placement::model::hosts;
+use crate::placement::planner::{self, Goal, Group, Node, Shortage, State};
 use crate::replicas::Replicas;
 
 /// Why a queue cannot leave a node.

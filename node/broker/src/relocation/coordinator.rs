@@ -13,14 +13,14 @@ use warren_env::time::Instant;
 use warren_metastore::records::{Relocation, RelocationState, ReplicaMove, Stored};
 use warren_proto::ids::{GroupId, NodeId};
 
-use super::REDUNDANT;
 use super::commands::RelocationError;
 use super::departure::Departure;
-use super::model::hosts;
-use super::planner::{Leadership, Move, spread_leaders};
 use super::proposal::{PlannedMove, Proposal, describe};
 use super::survey::Survey;
 use crate::node::Broker;
+use crate::placement::REDUNDANT;
+use crate::placement::model::hosts;
+use crate::placement::planner::{Leadership, Move, spread_leaders};
 use crate::replicas::{MemberError, Placement, Replicas};
 
 /// Moves under way. They share disks and links with the clients.

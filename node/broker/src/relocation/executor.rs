@@ -15,9 +15,9 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Member, MoveStage, Queue, QueueKind, ReplicaMove, Stored};
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 
-use super::model::hosts;
-use super::planner::{self, Goal};
 use super::proposal::PlannedMove;
+use crate::placement::model::hosts;
+use crate::placement::planner::{self, Goal};
 use crate::replicas::orders::Order;
 use crate::replicas::{ADD_TIME, InitialRole, MemberError, Replicas, Safety, TRANSFER_TIME};
 
