@@ -10,6 +10,7 @@ use crate::defect::Defect;
 use crate::driver::members::alone::is_of_earlier_era;
 use crate::driver::members::versions::may_lead;
 use crate::driver::output::{Event, StopReason};
+use crate::driver::replication::commit_notice;
 use crate::driver::replication::full_disk::{has_room_for_state, has_room_to_stage};
 use crate::driver::replication::probe::{intercept_probe_ack, is_stale_rejection, probe_after_drop};
 use crate::driver::replication::receipts::{is_receipt, on_receipt};
@@ -97,8 +98,7 @@ impl<M: StateMachine> Group<M> {
 
         let acknowledges = message.get_msg_type() == MessageType::MsgAppendResponse;
         let appends = VerifiedPrefix::end_of(&message);
-        // An error only means that the message does not fit Raft's state, and needs no handling.
-        let _ = self.replica.raw.step(message);
+        commit_notice::step(&mut self.replica, message);
         self.election.reseed_timeout(&mut self.replica, shared);
         self.verified.extend(&self.replica, appends);
         if acknowledges {

@@ -9,6 +9,7 @@ use warren_proto::ids::{MachineVersion, NodeId};
 use crate::driver::monitoring::commit_latency::CommitLatency;
 use crate::driver::output::StopReason;
 use crate::driver::replica::Replica;
+use crate::driver::replication::commit_notice;
 use crate::driver::shared::Shared;
 use crate::driver::state::applier::version_data;
 use crate::driver::wire;
@@ -269,6 +270,7 @@ impl<M: StateMachine> Proposals<M> {
             }
         }
 
+        let first = replica.raw.raft.msgs.len();
         let Some(urgent) = replica.state.machine.urgent_followers() else { return self.broadcast_commit(replica) };
         for member in
             replica.state.membership.members.iter().filter(|m| m.uid != replica.me && urgent.contains(&m.node))
@@ -278,6 +280,7 @@ impl<M: StateMachine> Proposals<M> {
             }
         }
         urgent.clear();
+        commit_notice::mark_from(replica, first);
 
         // Send the commit index to all members if it is the first of this term, or covers a membership change.
         if self.announced == 0 || self.announced < replica.state.membership.index {
@@ -291,7 +294,9 @@ impl<M: StateMachine> Proposals<M> {
         let is_due = || committed == replica.last_index() || replica.state.machine.needs_current_followers();
         if replica.is_raft_leader() && committed > self.announced && is_due() {
             self.announced = committed;
+            let first = replica.raw.raft.msgs.len();
             replica.raw.raft.bcast_append();
+            commit_notice::mark_from(replica, first);
         }
     }
 
