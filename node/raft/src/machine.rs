@@ -271,8 +271,8 @@ pub trait StateMachine: Send + 'static {
     fn followers(&mut self, _keeping_up: &[NodeId], _cx: &GroupCx<'_>) {}
 
     /// Leader only: the nodes whose members have work to do for what was applied here. The host empties the list and
-    /// sends them the commit index at once; the others get it with the next append or tick. `None`: all members get it
-    /// at once.
+    /// sends them the commit index at once; the others get it with the next append, or within two ticks. `None`: all
+    /// members get it at once.
     fn urgent_followers(&mut self) -> Option<&mut Vec<NodeId>> {
         None
     }

@@ -203,7 +203,7 @@ impl<M: StateMachine> Group<M> {
         self.disk.tick(&mut self.replica, shared);
         self.replica.resize_windows(shared);
         self.writes.send_receipts(&self.replica, shared);
-        self.proposals.broadcast_commit(&mut self.replica);
+        self.proposals.tick(&mut self.replica);
         self.reads.tick(&mut self.replica, shared);
         self.changes.release(&mut self.replica, shared);
         self.machine_timer.watch_followers(&self.replica, shared);

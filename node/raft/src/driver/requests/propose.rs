@@ -41,6 +41,8 @@ pub(crate) struct Proposals<M: StateMachine> {
     commit_latency: CommitLatency,
     /// The commit index that followers were told.
     announced: u64,
+    /// The commit index at the previous tick.
+    commit_at_tick: u64,
 }
 
 impl<M: StateMachine> Proposals<M> {
@@ -54,6 +56,7 @@ impl<M: StateMachine> Proposals<M> {
             deferred_since_ms: None,
             commit_latency: CommitLatency::default(),
             announced: 0,
+            commit_at_tick: 0,
         }
     }
 
@@ -288,8 +291,16 @@ impl<M: StateMachine> Proposals<M> {
         }
     }
 
+    /// Sends all followers a commit index that has stood still for a tick. Until then the next append is likely to
+    /// carry it.
+    pub fn tick(&mut self, replica: &mut Replica<M>) {
+        if std::mem::replace(&mut self.commit_at_tick, replica.commit()) == replica.commit() {
+            self.broadcast_commit(replica);
+        }
+    }
+
     /// Sends all followers the commit index, unless an entry is still on its way.
-    pub fn broadcast_commit(&mut self, replica: &mut Replica<M>) {
+    fn broadcast_commit(&mut self, replica: &mut Replica<M>) {
         let committed = replica.commit();
         let is_due = || committed == replica.last_index() || replica.state.machine.needs_current_followers();
         if replica.is_raft_leader() && committed > self.announced && is_due() {
