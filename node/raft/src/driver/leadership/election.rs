@@ -129,6 +129,7 @@ impl Election {
                 replica.raw.raft.become_follower(term, raft::INVALID_ID);
             } else {
                 replica.raw.tick();
+                align_heartbeat(replica, shared);
             }
         } else if !may_campaign {
             // Advance the election clock without campaigning. The leader's lease still has to run out, so that this
@@ -166,6 +167,23 @@ impl Election {
         assert!(self.abstained <= ABSTENTION * shared.config.election_ticks, "a member abstains for too long");
         assert!(self.counted_term <= raft.term, "the term has fallen since a candidacy");
     }
+}
+
+/// Brings a leader's heartbeat forward to the tick on which the driver's other leaders send theirs, so that all share
+/// one frame to each node. It stays in step from then on.
+fn align_heartbeat(replica: &mut Replica<impl StateMachine>, shared: &Shared) {
+    let interval = shared.config.heartbeat_ticks;
+    let elapsed = replica.raw.raft.heartbeat_elapsed();
+    if elapsed == 0 || !replica.is_raft_leader() || !shared.tick.is_multiple_of(interval as u64) {
+        return;
+    }
+
+    // Only ticks move Raft's heartbeat timer. These must not count towards the check of the quorum.
+    let election_elapsed = std::mem::take(&mut replica.raw.raft.election_elapsed);
+    for _ in elapsed..interval {
+        replica.raw.tick();
+    }
+    replica.raw.raft.election_elapsed = election_elapsed;
 }
 
 /// This member's place in the order in which the voters on live nodes campaign. The order differs between groups,
