@@ -176,7 +176,9 @@ impl StateMachine for QuorumMachine {
     }
 
     fn is_deferrable(&self, request: &GroupRequest) -> bool {
-        matches!(request, GroupRequest::Session(to) if to.items.iter().all(|item| self.replica.is_idle_ack(item)))
+        // A session sends an empty request when its client has begun to wait for earlier acknowledgements.
+        let GroupRequest::Session(to) = request else { return false };
+        !to.items.is_empty() && to.items.iter().all(|item| self.replica.is_idle_ack(item))
     }
 
     fn is_brief(&self, batch: &Bytes) -> bool {

@@ -55,6 +55,9 @@ impl Session {
     async fn linger(mut self, mut receiver: EventReceiver, done: oneshot::Sender<()>) {
         let mut linger = Linger::new(Instant::now(), done);
         let mut tick = tokio::time::interval(LINGER_TICK);
+
+        self.flush();
+        self.driver.streams.values().for_each(|stream| self.driver.expedite(stream.target().group));
         loop {
             self.leave_idle_queues(&mut linger);
             if !self.is_waiting() {

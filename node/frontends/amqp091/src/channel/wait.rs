@@ -60,6 +60,8 @@ impl Channel {
         let barrier = target.map(|target| self.session.barrier(target.group));
         match barrier.map(|barrier| if matches!(method, Method::BasicGet(_)) { barrier.for_get() } else { barrier }) {
             Some(barrier) if !self.session.has_passed(barrier) => {
+                self.session.expedite(barrier);
+
                 // A teardown method may go ahead after its timeout, unless a rejection is still pending. Deleting the
                 // queue first would lose the rejected message before it reaches the dead-letter exchange.
                 let may_overtake = is_teardown(&method) && !self.session.awaits_rejection(barrier);

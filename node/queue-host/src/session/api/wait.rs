@@ -13,6 +13,11 @@ impl Session {
         Barrier::behind(&self.driver.streams, group)
     }
 
+    /// Tells the barrier's queue that a client waits, so that it defers none of the session's acknowledgements.
+    pub fn expedite(&self, barrier: Barrier) {
+        self.driver.expedite(barrier.group());
+    }
+
     /// Whether the queue has applied what came before the barrier, was deleted, or has lost its only node.
     pub fn has_passed(&self, barrier: Barrier) -> bool {
         !self.publishing.has_backlog_for(barrier.group()) && barrier.has_passed(&self.driver.streams)
@@ -32,6 +37,7 @@ impl Session {
     /// Like [`Self::checkpoint`], for the queues in `groups` only.
     pub(super) fn checkpoint_of(&mut self, groups: &[GroupId]) -> Checkpoint {
         self.flush();
+        groups.iter().for_each(|group| self.driver.expedite(*group));
         Checkpoint::behind(&self.driver.streams, groups)
     }
 

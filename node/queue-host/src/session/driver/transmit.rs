@@ -132,6 +132,16 @@ impl Driver {
         Some(events)
     }
 
+    /// Has a replicated queue's leader append the acknowledgements that it holds back for the next publish. Call it
+    /// after they were sent. Any other request ends that wait, so an empty one does, and its loss only costs time.
+    pub fn expedite(&self, group: GroupId) {
+        let Some(stream) = self.streams.get(&group).filter(|stream| stream.target().is_replicated()) else { return };
+        let ends_with_ack = stream.pending().commands.iter().last().is_some_and(|command| command.commutes());
+        if ends_with_ack && let Some(leader) = stream.leader() {
+            self.router.queue_transport().to_queue(leader, ToQueue::new(group, self.id(), Vec::new()));
+        }
+    }
+
     /// Hands the requests to the transport, which ends the session's turn.
     pub fn send(&mut self) {
         self.router.queue_transport().to_queues(&mut self.requests.list, &self.router.flags);
