@@ -167,10 +167,13 @@ impl Alarms {
         let looked = warren_env::blocking::spawn(move || disks.lock().check()).await;
         let reading = looked.unwrap_or_else(|error| Err(io::Error::other(error)));
 
-        let available = memory::available(self.settings.total_memory);
         {
             let (stats, short) = &mut *self.own.lock();
-            stats.disk_limit = stats.disk_setting.bytes(available);
+            stats.disk_limit = match stats.disk_setting {
+                DiskLimit::Absolute(bytes) => bytes,
+                // Finding the available memory reads several files, which costs more than the check itself.
+                relative @ DiskLimit::OfMemory(_) => relative.bytes(memory::available(self.settings.total_memory)),
+            };
             match &reading {
                 Ok(reading) => *short = short.with(Resource::Disk, reading.spare < stats.disk_limit),
                 Err(error) if stats.disk_free.is_some() => {
