@@ -220,10 +220,7 @@ impl<M: StateMachine> Group<M> {
             self.maybe_promote();
             self.maybe_raise_version();
             self.maybe_snapshot(false, shared);
-            if !self.tail.is_busy(shared.tick) {
-                let applied = self.replica.state.applied;
-                self.replica.raw.mut_store().trim(applied, 0);
-            }
+            self.tail.expire(&mut self.replica, shared);
         }
 
         self.tick_sleep(shared);

@@ -14,11 +14,13 @@ pub(crate) struct TailShare {
     kept: usize,
     /// The tick of the last append.
     last_append: u64,
+    /// The applied index at the previous [`expire`](Self::expire).
+    aged: u64,
 }
 
 impl TailShare {
     pub fn new(tick: u64) -> Self {
-        TailShare { kept: 0, last_append: tick }
+        TailShare { kept: 0, last_append: tick, aged: 0 }
     }
 
     pub fn appended(&mut self, tick: u64) {
@@ -34,6 +36,21 @@ impl TailShare {
     /// Whether anything was appended lately.
     pub fn is_busy(&self, tick: u64) -> bool {
         tick - self.last_append <= IDLE_TICKS
+    }
+
+    /// Drops the entries that no member is likely to ask for: all of an idle group, and otherwise those that were
+    /// applied before the previous call, unless a member may lack them.
+    pub fn expire(&mut self, replica: &mut Replica<impl StateMachine>, shared: &Shared) {
+        let applied = replica.state.applied;
+        let aged = std::mem::replace(&mut self.aged, applied).min(applied);
+        // A follower does not know how far the others are, and may have to serve an absent one as the next leader.
+        let has_absent_member = replica.state.membership.members.iter().any(|m| shared.down.contains(&m.node));
+
+        if !self.is_busy(shared.tick) {
+            replica.raw.mut_store().trim(applied, 0);
+        } else if !has_absent_member && !replica.has_follower_below(aged, shared) {
+            replica.raw.mut_store().trim(aged, 0);
+        }
     }
 
     /// Keeps applied entries up to the group's share, as far as the other groups leave room.
