@@ -22,9 +22,9 @@ const MIN_GAIN: u64 = 4;
 /// A snapshot skips the pause only if it frees this many times its cost.
 const EAGER_GAIN: u64 = 32;
 /// Busy groups beyond this many divide their [eager bytes](DriverConfig::snapshot_eager_bytes) among them ...
-const EAGER_GROUPS: usize = 4;
+const EAGER_GROUPS: usize = 2;
 /// ... down to this fraction each.
-const MAX_EAGER_DIVISOR: usize = 32;
+const MAX_EAGER_DIVISOR: usize = 64;
 /// All groups beyond this many divide their thresholds among them ...
 const THRESHOLD_GROUPS: usize = 16;
 /// ... down to this fraction each.
