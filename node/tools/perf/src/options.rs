@@ -51,6 +51,9 @@ pub struct Options {
     /// Messages per second of all producers together (open loop)
     #[arg(long, short = 'r')]
     pub rate: Option<f64>,
+    /// Producers take turns at even intervals, instead of all sending at the same instant
+    #[arg(long, requires = "rate")]
+    pub spread: bool,
     /// Measured seconds; 10 unless --messages is given
     #[arg(long, short = 'z')]
     pub duration: Option<f64>,
@@ -207,6 +210,7 @@ impl Options {
             features: self.features,
             window: self.window,
             interval: self.rate.map(|rate| producers as f64 * 1e9 / rate),
+            phase: self.rate.filter(|_| self.spread).map(|rate| index as f64 * 1e9 / rate),
             messages: self.messages.map(|messages| part(messages, index, producers)),
             reconnect: self.reconnect,
         };
@@ -293,6 +297,16 @@ mod tests {
         assert_eq!(plan.consumers[0].queues, ["warren-perf-1", "warren-perf-3"]);
         assert_eq!(plan.consumers[1].queues, ["warren-perf-2"]);
         assert_eq!(plan.duration, None);
+    }
+
+    #[test]
+    fn spread_producers_take_turns_whenever_they_start() {
+        let first_due_ms = |arguments: &str| -> Vec<u64> {
+            let producers = plan(arguments).unwrap().producers;
+            producers.iter().map(|producer| producer.first_due(55_000_000) / 1_000_000).collect()
+        };
+        assert_eq!(first_due_ms("-x 4 --rate 100"), [55; 4]);
+        assert_eq!(first_due_ms("-x 4 --rate 100 --spread"), [80, 90, 60, 70]);
     }
 
     #[test]

@@ -38,10 +38,20 @@ pub struct ProducerPlan {
     pub window: usize,
     /// Nanoseconds between messages in an open loop; `None`: as fast as the window allows.
     pub interval: Option<f64>,
+    /// Nanoseconds into each interval of the run's clock at which a message is due; `None`: the first is due at once.
+    pub phase: Option<f64>,
     /// Messages to send; `None`: until stopped.
     pub messages: Option<u64>,
     /// Whether a broken connection is opened again.
     pub reconnect: bool,
+}
+
+impl ProducerPlan {
+    /// When the first message is due, for a producer that starts at `now`.
+    pub fn first_due(&self, now: u64) -> u64 {
+        let turn = self.phase.zip(self.interval);
+        now + turn.map_or(0, |(phase, interval)| (phase - now as f64).rem_euclid(interval) as u64)
+    }
 }
 
 /// Runs a producer until it sent its messages or is stopped, and its confirms came.
@@ -54,7 +64,7 @@ pub async fn produce(protocol: Protocol, plan: ProducerPlan, bodies: Arc<Bodies>
         window: Window::default(),
         sent: 0,
         reported: 0,
-        start,
+        start: plan.first_due(start),
         now: start,
         drain: None,
         latencies: Latencies::new(),
