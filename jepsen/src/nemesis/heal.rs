@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::field::Field;
 use super::{clock, member, relocation};
 use crate::cluster::Node;
-use crate::run::stalls::RecoveryLimit;
+use crate::run::stalls::Limit;
 use crate::workload::Broken;
 
 /// Pause between two looks at a node that is to come back.
@@ -20,7 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn heal(field: &Field) -> Result<(), Broken> {
     let began = Instant::now();
     let deadline = began + Duration::from_secs(field.context.options.recovery_limit);
-    let mut limit = RecoveryLimit::start(&field.context);
+    let mut limit = Limit::for_recovery(&field.context);
     let probed = field.clear_links().await.map_err(Broken::Heal)?;
     if let Some(wrong) = probed.wrong {
         return Err(Broken::NetworkNotHealed { wrong });
@@ -65,7 +65,7 @@ async fn mend(node: &Node) -> io::Result<()> {
 }
 
 /// Waits until all members serve clients; the names of those that do not.
-async fn wait_for_all(field: &Field, limit: &mut RecoveryLimit) -> io::Result<Vec<String>> {
+async fn wait_for_all(field: &Field, limit: &mut Limit<'_>) -> io::Result<Vec<String>> {
     let mut started = Instant::now();
     loop {
         let mut missing = Vec::new();
@@ -79,7 +79,7 @@ async fn wait_for_all(field: &Field, limit: &mut RecoveryLimit) -> io::Result<Ve
                 node.start()?;
             }
         }
-        if missing.is_empty() || limit.has_passed(&field.context) {
+        if missing.is_empty() || limit.has_passed().await {
             return Ok(missing);
         }
         sleep(POLL_INTERVAL).await;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use warren_proto::test_service::Group;
 
-use super::stalls::RecoveryLimit;
+use super::stalls::Limit;
 use super::{progress, remains};
 use crate::context::Context;
 use crate::host::NodeIndex;
@@ -98,7 +98,7 @@ pub(super) async fn leaders(context: &Arc<Context>, limit: Duration) -> Result<(
 /// Waits until all is well, and records how long that took or what was not well at the end.
 pub(super) async fn pass(context: &Arc<Context>, workloads: &[Arc<dyn Workload>]) -> bool {
     let began = Instant::now();
-    let mut limit = RecoveryLimit::start(context);
+    let mut limit = Limit::for_recovery(context);
     let mut is_stalled = false;
     let why = loop {
         let states = context.cluster.groups(true).await;
@@ -108,7 +108,7 @@ pub(super) async fn pass(context: &Arc<Context>, workloads: &[Arc<dyn Workload>]
         };
         match what {
             None => break None,
-            Some(what) if limit.has_passed(context) => {
+            Some(what) if limit.has_passed().await => {
                 is_stalled = limit.is_stalled() && !has_diverged(context, &states);
                 break Some(what);
             }

@@ -302,10 +302,11 @@ async fn phases(
     set_failpoints(context).await?;
     let mut driver = Driver::new(plan, context.clone())?;
     let limit = context.options.time_limit() + FAULTS_LIMIT;
-    let (carried_out, ()) = tokio::join!(timeout(limit, driver.run()), sleep(context.options.faults_limit()));
+    let (carried_out, ()) =
+        tokio::join!(stalls::timeout(context, limit, driver.run()), sleep(context.options.faults_limit()));
     // Lifting the last fault can take seconds, which must not shorten the calm in which availability is checked.
     sleep(context.options.time_limit() - context.options.faults_limit()).await;
-    if carried_out.is_err() {
+    if !matches!(carried_out, Ok(Some(_))) {
         context.note("stuck", json!({"nemesis": true}));
     }
     stop_clients(context, clients).await;
@@ -348,7 +349,9 @@ pub(crate) fn start_clients(context: &Arc<Context>, workloads: &[Arc<dyn Workloa
 pub(crate) async fn stop_clients(context: &Context, mut clients: JoinSet<()>) {
     phase(context, "stop");
     context.stop.cancel();
-    if timeout(CLIENT_LIMIT, async { while clients.join_next().await.is_some() {} }).await.is_err() {
+    let all_ended = async { while clients.join_next().await.is_some() {} };
+    let ended = stalls::timeout(context, CLIENT_LIMIT, all_ended).await;
+    if !matches!(ended, Ok(Some(()))) {
         context.note("stuck", json!({"clients": clients.len()}));
     }
 }

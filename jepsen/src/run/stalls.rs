@@ -13,11 +13,12 @@ use tokio::time::sleep;
 use crate::check::conditions::{Conditions, STALL};
 use crate::check::faults::Faults;
 use crate::context::Context;
+use crate::workload::Broken;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A shorter delay in one interval makes a node at most twice as slow, for which the checkers' limits have room.
 const NOTICEABLE: Duration = Duration::from_millis(250);
-/// Stalls extend the wait for a recovery to at most this many times its limit.
+/// Stalls extend a wait to at most this many times its limit.
 const MOST_LIMITS: u32 = 3;
 
 /// Watches until it is aborted.
@@ -47,14 +48,22 @@ pub(crate) fn watch(context: Arc<Context>) -> AbortHandle {
     tokio::spawn(watching).abort_handle()
 }
 
-/// The time since a moment of the history, without stalls, as the checkers will count it.
-pub(super) fn unstalled_since(context: &Context, from_ns: u64) -> Duration {
+/// The time between two moments of the history, without stalls, as the checkers will count it.
+pub(super) fn unstalled_between(context: &Context, from_ns: u64, to_ns: u64) -> Duration {
     let conditions = context.recorder.look(|history| Conditions::of(0, history, &Faults::of(history)));
-    Duration::from_nanos(conditions.unstalled_ns(from_ns, context.recorder.now()))
+    Duration::from_nanos(conditions.unstalled_ns(from_ns, to_ns))
 }
 
-/// `--recovery-limit`, counted without stalls.
-pub(crate) struct RecoveryLimit {
+/// The same, once the stalls up to now are in the history. After a standstill all timers fire together, so a caller
+/// may run before [`watch`] has recorded it.
+async fn measure_unstalled(context: &Context, from_ns: u64, to_ns: u64) -> Duration {
+    sleep(INTERVAL).await;
+    unstalled_between(context, from_ns, to_ns)
+}
+
+/// A time limit that counts without stalls.
+pub(crate) struct Limit<'a> {
+    context: &'a Context,
     began: Instant,
     began_ns: u64,
     limit: Duration,
@@ -63,27 +72,67 @@ pub(crate) struct RecoveryLimit {
     counted_at: Instant,
 }
 
-impl RecoveryLimit {
-    pub(crate) fn start(context: &Context) -> Self {
-        let limit = Duration::from_secs(context.options.recovery_limit);
+impl<'a> Limit<'a> {
+    pub(crate) fn start(context: &'a Context, limit: Duration) -> Self {
+        let began_ns = context.recorder.now();
         let now = Instant::now();
-        RecoveryLimit { began: now, began_ns: context.recorder.now(), limit, left: limit, counted_at: now }
+        Limit { context, began: now, began_ns, limit, left: limit, counted_at: now }
+    }
+
+    /// Starts `--recovery-limit`.
+    pub(crate) fn for_recovery(context: &'a Context) -> Self {
+        Limit::start(context, Duration::from_secs(context.options.recovery_limit))
+    }
+
+    /// The time until the limit can have passed.
+    pub(crate) fn remaining(&self) -> Duration {
+        let end = (self.counted_at + self.left).min(self.began + self.limit * MOST_LIMITS);
+        end.saturating_duration_since(Instant::now())
     }
 
     /// Whether to stop waiting.
-    pub(crate) fn has_passed(&mut self, context: &Context) -> bool {
-        let is_too_late = self.began.elapsed() >= self.limit * MOST_LIMITS;
+    pub(crate) async fn has_passed(&mut self) -> bool {
         // Counting reads the whole history, so it waits until the limit can have passed.
-        if is_too_late || self.counted_at.elapsed() >= self.left {
-            self.left = self.limit.saturating_sub(unstalled_since(context, self.began_ns));
-            self.counted_at = Instant::now();
+        if !self.remaining().is_zero() {
+            return false;
         }
-        is_too_late || self.left.is_zero()
+
+        let now = Instant::now();
+        let unstalled = measure_unstalled(self.context, self.began_ns, self.context.recorder.now()).await;
+        self.left = self.limit.saturating_sub(unstalled);
+        self.counted_at = now;
+        self.left.is_zero() || now >= self.began + self.limit * MOST_LIMITS
     }
 
     /// Once the wait is over: whether stalls kept the cluster from having its full time.
     pub(crate) fn is_stalled(&self) -> bool {
         !self.left.is_zero()
+    }
+
+    /// Whether the cluster has had its full time. Fails if the wait has to end without that.
+    pub(crate) async fn is_used_up(&mut self) -> Result<bool, Broken> {
+        let has_passed = self.has_passed().await;
+        if has_passed && self.is_stalled() { Err(Broken::Stalled) } else { Ok(has_passed) }
+    }
+}
+
+/// Runs `work` within a [`Limit`]. Returns `None` if the work has had its full time, and fails if stalls took that.
+pub(crate) async fn timeout<T>(
+    context: &Context,
+    limit: Duration,
+    work: impl Future<Output = T>,
+) -> Result<Option<T>, Broken> {
+    let mut limit = Limit::start(context, limit);
+    let expiry = async {
+        while !limit.is_used_up().await? {
+            sleep(limit.remaining()).await;
+        }
+        Ok::<(), Broken>(())
+    };
+    tokio::select! {
+        biased;
+        done = work => Ok(Some(done)),
+        expired = expiry => expired.map(|()| None),
     }
 }
 

@@ -32,7 +32,8 @@ pub(super) async fn pass(context: &Context) -> bool {
     while let Some(clients) = context.recorder.look(unserved) {
         if began.elapsed() >= LIMIT {
             let seconds = began.elapsed().as_secs();
-            let stalled = seconds.saturating_sub(stalls::unstalled_since(context, began_ns).as_secs());
+            let unstalled = stalls::unstalled_between(context, began_ns, context.recorder.now());
+            let stalled = seconds.saturating_sub(unstalled.as_secs());
             let why = format!("in {seconds} s without a fault, of which the host stalled for {stalled} s, {clients}");
             progress::say(context, &format!("ending before the first fault: {why}"));
             context.note(FAILED, json!({"why": why}));

@@ -48,4 +48,6 @@ pub enum Broken {
     FinalRead { what: &'static str, reason: String },
     #[error("no node of the healed cluster reads the lists")]
     ListsUnreadable,
+    #[error("the host stalled for too long")]
+    Stalled,
 }
