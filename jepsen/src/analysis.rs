@@ -17,6 +17,7 @@ use crate::check::dead_letter::Strategy;
 use crate::check::faults::Faults;
 use crate::check::outcome::{CheckResult, Example, Validity};
 use crate::check::run_rules::LogLine;
+use crate::check::undrained::UNDRAINED;
 use crate::check::{
     append, dead_letter, flags, membership, migration, neighbours, ownership, propagation, queue_records, references,
     register_records, remains, repeats, run_rules, set_full, single_active_rules, unique_create, user_queues,
@@ -24,7 +25,7 @@ use crate::check::{
 use crate::coverage;
 use crate::history::Record;
 use crate::options::{Expect, Options};
-use crate::overview::{Overview, UNDRAINED};
+use crate::overview::Overview;
 use crate::run::warm_up;
 use crate::workload::{QUEUE_PREFIX, QUEUE_THREE};
 

@@ -9,6 +9,7 @@ use crate::analysis::Results;
 use crate::check::availability::{self, MAJORITY_OUTAGE, Outage};
 use crate::check::conditions::Conditions;
 use crate::check::faults::{Fault, Faults};
+use crate::check::undrained::UNDRAINED;
 use crate::check::user_queues::{self, UserQueue};
 use crate::check::waits::{BY_FAULT, JUDGED_FAULTS};
 use crate::history::{Kind, Record};
@@ -21,8 +22,6 @@ const AFTERMATH_NS: u64 = 3_000_000_000;
 const MOST_NAMED: usize = 10;
 /// A shorter wait for a confirm is not listed as an outage.
 const SHORTEST_OUTAGE_MS: u64 = 1000;
-/// The count by which a checker says that queues were not drained, so that it could not look for losses.
-pub(crate) const UNDRAINED: &str = "undrained";
 
 /// The figures of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

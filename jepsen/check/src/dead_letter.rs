@@ -7,6 +7,7 @@ use serde_json::Value as Json;
 use super::outcome::CheckResult;
 use super::queue_records::parse;
 use super::spans::{number, text};
+use super::undrained::Undrained;
 use super::{Value, total_queue::Loss};
 use crate::record::{Kind, Record};
 
@@ -81,7 +82,7 @@ pub fn check(records: &[&Record], strategy: Strategy) -> CheckResult {
             }
         }
     }
-    check_traces(&traces, strategy, &mut outcome);
+    check_traces(&traces, strategy, Undrained::of(records), &mut outcome);
     depth(records, &mut outcome);
     outcome
 }
@@ -145,7 +146,18 @@ fn death(record: &Record, value: Value, trace: &MessageTrace, ended: usize, outc
     }
 }
 
-fn check_traces(traces: &BTreeMap<Value, MessageTrace>, strategy: Strategy, outcome: &mut CheckResult) {
+fn check_traces(
+    traces: &BTreeMap<Value, MessageTrace>,
+    strategy: Strategy,
+    undrained: Option<Undrained<'_>>,
+    outcome: &mut CheckResult,
+) {
+    let is_missing = |trace: &MessageTrace| trace.confirmed && !trace.settled && !trace.settled_at_target;
+    if let Some(undrained) = undrained {
+        let owed = traces.values().filter(|trace| is_missing(trace) && strategy != Strategy::AtMostOnce);
+        undrained.report(owed.count() as u64, outcome);
+    }
+
     let mut last: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for (value, _) in traces.iter().filter(|(_, trace)| trace.at_source + trace.at_target > 0) {
         let ends = last.entry(value.process.0).or_insert((value.counter, value.counter));
@@ -157,8 +169,7 @@ fn check_traces(traces: &BTreeMap<Value, MessageTrace>, strategy: Strategy, outc
             outcome.add("aborted", 1);
             outcome.wrong(format!("message {value} is delivered and was refused"), trace.asked_at);
         }
-        let settled = trace.settled_at_target || trace.settled;
-        if trace.confirmed && !settled {
+        if is_missing(trace) && undrained.is_none() {
             outcome.add("lost", 1);
             if strategy != Strategy::AtMostOnce {
                 let place = place(*value, &last);

@@ -73,6 +73,7 @@ pub mod single_active;
 pub mod single_active_rules;
 pub mod spans;
 pub mod total_queue;
+pub mod undrained;
 pub mod unique_create;
 pub mod upgrade;
 pub mod user_queues;

@@ -10,6 +10,7 @@ use super::redelivery::Redelivery;
 use super::single_active::{SingleActive, ends_when_they_may_have_been};
 use super::spans::{number, text};
 use super::total_queue::{Counts, TotalQueue, Until};
+use super::undrained::Undrained;
 use super::verdict::Verdict;
 use crate::record::{Actor, Kind, Record, Settle};
 
@@ -113,6 +114,7 @@ pub fn total_queue(records: &[&Record], faults: &Faults) -> CheckResult {
         outcome.add("unexpected", 1);
         outcome.wrong("a delivery has no identity", record.index);
     }
+    let undrained = Undrained::of(records);
     let emptied = depths(records, &mut outcome);
     let all = steps(records, faults);
     let enqueued = || all.values().filter(|steps| steps.iter().any(|step| is_publish(&step.operation)));
@@ -120,7 +122,7 @@ pub fn total_queue(records: &[&Record], faults: &Faults) -> CheckResult {
         outcome.unsure("nothing was enqueued");
     }
     for (queue, steps) in &all {
-        one_queue(*queue, steps, emptied.contains(queue), &mut outcome);
+        one_queue(*queue, steps, emptied.contains(queue), undrained, &mut outcome);
     }
     outcome.tell("confirm-latency-ms", quantiles_ms(confirm_latencies(records)));
     outcome
@@ -130,7 +132,7 @@ fn is_publish(operation: &Operation) -> bool {
     matches!(operation.event, Event::Publish { .. })
 }
 
-fn one_queue(queue: u64, steps: &[Step], emptied: bool, outcome: &mut CheckResult) {
+fn one_queue(queue: u64, steps: &[Step], emptied: bool, undrained: Option<Undrained<'_>>, outcome: &mut CheckResult) {
     let mut checker = TotalQueue::new(Until::Delivered);
     let mut settled: BTreeSet<Value> = BTreeSet::new();
     for step in steps {
@@ -146,6 +148,20 @@ fn one_queue(queue: u64, steps: &[Step], emptied: bool, outcome: &mut CheckResul
             settled.insert(value);
         }
     }
+
+    let counts = checker.final_counts();
+    if let Some(undrained) = undrained.filter(|undrained| undrained.most_held(queue) > 0) {
+        let missing = counts.lost();
+        let held = undrained.most_held(queue);
+        if missing > held {
+            outcome.add("lost", missing - held);
+            let what = format!("queue {queue} holds {held} of {missing} missing messages, and the rest is lost");
+            outcome.wrong(what, None);
+        }
+        undrained.report(missing, outcome);
+        return tell(outcome, &Counts { lost_prefix: 0, lost_middle: 0, lost_postfix: 0, ..counts });
+    }
+
     let asked = places(steps);
     for value in checker.lost() {
         outcome.wrong(format!("queue {queue}: message {value} is lost"), asked.get(&value).copied());
@@ -153,7 +169,6 @@ fn one_queue(queue: u64, steps: &[Step], emptied: bool, outcome: &mut CheckResul
     if emptied {
         abandoned(queue, steps, &settled, outcome);
     }
-    let counts = checker.final_counts();
     tell(outcome, &counts);
     if let Verdict::Unknown(why) = checker.verdict() {
         outcome.unsure(format!("queue {queue}: {why}"));
@@ -238,7 +253,7 @@ fn depths(records: &[&Record], outcome: &mut CheckResult) -> BTreeSet<u64> {
             }
         }
     }
-    if told.is_empty() {
+    if told.is_empty() && Undrained::of(records).is_none() {
         outcome.unsure("no node told how many messages its queues have at the end");
     }
     &told - &left

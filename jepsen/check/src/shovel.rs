@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::outcome::CheckResult;
 use super::spans::{number, text};
+use super::undrained::Undrained;
 use crate::record::{Kind, Record};
 
 /// Checks a history in which clients publish to queue 0, and a shovel moves its messages to queue 1.
@@ -26,6 +27,12 @@ pub fn check(records: &[&Record]) -> CheckResult {
     if confirmed.is_empty() {
         outcome.unsure("no publish was confirmed");
     }
+    if let Some(undrained) = Undrained::of(records) {
+        let missing = confirmed.iter().filter(|(value, _)| deliveries.get(value) == Some(&0));
+        undrained.report(missing.count() as u64, &mut outcome);
+        return outcome;
+    }
+
     for (value, index) in confirmed {
         let count = deliveries.get(value).copied().unwrap_or(0);
         outcome.add("oks", 1);

@@ -7,6 +7,7 @@ use crate::check::conditions::Conditions;
 use crate::check::dead_letter::{self, Strategy};
 use crate::check::faults::Faults;
 use crate::check::outcome::CheckResult;
+use crate::check::undrained::UNDRAINED;
 use crate::check::waits::JUDGED_FAULTS;
 use crate::check::{queue_records, run_rules};
 use crate::history::{Kind, Record};
@@ -73,7 +74,7 @@ fn if_drained(records: &[&Record], check: impl FnOnce() -> CheckResult) -> Check
 
     let why = drain.and_then(|record| record.error.as_deref()).unwrap_or("interrupted");
     let mut outcome = CheckResult::new();
-    outcome.tell(overview::UNDRAINED, 1);
+    outcome.tell(UNDRAINED, 1);
     outcome.unsure(format!("a queue was not drained, so its losses are unknown ({why})"));
     outcome
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::analysis::{Results, Skipped, TestInfo};
 use crate::check::conditions::FLAGS_OFF;
@@ -320,15 +320,33 @@ async fn phases(
     gate::save_state(context, "after").await;
     phase(context, "final");
     for workload in workloads {
-        match timeout(FINISH_LIMIT, workload.finish(context)).await {
-            Ok(finished) => finished?,
-            Err(_) => context.note("unfinished", json!({"workload": workload.name()})),
-        }
+        finish(context, workload.as_ref()).await?;
     }
-    watched.abort();
     if well {
         remains::record(context).await;
     }
+    watched.abort();
+    Ok(())
+}
+
+/// Makes a workload's last reads, or records that they did not finish.
+async fn finish(context: &Arc<Context>, workload: &dyn Workload) -> Result<(), Failure> {
+    let began_ns = context.recorder.now();
+    let finished = stalls::timeout(context, FINISH_LIMIT, workload.finish(context)).await;
+    let (why, is_stalled) = match finished.and_then(Option::transpose) {
+        Ok(Some(())) => return Ok(()),
+        Ok(None) => ("its time was over".to_owned(), false),
+        Err(broken) => {
+            // A single command may have timed out in a stall. The rest of the run still deserves its report.
+            if !stalls::was_disrupted(context, began_ns).await {
+                return Err(broken.into());
+            }
+            (broken.to_string(), true)
+        }
+    };
+
+    context.note("unfinished", json!({"workload": workload.name(), "why": why}));
+    workload::record_undrained(context, workload.name(), is_stalled, &[]);
     Ok(())
 }
 

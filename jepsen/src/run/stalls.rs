@@ -18,6 +18,8 @@ use crate::workload::Broken;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A shorter delay in one interval makes a node at most twice as slow, for which the checkers' limits have room.
 const NOTICEABLE: Duration = Duration::from_millis(250);
+/// Stalls of this length in all can make a single request time out, since the shortest such timeout is 3 s.
+const DISRUPTIVE: Duration = Duration::from_secs(2);
 /// Stalls extend a wait to at most this many times its limit.
 const MOST_LIMITS: u32 = 3;
 
@@ -59,6 +61,12 @@ pub(super) fn unstalled_between(context: &Context, from_ns: u64, to_ns: u64) -> 
 async fn measure_unstalled(context: &Context, from_ns: u64, to_ns: u64) -> Duration {
     sleep(INTERVAL).await;
     unstalled_between(context, from_ns, to_ns)
+}
+
+/// Whether stalls since a moment of the history can explain that a request got no answer in time.
+pub(crate) async fn was_disrupted(context: &Context, since_ns: u64) -> bool {
+    let now_ns = context.recorder.now();
+    measure_unstalled(context, since_ns, now_ns).await + DISRUPTIVE <= Duration::from_nanos(now_ns - since_ns)
 }
 
 /// A time limit that counts without stalls.

@@ -10,16 +10,20 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::queues::{self, Receiver, Scribe};
-use super::{OperationError, remote_drain};
+use super::{Broken, OperationError, remote_drain};
+use crate::check::undrained::UNDRAINED;
 use crate::client::amqp::{Session, Settlement};
 use crate::context::Context;
 use crate::host::NodeIndex;
+use crate::run::stalls::Limit;
 
 /// Longest time until all queues are empty; what is left then is written down before the run's own limit for last
 /// reads.
 const LIMIT: Duration = Duration::from_secs(90);
 /// Longest time in which nothing comes.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_LIMIT: Duration = Duration::from_secs(60);
+/// A round gets this long even if little is left of the limit, since stalls may yet extend that.
+const SHORTEST_ROUND: Duration = Duration::from_secs(10);
 /// Pause between two rounds.
 const PAUSE: Duration = Duration::from_millis(300);
 /// Longest time that an operator's tool may take.
@@ -45,34 +49,70 @@ pub enum How {
 type Depth = (u64, u64);
 
 /// Takes out of a workload's queues 0, 1, ... what is in them, by way of every node, until all nodes say that they are
-/// empty; writes down what the nodes say at last.
+/// empty; writes down what the nodes say at last. Its limits count without the stalls of the host.
 pub async fn drain(context: &Arc<Context>, workload: &'static str, queues: usize, how: How) {
     if context.remote.is_some() {
         return remote_drain::drain(context, workload, queues).await;
     }
 
-    let deadline = Instant::now() + LIMIT;
-    let mut stuck = Instant::now() + STALL_TIMEOUT;
+    let mut limit = Limit::start(context, LIMIT);
+    let mut idle_limit = Limit::start(context, IDLE_LIMIT);
     let members = context.cluster.members();
-    loop {
+    let (depths, is_stalled) = loop {
+        let deadline = Instant::now() + limit.remaining().max(SHORTEST_ROUND);
         let mut found = 0;
         for node in &members {
             let taken = take_all(context, workload, *node, 0..queues, how, deadline).await;
             if taken.as_ref().is_ok_and(|taken| *taken > 0) {
-                stuck = Instant::now() + STALL_TIMEOUT;
+                idle_limit = Limit::start(context, IDLE_LIMIT);
             }
             // What fails shows in the depths.
             found += taken.unwrap_or(1);
         }
+
         let depths = depths(context, workload, &members, queues).await;
         let empty =
             |told: &Result<Vec<Depth>, OperationError>| told.as_ref().is_ok_and(|all| all.iter().all(|d| *d == (0, 0)));
-        if (found == 0 && depths.iter().all(empty)) || Instant::now() > stuck.min(deadline) {
-            write_down(context, workload, &members, depths);
-            return;
+        if found == 0 && depths.iter().all(empty) {
+            return write_down(context, workload, &members, depths);
+        }
+        if idle_limit.has_passed().await {
+            break (depths, idle_limit.is_stalled());
+        }
+        if limit.has_passed().await {
+            break (depths, limit.is_stalled());
         }
         sleep(PAUSE).await;
+    };
+
+    let held = most_held(&depths, queues);
+    let may_hold_messages = held.iter().any(|messages| *messages != Some(0));
+    if may_hold_messages {
+        record_undrained(context, workload, is_stalled, &held);
     }
+    // The checkers fail a queue that ends with messages, which is right only if it has had its time.
+    if !may_hold_messages || !is_stalled {
+        write_down(context, workload, &members, depths);
+    }
+}
+
+/// Records that a workload's last reads did not finish, and how many messages its queues `held` then.
+pub(crate) fn record_undrained(context: &Arc<Context>, workload: &'static str, is_stalled: bool, held: &[Option<u64>]) {
+    let why = if is_stalled { Broken::Stalled.to_string() } else { "its time was over".to_owned() };
+    Scribe::new(context, workload, 0).info(UNDRAINED, json!({"stalled": is_stalled, "held": held}), why);
+}
+
+/// For each queue, the most messages that any node counts. `None` if no node has answered.
+fn most_held(depths: &[Result<Vec<Depth>, OperationError>], queues: usize) -> Vec<Option<u64>> {
+    // No stall excuses a cluster that has lost a whole queue.
+    if depths.iter().all(|told| matches!(told, Err(OperationError::QueueNotListed { .. }))) {
+        return vec![Some(0); queues];
+    }
+
+    let most = |queue: usize| {
+        depths.iter().flatten().map(|told| told[queue]).map(|(ready, unacknowledged)| ready + unacknowledged).max()
+    };
+    (0..queues).map(most).collect()
 }
 
 /// Takes all that is ready by way of one node; returns how many messages that were.
@@ -211,6 +251,15 @@ fn write_down(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_silent_queue_may_hold_messages_and_a_vanished_one_holds_none() {
+        let silent = || Err(OperationError::TimedOut);
+        let unlisted = || Err(OperationError::QueueNotListed { queue: String::new() });
+        assert_eq!(most_held(&[Ok(vec![(2, 1)]), Ok(vec![(0, 0)]), silent()], 1), [Some(3)]);
+        assert_eq!(most_held(&[silent(), unlisted()], 1), [None]);
+        assert_eq!(most_held(&[unlisted(), unlisted()], 1), [Some(0)]);
+    }
 
     #[test]
     fn a_queue_that_a_node_does_not_list_has_no_depth() {

@@ -46,6 +46,7 @@ use crate::options::{Options, OptionsError, Reads};
 pub use broken::Broken;
 pub use bystanders::Bystanders;
 pub use definitions::Definitions;
+pub(crate) use drain::record_undrained;
 pub use error::OperationError;
 pub use exclusive::Exclusive;
 pub use flag_enable::FlagEnable;
