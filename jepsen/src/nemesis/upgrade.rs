@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::action::{Action, Seen};
 use super::field::{Field, Stop};
@@ -16,6 +16,7 @@ use super::service::{COMMAND_LIMIT, ask, restart};
 use crate::check::upgrade::{self as check, FLAG, Stage, Step};
 use crate::cluster::Node;
 use crate::host::NodeIndex;
+use crate::run::stalls::Limit;
 
 /// How long clients work with each mix of versions.
 const MIXED_VERSIONS_DURATION: Duration = Duration::from_secs(5);
@@ -106,12 +107,12 @@ async fn replace(field: &Field, nodes: &[NodeIndex], binary: &Path, rollback: Ro
 async fn request(field: &Field, stage: Stage, nodes: &[NodeIndex], command: &[&str]) {
     let is_alone = field.context.options.nemesis.len() == 1;
     for &node in nodes {
-        let deadline = Instant::now() + COMMAND_LIMIT;
+        let mut limit = Limit::start(&field.context, COMMAND_LIMIT);
         let step = loop {
             let (code, reply) = ask(field.node(node), "ctl", command).await;
             let error = (code != Some(0)).then(|| reply["says"].as_str().unwrap_or("no answer").to_owned());
             let step = Step { stage, node, what: command.join(" "), error };
-            if is_alone || step.error.is_none() || step.is_right() || Instant::now() > deadline {
+            if is_alone || step.error.is_none() || step.is_right() || limit.has_passed().await {
                 break step;
             }
             sleep(RETRY_DELAY).await;

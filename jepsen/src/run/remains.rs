@@ -4,9 +4,10 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use warren_proto::test_service::Group;
 
+use super::stalls::Limit;
 use crate::check::outcome::Validity;
 use crate::check::remains;
 use crate::cluster::{Node, Program};
@@ -28,7 +29,7 @@ pub(super) async fn record(context: &Context) {
         return;
     }
 
-    let deadline = Instant::now() + LIMIT;
+    let mut limit = Limit::start(context, LIMIT);
     loop {
         let mut found = Vec::new();
         for index in context.cluster.working() {
@@ -38,7 +39,11 @@ pub(super) async fn record(context: &Context) {
             found.iter().map(|of| Record::new(Actor::Nemesis, Kind::Info, remains::WORD, of.clone())).collect();
         let is_well = remains::leaks(&records).valid == Validity::Valid
             && (program != Program::Tested || remains::groups(&records).valid == Validity::Valid);
-        if is_well || Instant::now() > deadline {
+        let is_over = !is_well && limit.has_passed().await;
+        if is_over && limit.is_stalled() {
+            return context.note("stuck", json!({"why": "the host stalled while the nodes were to clean up"}));
+        }
+        if is_well || is_over {
             return found.into_iter().for_each(|of| context.note(remains::WORD, of));
         }
         sleep(POLL_INTERVAL).await;

@@ -22,6 +22,7 @@ use super::session::{self, LIMIT, failure, texts};
 use super::{Broken, OperationError, Workload};
 use crate::context::Context;
 use crate::host::NodeIndex;
+use crate::run::stalls::{self, Limit};
 
 const PREFIX: &str = "jepsen.exclusive.";
 /// How long an owner keeps its queue, in ms.
@@ -113,10 +114,14 @@ impl Owner {
     }
 
     /// Whether a message to itself comes.
-    async fn hears(&mut self) -> bool {
+    async fn hears(&mut self) -> Result<bool, Broken> {
         // What was sent before may still be on its way.
         while timeout(Duration::from_millis(200), self.consumer.next()).await.is_ok_and(|next| next.is_some()) {}
-        self.send().await && matches!(timeout(MESSAGE_LIMIT, self.consumer.next()).await, Ok(Some(Ok(_))))
+
+        // Only the message's arrival counts, since a publish that timed out in a stall may still be sent.
+        self.send().await;
+        let next = stalls::timeout(&self.caller.context, MESSAGE_LIMIT, self.consumer.next()).await?;
+        Ok(matches!(next, Some(Some(Ok(_)))))
     }
 
     fn told(&self) {
@@ -167,23 +172,29 @@ impl Exclusive {
 
     /// A queue whose owner lives is there, on every node, and serves it; else its owner is told.
     async fn examine(&self, owner: &mut Owner) -> Result<(), Broken> {
+        let context = owner.caller.context.clone();
+        let began_ns = context.recorder.now();
         let mut everywhere = true;
-        for (node, names) in listed(&owner.caller.context).await? {
+        for (node, names) in listed(&context).await? {
             let found = names.contains(&owner.name);
             everywhere &= found;
             owner.caller.ok("exists", json!({"name": owner.name, "node": node, "found": found}));
         }
         if !everywhere {
             let told = async { while matches!(owner.consumer.next().await, Some(Ok(_))) {} };
-            if timeout(TOLD_LIMIT, told).await.is_ok() {
+            if stalls::timeout(&context, TOLD_LIMIT, told).await?.is_some() {
                 owner.told();
             }
             return Ok(());
         }
         owner.caller.invoke("heard", &owner.value());
-        match owner.hears().await {
-            true => owner.caller.ok("heard", owner.value()),
-            false => owner.caller.failed("heard", owner.value(), &Failure::certain("no message came")),
+        if owner.hears().await? {
+            owner.caller.ok("heard", owner.value());
+        } else if !owner.connection.status().connected() && stalls::was_disrupted(&context, began_ns).await {
+            // A stall can outlast the connection's heartbeats.
+            return Err(Broken::Stalled);
+        } else {
+            owner.caller.failed("heard", owner.value(), &Failure::certain("no message came"));
         }
         Ok(())
     }
@@ -273,10 +284,10 @@ impl Workload for Exclusive {
             for name in &unconsumed {
                 consume_once(context, name).await?;
             }
-            let deadline = Instant::now() + GONE_LIMIT;
+            let mut limit = Limit::start(context, GONE_LIMIT);
             let last = loop {
                 let all = listed(context).await?;
-                if all.iter().all(|(_, names)| names.is_empty()) || Instant::now() > deadline {
+                if all.iter().all(|(_, names)| names.is_empty()) || limit.has_passed().await {
                     break all;
                 }
                 sleep(Duration::from_millis(500)).await;

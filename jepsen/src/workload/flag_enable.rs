@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::caller::{Caller, Failure};
 use super::command::command;
@@ -20,6 +20,7 @@ use super::{Broken, OperationError, Workload};
 use crate::cluster::Node;
 use crate::context::Context;
 use crate::host::NodeIndex;
+use crate::run::stalls::Limit;
 
 const PREFIX: &str = "jepsen_flag_";
 /// Flags of a run.
@@ -156,7 +157,7 @@ impl Workload for FlagEnable {
         Box::pin(async move {
             let mut caller = Caller::new(context, self.name(), 0);
             self.enable(&mut caller).await;
-            let deadline = Instant::now() + SETTLE_LIMIT;
+            let mut limit = Limit::start(context, SETTLE_LIMIT);
             loop {
                 let mut all: Vec<(NodeIndex, States)> = Vec::new();
                 for node in context.cluster.members() {
@@ -168,7 +169,7 @@ impl Workload for FlagEnable {
                 }
                 let calm = |states: &States| in_state(states, "state_changing").is_empty();
                 let agree = all.iter().all(|(_, states)| *states == all[0].1 && calm(states));
-                if agree || Instant::now() > deadline {
+                if agree || limit.is_used_up().await? {
                     for (node, states) in all {
                         caller.node = node;
                         shown(&caller, &states, true);

@@ -12,7 +12,7 @@ use lapin::options::QueueDeclareOptions;
 use lapin::types::AMQPValue;
 use rand::Rng;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::caller::{Caller, Failure};
 use super::command::command;
@@ -20,6 +20,7 @@ use super::session::{self, texts};
 use super::{Broken, OperationError, Workload};
 use crate::cluster::{Node, PEER_PORT};
 use crate::context::Context;
+use crate::run::stalls::Limit;
 
 const QUEUE: &str = "jepsen.members";
 /// The name under which the cluster's own members are recorded.
@@ -283,7 +284,7 @@ impl Workload for Members {
             let mut caller = Caller::new(context, self.name(), 0);
             let restarted = self.restart_removed(&mut caller).await;
             restarted.map_err(|failure| Broken::Restart { reason: failure.why })?;
-            let deadline = Instant::now() + SETTLE_LIMIT;
+            let mut limit = Limit::start(context, SETTLE_LIMIT);
             let all = loop {
                 let mut all = Vec::new();
                 for node in context.cluster.members() {
@@ -292,7 +293,7 @@ impl Workload for Members {
                         compared.map_err(|failure| Broken::FinalRead { what: "members", reason: failure.why })?;
                     all.extend(compared.map(|compared| (node, compared)));
                 }
-                if all.iter().all(|(_, (_, found, wanted))| found == wanted) || Instant::now() > deadline {
+                if all.iter().all(|(_, (_, found, wanted))| found == wanted) || limit.is_used_up().await? {
                     break all;
                 }
                 sleep(PAUSE).await;

@@ -15,13 +15,14 @@ use lapin::types::FieldTable;
 use lapin::{Channel, ExchangeKind};
 use rand::Rng;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::caller::{Caller, Failure};
 use super::session::{self, Session, texts};
 use super::{Broken, OperationError, Workload};
 use crate::context::Context;
 use crate::host::NodeIndex;
+use crate::run::stalls::Limit;
 
 const PREFIX: &str = "jepsen.set.";
 /// What bindings bind.
@@ -151,14 +152,15 @@ async fn lists(context: &Context, node: NodeIndex) -> Result<Lists, Failure> {
 
 /// Asks all nodes until they agree or so much time has passed.
 async fn settled(context: &Context) -> Vec<(NodeIndex, Result<Lists, Failure>)> {
-    let deadline = Instant::now() + SETTLE_LIMIT;
+    let mut limit = Limit::start(context, SETTLE_LIMIT);
     loop {
         let mut all = Vec::new();
         for node in context.cluster.members() {
             all.push((node, lists(context, node).await));
         }
         let agree = all.iter().all(|(_, lists)| lists.is_ok() && *lists == all[0].1);
-        if agree || Instant::now() > deadline {
+        // The nodes have had the recovery gate to catch up, so stalls extend this wait but excuse no difference.
+        if agree || limit.has_passed().await {
             return all;
         }
         sleep(Duration::from_millis(500)).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use warren_proto::test_service::FailpointRequest;
 
 use super::caller::{Caller, Failure};
@@ -16,6 +16,7 @@ use super::{Broken, OperationError, Workload};
 use crate::check::migration::PRELOADED;
 use crate::cluster::Node;
 use crate::context::Context;
+use crate::run::stalls::Limit;
 
 const FLAG: &str = "khepri_db";
 const PREFIX: &str = "jepsen.migrate.";
@@ -122,8 +123,8 @@ impl Workload for Migrate {
     fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
         Box::pin(async move {
             let mut caller = Caller::new(context, self.name(), 0);
-            let deadline = Instant::now() + TIMEOUT;
-            while !enable(&mut caller).await && Instant::now() < deadline {
+            let mut limit = Limit::start(context, TIMEOUT);
+            while !enable(&mut caller).await && !limit.is_used_up().await? {
                 sleep(RETRY_DELAY).await;
             }
             for node in context.cluster.members() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::command::command;
 use super::consumer::{Consumer, Ending, Habits, SETTLE_DELAY, Speed};
@@ -15,6 +15,7 @@ use super::{Broken, OperationError, Workload, drain, queues};
 use crate::client::amqp::Nack;
 use crate::context::Context;
 use crate::options::Options;
+use crate::run::stalls;
 
 const NAME: &str = "shovel";
 const SOURCE: usize = 0;
@@ -111,7 +112,7 @@ impl Workload for Shovel {
     fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
         Box::pin(async move {
             // The checker reports what the shovel leaves behind.
-            let _ = timeout(CATCH_UP, await_empty_source(context)).await;
+            stalls::timeout(context, CATCH_UP, await_empty_source(context)).await?;
             drain::drain(context, NAME, DESTINATION + 1, How::Get).await;
             Ok(())
         })

@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use lapin::types::FieldTable;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::queues::{self, Place, Receiver, Scribe};
 use super::{Broken, OperationError, Workload};
@@ -21,6 +21,7 @@ use crate::check::user_queues::{LISTING, UserQueue, WORKLOAD};
 use crate::client::amqp::{self, Nack, PublishResult, Session, Settlement};
 use crate::context::Context;
 use crate::host::NodeIndex;
+use crate::run::stalls;
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 /// The limit for declaring queues again while faults are in force, and clients may be told to stop.
@@ -258,7 +259,6 @@ impl Workload for Definitions {
     fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
         Box::pin(async move {
             let node = *context.cluster.members().first().ok_or(Broken::NoMember)?;
-            let deadline = Instant::now() + DRAIN_LIMIT;
             let drain = |(number, queue)| async move {
                 let load = Load { context, queue, number };
                 let retried = async {
@@ -268,7 +268,7 @@ impl Workload for Definitions {
                     }
                 };
                 // The checker names a queue that was not drained.
-                let _ = tokio::time::timeout_at(deadline, retried).await;
+                let _ = stalls::timeout(context, DRAIN_LIMIT, retried).await;
             };
             join_all(self.loaded().iter().enumerate().map(drain).collect::<Vec<_>>()).await;
             Ok(())
