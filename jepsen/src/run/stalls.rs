@@ -69,6 +69,23 @@ pub(crate) async fn was_disrupted(context: &Context, since_ns: u64) -> bool {
     measure_unstalled(context, since_ns, now_ns).await + DISRUPTIVE <= Duration::from_nanos(now_ns - since_ns)
 }
 
+/// Repeats a read that ends at the first silence, if it is incomplete and a stall can explain that silence.
+pub(crate) async fn reread<T, F: Future<Output = T>>(
+    context: &Context,
+    read: impl Fn() -> F,
+    is_complete: impl Fn(&T) -> bool,
+) -> Result<T, Broken> {
+    for _ in 0..MOST_LIMITS {
+        let began_ns = context.recorder.now();
+        let found = read().await;
+        let is_whole = is_complete(&found);
+        if is_whole || !was_disrupted(context, began_ns).await {
+            return Ok(found);
+        }
+    }
+    Err(Broken::Stalled)
+}
+
 /// A time limit that counts without stalls.
 pub(crate) struct Limit<'a> {
     context: &'a Context,

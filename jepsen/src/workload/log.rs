@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
 use lapin::types::FieldTable;
 use rand::RngExt;
 use serde_json::json;
@@ -16,7 +16,9 @@ use super::{Broken, OperationError, Workload};
 use crate::client::amqp::{self, Nack, PublishResult, Session, Settlement};
 use crate::client::stream::{self, Producer, STREAM_PORT};
 use crate::context::Context;
+use crate::history::Kind;
 use crate::options::Options;
+use crate::run::stalls;
 
 const NAME: &str = "log";
 /// Small, so that faults meet new segments.
@@ -82,18 +84,42 @@ async fn produce(context: &Arc<Context>, node: usize, count: u64) -> bool {
     true
 }
 
+/// Whether a replay has reached the message that was confirmed last. No stall explains what such a replay lacks.
+fn is_complete<E>(context: &Context, replay: &Result<Vec<(u64, String)>, E>) -> bool {
+    let Ok(entries) = replay else { return false };
+    context.recorder.look(|history| {
+        let mut publishes = history.iter().filter(|record| record.workload == NAME && record.f == "enqueue");
+        let last = publishes.rfind(|record| record.kind == Kind::Ok);
+        last.is_none_or(|last| entries.iter().any(|(_, value)| last.value["value"] == *value))
+    })
+}
+
 /// Publishes and replays over the stream protocol, through the first node that serves both.
-async fn replay_natively(context: &Arc<Context>) {
+async fn replay_natively(context: &Arc<Context>) -> Result<(), Broken> {
     for node in context.cluster.members() {
         let address = context.cluster.node(node).amqp().ip();
         let name = queues::name(NAME, 0);
+        let read_all = || stream::read(address, &name, 0, usize::MAX, FINAL_QUIET);
         if produce(context, node, 1).await
-            && let Ok(entries) = stream::read(address, &name, 0, usize::MAX, FINAL_QUIET).await
+            && let Ok(entries) = stalls::reread(context, read_all, |found| is_complete(context, found)).await?
         {
-            return Scribe::new(context, NAME, node).ok("replay", json!({"entries": entries}));
+            Scribe::new(context, NAME, node).ok("replay", json!({"entries": entries}));
+            return Ok(());
         }
     }
     Scribe::new(context, NAME, 0).info("replay", json!({}), "no node serves the stream protocol".to_owned());
+    Ok(())
+}
+
+/// Replays over AMQP 0-9-1.
+async fn replay(context: &Arc<Context>, node: usize) -> Result<(), Broken> {
+    let scribe = Scribe::new(context, NAME, node);
+    let read_all = || read(context, node, 0, usize::MAX, FINAL_QUIET);
+    match stalls::reread(context, read_all, |found| is_complete(context, found)).await? {
+        Ok(entries) => scribe.ok("replay", json!({"entries": entries})),
+        Err(error) => scribe.info("replay", json!({}), error.to_string()),
+    }
+    Ok(())
 }
 
 impl Workload for Log {
@@ -157,15 +183,8 @@ impl Workload for Log {
 
     fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
         Box::pin(async move {
-            let replay = |node| async move {
-                let scribe = Scribe::new(context, NAME, node);
-                match read(context, node, 0, usize::MAX, FINAL_QUIET).await {
-                    Ok(entries) => scribe.ok("replay", json!({"entries": entries})),
-                    Err(error) => scribe.info("replay", json!({}), error.to_string()),
-                }
-            };
-            replay_natively(context).await;
-            join_all(context.cluster.members().into_iter().map(replay)).await;
+            replay_natively(context).await?;
+            try_join_all(context.cluster.members().into_iter().map(|node| replay(context, node))).await?;
             Ok(())
         })
     }

@@ -16,6 +16,7 @@ use super::queues::Scribe;
 use super::{Broken, OperationError, Workload};
 use crate::client::mqtt::{Connection, MQTT_PORT, unexpected};
 use crate::context::Context;
+use crate::run::stalls;
 
 const RETRY: Duration = Duration::from_millis(100);
 const GROUP_MEMBERS: usize = 3;
@@ -94,14 +95,10 @@ impl Workload for Mqtt {
 
     fn finish<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
         Box::pin(async move {
-            // The second round takes what other members have handed over in the first.
-            let rounds = self.unreleased.len().min(2);
-            for slot in (0..rounds).flat_map(|_| 0..self.unreleased.len()) {
-                if !self.drain(context, slot).await {
-                    return Ok(());
-                }
+            let is_complete = |is_drained: &bool| *is_drained && self.has_received_all(context);
+            if stalls::reread(context, || self.drain_all(context), is_complete).await? {
+                Scribe::new(context, self.name, 0).ok("drained", json!({}));
             }
-            Scribe::new(context, self.name, 0).ok("drained", json!({}));
             Ok(())
         })
     }
@@ -130,6 +127,29 @@ impl Mqtt {
 
     fn client_id(&self, slot: usize) -> String {
         format!("{}-{}-{slot}", self.name, if slot < self.unreleased.len() { "subscriber" } else { "publisher" })
+    }
+
+    /// Whether every acknowledged message has reached a subscriber.
+    fn has_received_all(&self, context: &Context) -> bool {
+        context.recorder.look(|history| {
+            let messages = |f: &str| -> BTreeSet<String> {
+                let records = history.iter().filter(|record| record.workload == self.name && record.f == f);
+                records.map(|record| record.value["message"].to_string()).collect()
+            };
+            messages("acknowledged").is_subset(&messages("receive"))
+        })
+    }
+
+    /// Returns whether every subscriber was drained.
+    async fn drain_all(&self, context: &Arc<Context>) -> bool {
+        // The second round takes what other members have handed over in the first.
+        let rounds = self.unreleased.len().min(2);
+        for slot in (0..rounds).flat_map(|_| 0..self.unreleased.len()) {
+            if !self.drain(context, slot).await {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns whether a subscriber got all that it has, through any node.
