@@ -19,8 +19,9 @@ use crate::check::outcome::{CheckResult, Example, Validity};
 use crate::check::run_rules::LogLine;
 use crate::check::undrained::UNDRAINED;
 use crate::check::{
-    append, dead_letter, flags, membership, migration, neighbours, ownership, propagation, queue_records, references,
-    register_records, remains, repeats, run_rules, set_full, single_active_rules, unique_create, user_queues,
+    append, commits, dead_letter, flags, membership, migration, neighbours, ownership, propagation, queue_records,
+    references, register_records, remains, repeats, run_rules, set_full, single_active_rules, unique_create,
+    user_queues,
 };
 use crate::coverage;
 use crate::history::Record;
@@ -394,6 +395,7 @@ fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'sta
         "log" => vec![("offsets", crate::check::log::check(records)), failovers(false)],
         // A classic queue is unavailable while its node is down, and a crash may bring acknowledged messages back.
         "classic" | "classic-fsync" | "backlog" => vec![("total-queue", queue_records::total_queue(records, faults))],
+        "atomic-commit" | "plain-commit" => vec![("commits", commits::check(records)), failovers(false)],
         "shovel" => vec![("shovel", crate::check::shovel::check(records)), failovers(false)],
         "dead-letter" => dead_letters(Strategy::AtLeastOnce),
         "dead-letter-once" => dead_letters(Strategy::AtMostOnce),

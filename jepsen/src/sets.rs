@@ -167,6 +167,11 @@ const CONTROLS: &[(&str, &str, &str)] = &[
         "--workload classic --nemesis power-loss-all --expect invalid:total-queue --rate 20 --time-limit 20 --calm 0",
         OFTEN,
     ),
+    (
+        "half-commits",
+        "--workload plain-commit --nemesis kill --expect invalid:commits --rate 100 --concurrency 14 --time-limit 60 --calm 0",
+        OFTEN,
+    ),
 ];
 
 /// What nights are for: workloads, their natural faults, and further options.
@@ -222,6 +227,7 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("mqtt-shared", "kill,partition-leader", ""),
     ("queue-multi,propagation", "partition-majorities-ring", "--partition-duration 24"),
     ("queue-multi,propagation", "partition-bridge", "--partition-duration 24"),
+    ("atomic-commit", "kill,partition-leader", ""),
 ];
 /// Of each pause and of each cut some seconds are late enough to be judged.
 const NIGHTLY_TIMES: &str = "--time-limit 180 --time-before-partition 14";
@@ -330,7 +336,7 @@ mod tests {
         }
         let expected = runs(Set::Negative, Path::new("w"), Path::new("s"), 1);
         let controls: Vec<_> = expected.iter().filter(|run| run.expect.verdict != Validity::Valid).collect();
-        assert_eq!(controls.len(), 10);
+        assert_eq!(controls.len(), 11);
         for options in controls {
             let results = analyse(&TestInfo::new(options, Value::Null, Value::Null), &[], &[]);
             assert!(!options.expect.by.is_empty(), "{}", options.title());

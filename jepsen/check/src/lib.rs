@@ -25,6 +25,7 @@
 //! | [`single_active_rules`] | order over all consumers, no standstill, the best consumer is served |
 //! | [`shovel`] | what is confirmed by one queue is delivered by the one behind a shovel |
 //! | [`dead_letter`] | what leaves a queue arrives in another one exactly once, and tells the truth about it |
+//! | [`commits`] | a job either stays in its queue, or has exactly one result in the next one |
 //! | [`log`] | all readers of a stream see the same value at each offset, and all that was confirmed |
 //! | [`register_records`] | registers are linearizable; local reads do not go back |
 //! | [`append`] | transactions on lists are strictly serializable |
@@ -41,6 +42,7 @@
 
 pub mod append;
 pub mod availability;
+pub mod commits;
 pub mod conditions;
 pub mod dead_letter;
 mod examples;

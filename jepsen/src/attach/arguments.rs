@@ -27,7 +27,7 @@ pub struct Arguments {
     rate: f64,
     /// What clients do, with commas between several; backlog is always added
     #[arg(long, value_delimiter = ',', default_value = "queue,queue-order,dead-letter")]
-    #[arg(value_parser = ["queue", "queue-order", "dead-letter", "backlog"])]
+    #[arg(value_parser = ["queue", "queue-order", "dead-letter", "atomic-commit", "plain-commit", "backlog"])]
     workload: Vec<String>,
     /// Replicas of each queue, as far as the cluster has nodes
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=9))]

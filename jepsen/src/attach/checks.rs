@@ -9,7 +9,7 @@ use crate::check::faults::Faults;
 use crate::check::outcome::CheckResult;
 use crate::check::undrained::UNDRAINED;
 use crate::check::waits::JUDGED_FAULTS;
-use crate::check::{queue_records, run_rules};
+use crate::check::{commits, queue_records, run_rules};
 use crate::history::{Kind, Record};
 use crate::options::Options;
 use crate::overview::{self, Overview};
@@ -49,6 +49,8 @@ pub(crate) fn analyse(attachment: &Attachment, options: &Options, history: &[Rec
             skip(&mut results, "copies of dead letters", "RabbitMQ may make them, as may Warren without warren_0.4.0");
             let check = || dead_letter::check(&records, Strategy::AtLeastOnce);
             results.add_of_workload(prefix, workload, "dead-letter", if_drained(&records, check));
+        } else if matches!(workload.as_str(), "atomic-commit" | "plain-commit") {
+            results.add_of_workload(prefix, workload, "commits", if_drained(&records, || commits::check(&records)));
         } else {
             let check = || queue_records::total_queue(&records, &faults);
             results.add_of_workload(prefix, workload, "total-queue", if_drained(&records, check));

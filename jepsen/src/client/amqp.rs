@@ -247,6 +247,24 @@ impl Session {
         limited(limit, "basic.publish", published).await
     }
 
+    /// Makes the channel transactional.
+    pub async fn select_transactions(&self) -> Result<(), SessionError> {
+        limited(LIMIT, "tx.select", self.channel.tx_select()).await
+    }
+
+    /// Publishes a persistent message within a transaction, whose name becomes its correlation id.
+    pub async fn publish_in(&self, transaction: &str, queue: &str, body: &str) -> Result<(), SessionError> {
+        let options = BasicPublishOptions::default();
+        let properties = BasicProperties::default().with_delivery_mode(2).with_correlation_id(transaction.into());
+        let published = self.channel.basic_publish("".into(), queue.into(), options, body.as_bytes(), properties);
+        limited(LIMIT, "basic.publish", published).await.map(drop)
+    }
+
+    /// Commits the transaction.
+    pub async fn commit(&self, limit: Duration) -> Result<(), SessionError> {
+        limited(limit, "tx.commit", self.channel.tx_commit()).await
+    }
+
     /// Asks for one message.
     pub async fn get(&self, queue: &str) -> Result<Option<message::Delivery>, SessionError> {
         let got = self.channel.basic_get(queue.into(), BasicGetOptions::default());

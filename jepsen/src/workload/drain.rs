@@ -43,6 +43,8 @@ pub enum How {
     Get,
     /// By subscription: a queue with a single active consumer lets nobody ask for one message.
     Subscribe,
+    /// Like `Get`, until no confirmed message is missing: results on their way count in no queue's depth.
+    AwaitMissing,
 }
 
 /// What a node says of a queue: ready messages, and those that somebody holds.
@@ -58,6 +60,8 @@ pub async fn drain(context: &Arc<Context>, workload: &'static str, queues: usize
     let mut limit = Limit::start(context, LIMIT);
     let mut idle_limit = Limit::start(context, IDLE_LIMIT);
     let members = context.cluster.members();
+    let awaits_messages =
+        || how == How::AwaitMissing && context.recorder.look(|history| remote_drain::unsettled(history, workload)) > 0;
     let (depths, is_stalled) = loop {
         let deadline = Instant::now() + limit.remaining().max(SHORTEST_ROUND);
         let mut found = 0;
@@ -73,7 +77,7 @@ pub async fn drain(context: &Arc<Context>, workload: &'static str, queues: usize
         let depths = depths(context, workload, &members, queues).await;
         let empty =
             |told: &Result<Vec<Depth>, OperationError>| told.as_ref().is_ok_and(|all| all.iter().all(|d| *d == (0, 0)));
-        if found == 0 && depths.iter().all(empty) {
+        if found == 0 && depths.iter().all(empty) && !awaits_messages() {
             return write_down(context, workload, &members, depths);
         }
         if idle_limit.has_passed().await {
@@ -86,7 +90,7 @@ pub async fn drain(context: &Arc<Context>, workload: &'static str, queues: usize
     };
 
     let held = most_held(&depths, queues);
-    let may_hold_messages = held.iter().any(|messages| *messages != Some(0));
+    let may_hold_messages = held.iter().any(|messages| *messages != Some(0)) || is_stalled && awaits_messages();
     if may_hold_messages {
         record_undrained(context, workload, is_stalled, &held);
     }
@@ -131,7 +135,7 @@ pub(super) async fn take_all(
     for queue in queues {
         let receiver = |gets| Receiver { queue, consumer: context.new_process(), gets };
         let mut got = 0;
-        if how == How::Get {
+        if how != How::Subscribe {
             got = get_some(&scribe, &session, receiver(true), deadline).await?;
         }
         if how == How::Subscribe || got == ONE_BY_ONE {

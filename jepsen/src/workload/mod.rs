@@ -7,6 +7,7 @@ mod bystanders;
 mod caller;
 mod classic;
 mod command;
+mod commits;
 mod consumer;
 mod dead_letter;
 mod definitions;
@@ -135,6 +136,12 @@ const ALL: &[(&str, &str, Make)] = &[
     }),
     ("dead-letter-once", "the same with the default strategy, at-most-once", |options| {
         Arc::new(dead_letter::DeadLetter::at_most_once(options))
+    }),
+    ("atomic-commit", "two stages of workers that commit each job together with its result", |options| {
+        Arc::new(commits::Commits::atomic(options))
+    }),
+    ("plain-commit", "the same without x-atomic-commit: a control that fails when a job runs twice", |options| {
+        Arc::new(commits::Commits::plain(options))
     }),
     ("shovel", "a shovel between two quorum queues", |options| Arc::new(shovel::Shovel::new(options))),
     ("log", "publishers and readers of one stream", |options| Arc::new(log::Log::new(options))),

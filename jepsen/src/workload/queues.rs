@@ -222,6 +222,9 @@ impl Receiver {
         if let Some(deaths) = amqp::deaths(delivery) {
             told["deaths"] = deaths;
         }
+        if let Some(commit) = delivery.properties.correlation_id() {
+            told["commit"] = json!(commit.as_str());
+        }
         scribe.ok("dequeue", told);
         value
     }

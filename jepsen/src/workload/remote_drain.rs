@@ -99,7 +99,7 @@ async fn round(
 }
 
 /// How many of a workload's confirmed messages no consumer has acknowledged.
-fn unsettled(history: &[Record], workload: &str) -> usize {
+pub(super) fn unsettled(history: &[Record], workload: &str) -> usize {
     let values = |f: &'static str| {
         let records = history.iter().filter(move |record| record.f == f && record.workload == workload);
         records.filter(|record| record.kind == Kind::Ok).map(|record| text(&record.value, "value"))
