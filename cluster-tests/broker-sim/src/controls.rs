@@ -24,6 +24,7 @@ use crate::ledger::{Arrival, Held, Ledger, Promises, PublishResult, Stage, Subsc
 use crate::node::{ip, name};
 use crate::system::now;
 use crate::trace::violation;
+use crate::workloads::commits;
 use crate::workloads::gates::{self, Place};
 use crate::world::{Attempt, PROGRESS_BOUND_MS, TICK, World};
 
@@ -77,6 +78,10 @@ pub enum Control {
     CrashInAlarm,
     /// A leader loses power while its disk stalls, and returns without the one follower that has its last entry
     PowerLossInStall,
+    /// A worker's node dies amid a commit that can reach its targets, but not the job's queue
+    HalfCommit,
+    /// A leader dies before its reply to a commit arrives, so the commit is sent again
+    CommitResend,
 }
 
 impl Control {
@@ -115,6 +120,8 @@ impl Control {
             Control::Groups => let_run(gates::start_groups(&world, TARGET)).await,
             Control::SilentSubscriber => story.beside_bystanders(&[(Fault::Pause, 6_000)]).await,
             Control::PowerLossInStall => story.power_loss_in_stall().await,
+            Control::HalfCommit => commits::stories::half_commit(&world).await,
+            Control::CommitResend => commits::stories::commit_resend(&world).await,
             Control::OwnerCrashes => story.beside_bystanders(&[(Fault::Kill, 13_000)]).await,
             Control::CrashInAlarm => {
                 story.beside_bystanders(&[(Fault::MemoryAlarm, 2_000), (Fault::Kill, 4_000)]).await

@@ -5,6 +5,8 @@ use warren_queues::{Defect as Rule, break_rule};
 use warren_raft::defect::Defect as NodeDefect;
 use warren_raft::failpoint;
 
+use crate::workloads::commits;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Defect {
     /// No node relays, so one behind a cut link routes by stale bindings
@@ -71,6 +73,8 @@ pub enum Defect {
     UnsyncedSeal,
     /// A leader reports a removal before it has stored the new membership
     UnsyncedMembership,
+    /// The queues of transactional workers lack `atomic-commit`
+    PlainCommits,
 }
 
 impl Defect {
@@ -106,6 +110,7 @@ impl Defect {
             Defect::NoMetadataLane => NodeDefect::NoMetadataLane.inject_in_process(),
             Defect::UnsyncedSeal => NodeDefect::UnsyncedSeal.inject_in_process(),
             Defect::UnsyncedMembership => NodeDefect::UnsyncedMembership.inject_in_process(),
+            Defect::PlainCommits => commits::IS_ATOMIC.set(false),
             Defect::Unmarked => NodeDefect::UnmarkedRedelivery.inject_in_process(),
             Defect::SendRefused => NodeDefect::SendRefused.inject_in_process(),
             Defect::SettleDeadLetters => NodeDefect::SettleDeadLetters.inject_in_process(),

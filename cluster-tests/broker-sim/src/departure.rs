@@ -57,5 +57,6 @@ fn outlasts_a_node(workload: Workload) -> bool {
             | Mirrored
             | Redrive
             | Resume
+            | AtomicCommits
     )
 }

@@ -13,6 +13,10 @@ use crate::workloads::Workload;
 /// The default of both timeouts for a silent node. Faults go on for less than this.
 pub const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 const SMALLEST_SEGMENT_BYTES: usize = 4 << 10;
+/// Every eleventh seed from this one on tests atomic commits. That spares the seeds which tests and `regressions.txt`
+/// name for what they draw.
+const FIRST_COMMITS_SEED: u64 = 3_000;
+const COMMITS_SEED_INTERVAL: u64 = 11;
 
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -114,6 +118,13 @@ impl Plan {
     pub fn draw(seed: u64, rng: &mut Rng) -> Self {
         let first = Workload::ALL[(seed % Workload::ALL.len() as u64) as usize];
         let mut plan = if rng.u8(..5) == 0 { Plan::draw_pauses(rng, first) } else { Plan::draw_mixed(rng, first) };
+
+        // The broker refuses `atomic-commit` until its feature flags are enabled.
+        let has_commits = seed.checked_sub(FIRST_COMMITS_SEED).is_some_and(|n| n.is_multiple_of(COMMITS_SEED_INTERVAL));
+        if has_commits && plan.upgrade.is_none() {
+            plan.workloads[0] = Workload::AtomicCommits;
+            plan.instances = 1;
+        }
 
         plan.departure = Departure::draw(&plan, &mut Rng::with_seed(!seed));
         if plan.departure.is_some() {

@@ -534,3 +534,13 @@ fn an_early_delivery_a_repeated_key_and_a_group_out_of_order_are_found() {
     is_found("ignore-handling", "for the first time again", "deduplicating-exchange", "[Deduplication]");
     is_found("ignore-handling", "of its group", "groups", "[Groups]");
 }
+
+#[test]
+fn a_job_that_runs_twice_without_atomic_commits_is_found() {
+    is_found("plain-commits", "was committed twice", "half-commit", "[AtomicCommits],Kill");
+}
+
+#[test]
+fn an_atomic_commit_whose_reply_is_lost_succeeds_once() {
+    passes("run 1 --control commit-resend");
+}

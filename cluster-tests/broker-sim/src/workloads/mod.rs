@@ -3,6 +3,7 @@
 
 mod bindings;
 mod channel_order;
+pub mod commits;
 pub mod gates;
 mod job_queues;
 mod mirroring;
@@ -60,6 +61,8 @@ pub enum Workload {
     Resume,
     /// Fair groups, a delivery rate, schedule ids and `reject-publish-dlx`.
     JobQueues,
+    /// Two stages of transactional workers. It is not in [`Workload::ALL`], whose length decides every seed's plan.
+    AtomicCommits,
 }
 
 impl Workload {
@@ -132,6 +135,7 @@ pub async fn start(world: Rc<World>) {
             Workload::Mirrored => mirroring::start_mirrored(world, name).await,
             Workload::Conversion => mirroring::start_conversion(world, name).await,
             Workload::Groups => gates::start_groups(world, name).await,
+            Workload::AtomicCommits => commits::start(world, name).await,
             Workload::JobQueues if world.has_baseline() && world.has_flag(WARREN_0_5) => {
                 job_queues::start(world, name).await
             }
