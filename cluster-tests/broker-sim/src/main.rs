@@ -25,6 +25,7 @@ mod interruptions;
 mod jobs;
 mod ledger;
 mod node;
+mod one_message;
 mod pairs;
 mod pauses;
 mod placements;

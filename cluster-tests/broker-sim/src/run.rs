@@ -56,6 +56,7 @@ struct Run {
 pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_planned: bool) -> Stats {
     let mut rng = Rng::with_seed(seed);
     let plan = match script {
+        Some(Script::OneMessage) => Plan { step_ms: crate::one_message::STEP_MS, ..Plan::quiet(3, &mut rng) },
         Some(Script::SparseBacklog) => Plan { segment_bytes: Some(costs::SEGMENT_BYTES), ..Plan::quiet(3, &mut rng) },
         Some(script) => Plan::quiet(script.nodes(), &mut rng),
         None if control.is_some() => Plan::quiet(controls::NODES, &mut rng),

@@ -122,6 +122,8 @@ pub enum Script {
     Qos0ToSilentNode,
     /// A message for many classic queues on another node crosses the network once
     FanOut,
+    /// A message of a steady trickle takes nine peer frames, and one sync on each node
+    OneMessage,
     /// A publisher on a node whose disk stalls waits for none of the declarations meanwhile
     DeclarationsInStall,
     /// A node that was paused or suspected routes the reply to a request that it has delivered
@@ -188,6 +190,7 @@ impl Script {
             Script::ForcedRecovery => careless::recovery::run(&world).await,
             Script::FiveToThree => careless::relocation::five_to_three(&world).await,
             Script::Qos0ToSilentNode => absence::qos_0_to_silent_node(&world).await,
+            Script::OneMessage => crate::one_message::run(&world).await,
             Script::FanOut => crate::costs::fan_out(&world).await,
             Script::DeclarationsInStall => routes::scripts::declarations_in_stall(&world).await,
             Script::ReplyAfterAbsence => routes::scripts::reply_after_absence(&world).await,

@@ -371,6 +371,11 @@ fn a_job_that_was_overtaken_takes_no_further_batch() {
 }
 
 #[test]
+fn a_message_takes_few_peer_frames_and_syncs() {
+    passes("run 1 --script one-message");
+}
+
+#[test]
 fn a_fan_out_crosses_the_network_once_for_each_node() {
     passes("run 1 --script fan-out");
 }

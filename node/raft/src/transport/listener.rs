@@ -61,6 +61,8 @@ pub(crate) struct Inlet {
     pub addresses: Mutex<Option<(SocketAddr, SocketAddr)>>,
     /// Bytes of the frames of all streams so far.
     pub received: AtomicU64,
+    /// Frames that were passed to the handler.
+    pub(super) handled: AtomicU64,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
@@ -344,6 +346,7 @@ impl PeerService {
             if *current != mine {
                 break;
             }
+            inlet.handled.fetch_add(1, Ordering::Relaxed);
             handler(peer.node, frame);
             *inlet.delivered.lock() = Position { stream: mine.sequence, frame: receipts.count(bytes) };
         }

@@ -20,6 +20,8 @@ pub struct PeerTraffic {
     pub sent: u64,
     /// Bytes received.
     pub received: u64,
+    /// Frames received, without the transport's own heartbeats and marks.
+    pub received_frames: u64,
 }
 
 impl Transport {
@@ -35,6 +37,7 @@ impl Transport {
                 addresses: inlet(Lane::Control).and_then(|inlet| *inlet.addresses.lock()),
                 sent: remote.lanes.iter().map(|lane| lane.sent_bytes()).sum(),
                 received: Lane::ALL.into_iter().filter_map(inlet).map(|inlet| inlet.received.load(Relaxed)).sum(),
+                received_frames: Lane::ALL.into_iter().filter_map(inlet).map(|inlet| inlet.handled.load(Relaxed)).sum(),
             });
         }
         peers

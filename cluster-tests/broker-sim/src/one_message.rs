@@ -1,0 +1,101 @@
+//! Bounds the peer frames and syncs of a message that shares them with no other. Processor time at ordinary rates
+//! follows these counts. The leader, the publisher and the consumer are on three nodes, which is the dearest case.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::sleep;
+use warren_client::amqp091::Client;
+use warren_metastore::records::QueueKind;
+use warren_proto::amqp091::{BasicAck, BasicConsume, ConfirmSelect, TxCommit, TxSelect};
+
+use crate::clients::{Queue, connect, publisher, short};
+use crate::scripts::{confirmed, delivery};
+use crate::system::now;
+use crate::trace::{note, violation};
+use crate::world::{Attempt, World};
+
+/// The time that a frame takes. It is short, so that the heartbeats during one message count for little.
+pub const STEP_MS: u64 = 2;
+/// The time between publishes, in which a message's acknowledgement reaches the leader.
+const PERIOD_MS: u64 = 40;
+const MESSAGES: u32 = 100;
+const QUEUE: &str = "orders";
+
+/// The publish and its confirm, two appends and their responses, a commit notice, and the acknowledgement and its reply
+/// make nine frames. The rest allows for Raft's heartbeats.
+const MAX_FRAMES: f64 = 10.25;
+/// One on each node. The rest allows for the acknowledgements that do not wait because a timer is about to fire.
+const MAX_SYNCS: f64 = 3.5;
+
+pub async fn run(world: &World) -> Attempt {
+    Queue::new(QUEUE, QueueKind::Quorum, 3).declare_at(0).await?;
+    let mut sender = connect(1).await?;
+    sender.call(ConfirmSelect::default()).await?;
+    let mut consumer = connect(2).await?;
+    consumer.call(BasicConsume { queue: short(QUEUE), ..Default::default() }).await?;
+
+    // A new leader makes all deliveries itself, and has yet to find the traffic steady.
+    pass_steadily(&mut sender, &mut consumer).await?;
+
+    let before = Counts::of(world)?;
+    pass_steadily(&mut sender, &mut consumer).await?;
+    let after = Counts::of(world)?;
+    check("peer frames", after.frames - before.frames, MAX_FRAMES);
+    check("syncs", after.syncs - before.syncs, MAX_SYNCS);
+
+    // The saving must not be at the expense of a client that waits for its acknowledgement.
+    consumer.call(TxSelect {}).await?;
+    pass_one(&mut sender, &mut consumer).await?;
+    let began = now();
+    consumer.call(TxCommit {}).await?;
+    if now() - began > PERIOD_MS {
+        violation!("a commit waited {} ms for the next publish", now() - began);
+    }
+    Ok(())
+}
+
+async fn pass_steadily(sender: &mut Client, consumer: &mut Client) -> Attempt {
+    for _ in 0..MESSAGES {
+        let period = sleep(Duration::from_millis(PERIOD_MS));
+        pass_one(sender, consumer).await?;
+        period.await;
+    }
+    Ok(())
+}
+
+async fn pass_one(sender: &mut Client, consumer: &mut Client) -> Attempt {
+    publisher::publish(sender, "", QUEUE, &Bytes::from_static(b"order"));
+    confirmed(sender).await?;
+
+    let delivery_tag = delivery(consumer).await?.method.delivery_tag;
+    consumer.send(BasicAck { delivery_tag, multiple: false });
+    Ok(consumer.flush()?)
+}
+
+/// Sums over all nodes, since they started.
+#[derive(Default)]
+struct Counts {
+    frames: u64,
+    syncs: u64,
+}
+
+impl Counts {
+    fn of(world: &World) -> Attempt<Self> {
+        let mut counts = Counts::default();
+        for node in &world.nodes {
+            let (broker, _) = node.borrow().broker().ok_or("a node is not running")?;
+            counts.frames += broker.transport().traffic().iter().map(|peer| peer.received_frames).sum::<u64>();
+            counts.syncs += broker.queues().stats().syncs;
+        }
+        Ok(counts)
+    }
+}
+
+fn check(what: &str, total: u64, allowed: f64) {
+    let each = total as f64 / f64::from(MESSAGES);
+    note!("a message took {each} {what}");
+    if total == 0 || each > allowed {
+        violation!("a message took {each} {what}, and should take some, but at most {allowed}");
+    }
+}
