@@ -18,6 +18,11 @@ port() {
   echo $((${rest%%/*} + $1))
 }
 
+# ordinary RATE CLIENTS QUEUES: the options of a load in which each message is confirmed and acknowledged by itself
+ordinary() {
+  echo "--size 1024 --headers --prefetch 50 --ack-every 1 --warmup 2 --spread --rate $1 --producers $2 --consumers $2 --queues $3"
+}
+
 options_of() {
   case $1 in
     small) echo "--size 12 --producers 1 --consumers 1 --queues 1" ;;
@@ -52,6 +57,9 @@ options_of() {
     # The client's own windows are so wide that those between the nodes set the pace.
     distant) echo "--size 8192 --window 4000 --prefetch 4000" ;;
     paced) echo "--size 1024 --rate 2000" ;;
+    ordinary-trickle) ordinary 20 "$(scaled 20)" "$(scaled 20)" ;;
+    ordinary-one-queue) ordinary 500 3 1 ;;
+    ordinary-services) ordinary 500 "$(scaled 50)" "$(scaled 50)" ;;
     get) echo "--size 1024 --window 2 --get --ack-every 1" ;;
     fanout) echo "--size 32768 --fanout --queues $(scaled 60) --consumers 6 --window 20 --prefetch 20" ;;
     fanout-classic) echo "$(options_of fanout) --queue-type classic" ;;
@@ -89,6 +97,24 @@ mqtt() { "$warren" perf "$@" --json --address "$addresses" ${pids:+--pids "$pids
 memory() {
   awk '/^VmHWM/ { peak = $2 } /^VmRSS/ { printf "{\"resident_bytes\": %.0f, \"peak_bytes\": %.0f}\n", $2 * 1024, peak * 1024 }' \
     "/proc/${pids%%,*}/status"
+}
+
+# cpu_times: each of the brokers' threads, with its processor time in nanoseconds
+cpu_times() {
+  local pid
+  # A thread may end between the listing and the read.
+  for pid in ${pids//,/ }; do grep -sHo '^[0-9]*' "/proc/$pid"/task/*/schedstat || true; done
+}
+
+# idle_cores: the cores that all nodes use without a client. The clock ticks of /proc/PID/stat are too coarse for that.
+idle_cores() {
+  local before began=$EPOCHREALTIME
+  before=$(cpu_times)
+  sleep "$seconds"
+  cpu_times | awk -F: -v began="$began" -v now="$EPOCHREALTIME" '
+    NR == FNR { before[$1] = $2; next }
+    { used += $2 - before[$1] }
+    END { if (!used) exit 1; printf "{\"cores\": %.4f}\n", used / 1e9 / (now - began) }' <(echo "$before") -
 }
 
 # fill TYPE BYTES
@@ -147,6 +173,7 @@ neighbours() {
 
 case $case in
   idle) memory ;;
+  ordinary-idle) idle_cores ;;
   limit) "$warren" perf limit --json --duration "$seconds" --directory "${TMPDIR:-/tmp}" ;;
   amqp091-idle)
     PYTHONPATH=$here/clients/python "$python" -B -m memory.idle_connections \

@@ -49,6 +49,10 @@ def beside_flood(label: str, flood: str) -> list[Figure]:
     ]
 
 
+def ordinary(load: str, case: str) -> list[Figure]:
+    return [Figure(f"CPU at {load}", 3, case, "cores", " cores"), Figure("its median confirm", 3, case, "p50_ms", " ms")]
+
+
 THROUGHPUT = {
     "Three nodes, many messages in flight": [
         Figure("quorum queue, 12 B", 3, "small"),
@@ -112,6 +116,12 @@ OTHER = {
         Figure("peak with a million messages of 100 B in a quorum queue", 1, "fill-quorum", "peak_bytes", " MB", 1e-6),
         Figure("peak with a million messages of 1 KiB in a classic queue", 1, "fill-classic", "peak_bytes", " MB", 1e-6),
         Figure("CPU of all nodes at 2,000 messages/s", 3, "paced", "cores", " cores"),
+    ],
+    "Ordinary rates, with each message confirmed and acknowledged by itself": [
+        Figure("CPU of all nodes without clients", 3, "ordinary-idle", "cores", " cores"),
+        *ordinary("20 messages/s over 20 queues", "ordinary-trickle"),
+        *ordinary("500 messages/s in one queue", "ordinary-one-queue"),
+        *ordinary("500 messages/s over 50 queues", "ordinary-services"),
     ],
     "Failover and declarations": [
         Figure("slowest confirm when the leader's node is killed", 3, "failover", "max_ms", " ms"),

@@ -50,6 +50,7 @@ bench() {
 # The most important first, in case time runs out. Light loads precede heavy ones, which leave caches full.
 # A case without a consumer leaves its queue behind, so `stream-large` follows those that declare other types.
 BENCH_SECONDS=$lone_seconds bench 3 rabbit3 limit confirm-only confirm confirm-ack confirm-8k
+bench 3 rabbit3 ordinary-idle ordinary-trickle ordinary-one-queue ordinary-services
 bench 3 rabbit3 get workers paced declare-classic declare-quorum \
   services small headers amqp10-small large tls many huge mebibyte queues200 fanout-classic fanout stream-large failover neighbours
 bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large classic-4k classic-huge small large \

@@ -21,6 +21,8 @@ COLUMNS = [
 def describe(case: str, numbers: Round) -> str:
     if case == "failover":
         return f"slowest confirm {numbers['max_ms']:.0f} ms"
+    if case == "ordinary-idle":
+        return f"{numbers['cores']:.4f} cores"
     if "peak_bytes" in numbers:
         return f"{numbers['resident_bytes'] / 1e6:.0f} MB resident, at most {numbers['peak_bytes'] / 1e6:.0f} MB"
     if "throughput" not in numbers:
