@@ -8,7 +8,7 @@ use bytes::BytesMut;
 
 use super::head::Fields;
 use super::{Format, Message};
-use crate::table::{FieldTable, TableRef, ValueRef};
+use crate::table::{FieldTable, FieldValue, TableRef, ValueRef};
 
 /// Priority, 0 to 255.
 pub const PRIORITY: &str = "priority";
@@ -33,6 +33,8 @@ pub const MOVE_ID: &str = "move-id";
 pub const DELAY: &str = "delay";
 /// How many exchanges have held the message, while it is on its way to another one.
 pub const HOLDS: &str = "holds";
+/// The name of the queue that a cutover has moved the message into, after another broker had delivered it.
+pub const REDELIVERED_IN: &str = "redelivered-in";
 
 /// Whether consumers see the annotation of this name.
 pub(super) fn is_public(name: &str) -> bool {
@@ -50,6 +52,19 @@ impl Message {
         let mut encoded = BytesMut::new();
         annotations.encode_bare(&mut encoded);
         self.with_fields(Fields { format: Format::Annotated, annotations: &encoded, ..self.fields() })
+    }
+
+    /// The same message with the annotation [`REDELIVERED_IN`].
+    pub fn redelivered_in(&self, queue: &str) -> Self {
+        let mut annotations = FieldTable::decode_bare(self.annotations().as_bytes()).unwrap_or_default();
+        annotations.set(REDELIVERED_IN, FieldValue::text(queue));
+        self.with_annotations(&annotations)
+    }
+
+    /// Whether the annotation [`REDELIVERED_IN`] names this queue.
+    pub fn is_redelivered_in(&self, queue: &str) -> bool {
+        let named = self.annotations().get(REDELIVERED_IN).and_then(|name| name.to_value().ok());
+        named.is_some_and(|name| name.as_str() == Some(queue))
     }
 
     /// A header as routing and consumers see it: an `x-` annotation, or else a header of the content.

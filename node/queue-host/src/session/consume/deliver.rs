@@ -212,14 +212,11 @@ impl Consuming {
                 continue;
             };
             delivered += 1;
-            redelivered += u64::from(message.acquired_count > 0);
+            let is_redelivery = message.acquired_count > 0
+                || super::moved::was_delivered_elsewhere(&container, message.delivery_count, &stream.target().name);
+            redelivered += u64::from(is_redelivery);
             if traced {
-                reporting.trace_delivery(
-                    driver.router.metadata(),
-                    stream.target(),
-                    &container,
-                    message.acquired_count > 0,
-                );
+                reporting.trace_delivery(driver.router.metadata(), stream.target(), &container, is_redelivery);
             }
 
             let delivery_tag = if consumer.no_ack {
@@ -245,7 +242,7 @@ impl Consuming {
             out.push(Output::Deliver(Delivered {
                 tag: consumer.tag.clone(),
                 delivery_tag,
-                redelivered: message.acquired_count > 0 && !Defect::UnmarkedRedelivery.is_injected(),
+                redelivered: is_redelivery && !Defect::UnmarkedRedelivery.is_injected(),
                 acquired_count: counted(stream.target().kind, message.acquired_count),
                 delivery_count: match consumer.credit {
                     Some(_) => message.delivery_count,

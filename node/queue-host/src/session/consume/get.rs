@@ -74,7 +74,8 @@ impl Consuming {
         let delivered = Delivered {
             tag: Bytes::new(),
             delivery_tag: self.unacked.deliver(delivery),
-            redelivered: message.acquired_count > 0,
+            redelivered: message.acquired_count > 0
+                || super::moved::was_delivered_elsewhere(&container, message.delivery_count, &target.name),
             acquired_count: counted(target.kind, message.acquired_count),
             delivery_count: counted(target.kind, message.delivery_count),
             container,

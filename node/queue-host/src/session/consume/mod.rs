@@ -6,6 +6,7 @@ pub(super) mod deliver;
 pub(super) mod feed;
 pub(super) mod flow;
 mod get;
+mod moved;
 mod resync;
 mod settle;
 mod streams;

@@ -160,8 +160,11 @@ impl Local {
 
         let (head, route, attributes) = &self.cached;
         self.published += 1;
-        let queued = match self.put_into {
-            Some(_) => self.publisher.put(route, Moved::ready(message.clone()), Put::WithinLimit),
+        let queued = match &self.put_into {
+            Some(queue) => {
+                let moved = Moved { delivery_count: carried_failures(message, queue), ..Moved::ready(message.clone()) };
+                self.publisher.put(route, moved, Put::WithinLimit)
+            }
             None => QueuedMessage { head: head.clone(), body: message.body().clone(), attributes: *attributes },
         };
         self.session.submit(route, queued, PublishOptions { token: Some(self.published), mandatory: false })?;
@@ -225,6 +228,16 @@ impl Drop for Local {
         broker.connections().remove_internal(connection);
         tokio::spawn(async move { broker.topology().delete_exclusive_queues(connection).await });
     }
+}
+
+/// The failed deliveries that a message brings along into `queue`: at least one if it is a redelivery, and otherwise
+/// none. They do not count towards the queue's delivery limit.
+fn carried_failures(message: &Message, queue: &str) -> u32 {
+    if !message.is_redelivered_in(queue) {
+        return 0;
+    }
+    let counted = message.header("x-delivery-count").and_then(|count| u32::try_from(count.as_int()?).ok());
+    counted.unwrap_or(0).max(1)
 }
 
 fn binding(source: &str, kind: DestinationKind, destination: &str, key: &str, arguments: FieldTable) -> BindingSpec {

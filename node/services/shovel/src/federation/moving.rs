@@ -56,7 +56,11 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
     let source = await_demand(worker, &queue, &connection).await?;
     let mut destination = end::downstream(worker)?;
     destination.start_publishing(Sink::Put(&key.name)).await?;
-    let transform: Transform = Box::new(|delivery| Ok(Some(adopt_deaths(delivery.message)?)));
+    let name = key.name.clone();
+    let transform: Transform = Box::new(move |delivery| {
+        let message = adopt_deaths(delivery.message)?;
+        Ok(Some(if delivery.redelivered { message.redelivered_in(&name) } else { message }))
+    });
     let pump = slot.insert(Pump::new(worker, Box::new(source), destination, upstream.ack_mode, transform));
     let arguments = FieldTable::new().with("x-priority", PRIORITY);
     let subscription =
