@@ -13,6 +13,7 @@ mod ledger;
 pub mod mqtt;
 mod receipt;
 mod redact;
+pub mod republish;
 pub mod stomp;
 pub mod stream;
 mod uri;

@@ -1,9 +1,7 @@
 //! Publishes moved messages into a target queue, with as little change as the target allows.
 //!
 //! Warren lets an administrator *put* a message as it is. An *exact put* also keeps the message's state, such as its
-//! delivery count and due time. On other brokers the routing key is kept by publishing through a fanout exchange that
-//! is bound to the queue alone, and a message that would lose a property that affects its routing or delivery is
-//! refused.
+//! delivery count and due time. Other brokers get it by the rules of [`republish`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,19 +9,15 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use sha2::{Digest, Sha256};
 use warren_client::amqp091::{Error, Event};
+use warren_client::republish::{self, Publish, Refusal, SMALL_BODY};
 use warren_proto::amqp091::{
-    ConfirmSelect, EXACT_PUTS, ExchangeDeclare, ExchangeDelete, FRAME_OVERHEAD, Original, PUT_EXCHANGE, PropertiesRef,
-    Property, PutTerms, QueueBind, QueueDeclareOk, RawPublish, ShortStr, verbatim,
+    ConfirmSelect, EXACT_PUTS, ExchangeDeclare, ExchangeDelete, Original, PUT_EXCHANGE, PutTerms, QueueBind,
+    QueueDeclareOk, RawPublish, ShortStr, verbatim,
 };
 
 use super::snapshot::Queue;
 use super::source::Delivery;
 use crate::amqp::{Channel, REPLY_TIMEOUT};
-
-/// A body of up to this size is taken to be within every broker's limit.
-const SMALL_BODY: usize = 4096;
-/// Bytes of a content header besides its properties.
-const HEADER_BYTES: usize = 12;
 
 /// A message as it is published.
 pub struct Outgoing {
@@ -161,53 +155,29 @@ impl Destination {
         } else {
             self.as_publish(delivery, route)?
         };
-        if outgoing.properties.len() + HEADER_BYTES + FRAME_OVERHEAD > self.channel.client.frame_max() as usize {
+        if !republish::fits_frame(&outgoing.properties, self.channel.client.frame_max()) {
             return Err(Obstacle::Unmovable("its headers do not fit into a frame of the target".into()));
         }
         Ok(outgoing)
     }
 
     fn as_publish(&self, delivery: &Delivery, route: &Route<'_>) -> Result<Outgoing, Obstacle> {
-        let located =
-            PropertiesRef::parse(&delivery.properties).map_err(|error| Obstacle::Unmovable(error.to_string()))?;
-        let has_header = |name| located.headers().is_some_and(|headers| headers.get(name).is_some());
-        let change = |what: &str| match self.allow_changes {
-            true => Ok(()),
-            false => Err(Obstacle::Change(format!("{what}; --allow-changed-messages moves it anyway"))),
+        let rules = republish::Route {
+            queue: route.queue,
+            exchange: route.exchange.as_deref(),
+            dead_letters: route.source.dead_letter_exchange.is_some(),
+            needs_keys: route.source.needs_keys,
+            allows_changes: self.allow_changes,
         };
-        let key = &delivery.routing_key[..];
-        let mut properties = delivery.properties.clone();
-        let is_direct = delivery.exchange.is_empty() && key == route.queue.as_bytes() && !has_header("CC");
-        let through = route.exchange.as_ref().filter(|_| !is_direct);
-        if has_header("x-death") && route.source.dead_letter_exchange.is_some() {
-            change("the target would count its deaths from zero")?;
-        }
-        if through.is_none() && ((key != route.queue.as_bytes() && route.source.needs_keys) || has_header("CC")) {
-            change("it would lose its routing keys, since the target's user may not declare and bind an exchange")?;
-        }
-        let user_id = located.lossy(Property::UserId);
-        let refused_user = user_id.as_deref().filter(|user| self.users.get(*user) == Some(&false));
-        if let Some(user) = refused_user {
-            change(&format!("its user_id is {user:?}, and the target's user lacks the tag impersonator"))?;
-        }
-        if refused_user.is_some() || (through.is_none() && has_header("CC")) {
-            let mut changed = located.to_properties().map_err(|error| Obstacle::Unmovable(error.to_string()))?;
-            changed.user_id.take_if(|_| refused_user.is_some());
-            // Rename the `CC` header, because the default exchange would also route to the queues that it names.
-            if let Some(headers) = changed.headers.as_mut().filter(|_| through.is_none())
-                && let Some(keys) = headers.remove("CC")
-            {
-                headers.set("x-original-cc", keys);
+        let Delivery { exchange, routing_key, properties, body, .. } = delivery;
+        let original = Original { exchange, routing_key, properties };
+        match rules.prepare(original, |user| self.users.get(user) == Some(&false)) {
+            Ok(Publish { exchange, routing_key, properties, user_id }) => {
+                Ok(Outgoing { exchange, routing_key, properties, body: body.clone(), user_id })
             }
-            properties = changed.to_bytes();
+            Err(refusal @ Refusal::Change(_)) => Err(Obstacle::Change(refusal.to_string())),
+            Err(Refusal::Malformed(error)) => Err(Obstacle::Unmovable(error.to_string())),
         }
-        Ok(Outgoing {
-            exchange: through.cloned().unwrap_or_default(),
-            routing_key: if through.is_some() { key } else { route.queue.as_bytes() }.to_vec(),
-            properties,
-            body: delivery.body.clone(),
-            user_id: user_id.as_deref().filter(|_| refused_user.is_none()).map(str::to_owned),
-        })
     }
 
     /// Whether the target may refuse this message by closing the channel. Such a message is sent alone, since a close

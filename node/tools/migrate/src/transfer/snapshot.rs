@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fancy_regex::Regex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use warren_client::republish::is_subscription;
 use warren_metastore::records::Hold;
 
 use super::options::Options;
@@ -88,7 +89,7 @@ impl Queue {
             dead_letter_exchange: setting(queue, "dead-letter-exchange").and_then(Value::as_str).map(str::to_owned),
             dead_letter_key: setting(queue, "dead-letter-routing-key").and_then(Value::as_str).map(str::to_owned),
             needs_keys: (dead_letters && setting(queue, "dead-letter-routing-key").is_none())
-                || ["mqtt-", "stomp-subscription-"].iter().any(|prefix| text(queue, "name").starts_with(prefix)),
+                || is_subscription(text(queue, "name")),
         }
     }
 }
