@@ -4,12 +4,14 @@ mod hold;
 mod legacy;
 mod mark;
 mod message;
+mod polls;
 mod room;
 mod route;
 
 pub use hold::{MoveHold, Mover};
 pub use mark::queue_mark;
 pub use message::{Moved, is_deliverable};
+pub use polls::Polls;
 pub use room::{Room, queue_config};
 pub use route::{MissingRoute, check_dead_letter_route};
 pub use warren_queues::Put;

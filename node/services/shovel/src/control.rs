@@ -1,13 +1,17 @@
 //! Lists, restarts and deletes shovels and links, wherever in the cluster they run.
 
+use std::collections::BTreeMap;
+
 use futures_util::future::join_all;
 use warren_broker::Broker;
 use warren_broker::extension::SHOVEL;
+use warren_client::Tally;
 use warren_management::{Actor, Code, Error, Result};
 use warren_metastore::records::Parameter;
 use warren_proto::ids::NodeId;
 
-use crate::job::Kind;
+use crate::federation::moving::tally::Listing;
+use crate::job::{Key, Kind};
 use crate::rpc::{self, Call, PAGE};
 use crate::{Service, Status};
 
@@ -20,7 +24,38 @@ pub async fn shovels(broker: &Broker) -> Result<Vec<Status>> {
 /// One status for each federation link, by virtual host and name.
 #[warren_env::boxed]
 pub async fn links(broker: &Broker) -> Result<Vec<Status>> {
-    Ok(all(broker).await?.into_iter().filter(|status| !status.kind().is_shovel()).collect())
+    let mut links: Vec<Status> = all(broker).await?.into_iter().filter(|status| !status.kind().is_shovel()).collect();
+    let jobs = Service::of(broker)?.jobs();
+    if !broker.feature_flags().has_warren_0_7() || !jobs.values().any(|job| job.is_of_cutover()) {
+        return Ok(links);
+    }
+
+    // Ask every node, because a link moves with its queue's leader.
+    let running = rpc::running_nodes(broker);
+    let replies = join_all(running.iter().copied().map(|node| tallies_of(broker, node))).await;
+    let members = broker.metadata().nodes();
+    for (node, reply) in running.into_iter().zip(replies) {
+        let Some((listing, member)) = reply.zip(members.iter().find(|member| member.id == node)) else { continue };
+        let tallies: BTreeMap<Key, Tally> = listing.links.into_iter().collect();
+        for link in links.iter_mut().filter(|link| jobs.get(&link.key.id()).is_some_and(|job| job.is_of_cutover())) {
+            let tally = tallies.get(&link.key).copied().unwrap_or_default();
+            link.tallies.insert(member.name.to_string(), Tally { epoch: listing.epoch, ..tally });
+        }
+    }
+    Ok(links)
+}
+
+/// `None` unless the node has sent all of its counts.
+async fn tallies_of(broker: &Broker, node: NodeId) -> Option<Listing> {
+    let mut all = Listing::default();
+    let mut next = Some(0);
+    while let Some(from) = next {
+        let page: Listing = rpc::call(broker, node, Call::Tallies { from }).await?;
+        next = page.links.get(PAGE - 1).and_then(|(last, _)| last.id().checked_add(1));
+        all.epoch = page.epoch;
+        all.links.extend(page.links);
+    }
+    Some(all)
 }
 
 async fn all(broker: &Broker) -> Result<Vec<Status>> {

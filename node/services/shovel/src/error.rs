@@ -27,6 +27,10 @@ pub enum Error {
     NoUri,
     #[error("invalid definition: an upstream with move needs a URI with a host")]
     MoveWithoutHost,
+    #[error("the upstream's queue rejects messages: it is full or unavailable")]
+    UpstreamFull,
+    #[error("the next message cannot go back unchanged: {0}")]
+    Unreturnable(#[from] warren_client::republish::Refusal),
     #[error("internal error: the worker panicked")]
     Panicked,
     #[error("malformed AMQP 1.0 message: {0}")]

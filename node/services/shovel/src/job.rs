@@ -15,7 +15,8 @@ use warren_proto::ids::Reference;
 
 use crate::Settings;
 use crate::end::Protocol;
-use crate::federation::{INTERNAL_PURPOSE, Upstream, Upstreams};
+use crate::federation::moving::signals::differ_only_in_options;
+use crate::federation::{INTERNAL_PURPOSE, MOVE, Upstream, Upstreams};
 use crate::shovel::{Shovel, Side};
 
 /// What a worker is.
@@ -108,8 +109,16 @@ pub struct Job {
 }
 
 impl Job {
+    /// Whether a worker of the `other` job can go on as this one's.
     pub fn is_same(&self, other: &Job) -> bool {
-        std::ptr::eq(self, other) || (self.revision == other.revision && self.definition == other.definition)
+        let is_equivalent =
+            || self.definition == other.definition || differ_only_in_options(&other.definition, &self.definition);
+        std::ptr::eq(self, other) || (self.revision == other.revision && is_equivalent())
+    }
+
+    /// Whether the job is the queue link of a cutover.
+    pub fn is_of_cutover(&self) -> bool {
+        self.queue.is_some() && self.definition[MOVE] == true
     }
 
     /// Whether a copy of these virtual hosts could reach the original's messages through this job. A static shovel

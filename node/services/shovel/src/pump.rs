@@ -18,6 +18,7 @@ use warren_proto::message::Message;
 
 use crate::end::{Delivery, End, Event};
 use crate::error::Result;
+use crate::federation::moving::tally::Counter;
 use crate::job::Key;
 use crate::status::{Flow, Progress};
 use crate::worker::Worker;
@@ -58,6 +59,8 @@ pub struct Pump {
     transform: Transform,
     /// Deliveries still to be taken, if there is a limit.
     pub quota: Option<u64>,
+    /// Counts the confirmed messages of a cutover's link.
+    pub counter: Option<Counter>,
     unacknowledged: BTreeSet<u64>,
     pending: VecDeque<Held>,
     /// By the destination's sequence number.
@@ -90,6 +93,7 @@ impl Pump {
             mode,
             transform,
             quota: None,
+            counter: None,
             unacknowledged: BTreeSet::new(),
             pending: VecDeque::new(),
             unconfirmed: BTreeMap::new(),
@@ -107,6 +111,17 @@ impl Pump {
     /// Whether the whole quota is confirmed and acknowledged.
     pub fn is_finished(&self) -> bool {
         self.quota == Some(0) && self.pending.is_empty() && self.unconfirmed.is_empty() && self.acks.is_empty()
+    }
+
+    /// The messages that the pump has taken, and the destination has not confirmed.
+    pub fn in_flight(&self) -> u64 {
+        (self.pending.len() + self.unconfirmed.len()) as u64
+    }
+
+    /// Publishes a delivery that the caller has [fetched](End::fetch) from the source.
+    pub fn push(&mut self, delivery: Delivery) -> Result {
+        self.take(delivery)?;
+        self.publish().inspect_err(|_| self.destination_failed = true)
     }
 
     pub fn progress(&self) -> Progress {
@@ -226,6 +241,9 @@ impl Pump {
                 for held in self.resolve(range) {
                     self.held_bytes -= held.message.encoded_len();
                     self.forwarded += 1;
+                    if let Some(counter) = &self.counter {
+                        counter.count(&held.message);
+                    }
                     if !self.acknowledge(held.tag) {
                         arrived += 1;
                     }

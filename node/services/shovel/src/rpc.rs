@@ -12,6 +12,7 @@ use warren_proto::ids::NodeId;
 use warren_raft::transport::CallTarget;
 
 use crate::Service;
+use crate::federation::moving::tally::Tallies;
 use crate::job::JobId;
 use crate::placement::LeaseRequest;
 
@@ -24,9 +25,20 @@ pub const PAGE: usize = 500;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Call {
-    Claim { node: String, claim: LeaseRequest },
-    Statuses { from: JobId },
+    Claim {
+        node: String,
+        claim: LeaseRequest,
+    },
+    Statuses {
+        from: JobId,
+    },
     Restart(JobId),
+    /// Clients have polled the queues of these links. Needs `warren_0.7.0`.
+    Polled(Vec<JobId>),
+    /// Asks what the links of cutovers have carried on the node. Needs `warren_0.7.0`.
+    Tallies {
+        from: JobId,
+    },
 }
 
 /// Handles a call from another node.
@@ -40,6 +52,11 @@ fn handle(broker: &Broker, call: Call) -> Result<Value> {
         Call::Claim { node, claim } => json!(service.claimant.grant(NodeId::of_name(&node), claim)),
         Call::Statuses { from } => json!(service.page(from, PAGE)),
         Call::Restart(job) => json!(service.restart(job)),
+        Call::Polled(links) => {
+            service.note_polls(&links);
+            Value::Null
+        }
+        Call::Tallies { from } => json!(broker.service::<Tallies>().page(from)),
     })
 }
 

@@ -14,12 +14,14 @@ use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
 use warren_client::{Tls, Uri};
 use warren_management::{Code, Error};
-use warren_metastore::records::{Standby, StandbyDrill};
+use warren_metastore::records::{Parameter, Standby, StandbyDrill};
 use warren_proto::ids::Reference;
 
 use crate::Settings;
 use crate::claimant::{Claimant, Grant};
 use crate::end::Protocol;
+use crate::federation::moving::signals::{ALLOW_CHANGES, Signals, TWO_WAY, announce_polls};
+use crate::federation::moving::tally::Tallies;
 use crate::federation::{Upstream, check_set};
 use crate::job::{self, Job, JobId, Jobs, Key, Kind};
 use crate::lease::Lease;
@@ -34,6 +36,7 @@ const ROUND: Duration = Duration::from_millis(300);
 struct Handle {
     job: Arc<Job>,
     report: Arc<Report>,
+    signals: Arc<Signals>,
     lease: Option<Arc<Lease>>,
     /// `None` once the worker is stopping.
     stop: Option<oneshot::Sender<Stop>>,
@@ -67,6 +70,10 @@ pub struct Service {
 impl Service {
     /// Registers with the broker and starts the workers.
     pub fn start(broker: &Arc<Broker>, settings: Settings) -> Arc<Service> {
+        if let Err(error) = broker.service::<Tallies>().load(&broker.config().data) {
+            tracing::warn!(%error, "failed to load the counts of cutover links");
+        }
+
         let service = Arc::new(Service {
             broker: Arc::clone(broker),
             settings: Arc::new(settings),
@@ -110,6 +117,17 @@ impl Service {
         if leased {
             self.claimant.release().await;
         }
+        if self.broker.feature_flags().has_warren_0_7() && self.jobs().values().any(|job| job.is_of_cutover()) {
+            self.save_tallies().await;
+        }
+    }
+
+    async fn save_tallies(&self) {
+        let tallies = self.broker.service::<Tallies>();
+        let directory = self.broker.config().data.clone();
+        if let Ok(Err(error)) = warren_env::blocking::spawn(move || tallies.save(&directory)).await {
+            tracing::warn!(%error, "failed to save the counts of cutover links");
+        }
     }
 
     /// Renews the lease for workers that await their batch, and frees the jobs of those that have stopped. Ends if one
@@ -138,6 +156,12 @@ impl Service {
         self.workers.lock().get_mut(&job).map(|worker| worker.stop(Stop::Restart)).is_some()
     }
 
+    /// Tells these links that clients poll their queues.
+    pub(crate) fn note_polls(&self, links: &[JobId]) {
+        let workers = self.workers.lock();
+        links.iter().filter_map(|id| workers.get(id)).for_each(|worker| worker.signals.note_poll());
+    }
+
     pub(crate) fn jobs(&self) -> Arc<Jobs> {
         let (revision, jobs) = &mut *self.jobs.lock();
         let view = self.broker.metadata().projections().load();
@@ -146,6 +170,9 @@ impl Service {
                 Ok(all) => *jobs = Arc::new(all),
                 Err(error) => tracing::error!(%error, "failed to read shovel and federation parameters"),
             }
+            self.broker.service::<Tallies>().prune(jobs, |link| {
+                !matches!(Parameter::get(view.tree(), &link.vhost, UPSTREAM, &link.upstream), Ok(None))
+            });
         }
         Arc::clone(jobs)
     }
@@ -207,6 +234,7 @@ impl Service {
             let active = !self.jobs().is_empty() && self.broker.feature_flags().has_warren_0_2();
             grant = if active { self.claimant.renew(grant, self.claim()).await } else { None };
             self.reconcile(grant.as_ref().filter(|grant| grant.lease.is_valid()));
+            announce_polls(&self.broker, &self.jobs());
             tokio::time::sleep(ROUND).await;
         }
     }
@@ -223,7 +251,10 @@ impl Service {
         workers.retain(|id, worker| {
             let leased = worker.lease.as_deref().is_none_or(Lease::is_valid);
             match jobs.get(id) {
-                Some(job) if leased && runs_here(id, job) && job.is_same(&worker.job) => worker.job = Arc::clone(job),
+                Some(job) if leased && runs_here(id, job) && job.is_same(&worker.job) => {
+                    worker.signals.configure(&job.definition);
+                    worker.job = Arc::clone(job);
+                }
                 Some(_) => worker.stop(Stop::Restart),
                 None => worker.stop(Stop::Removed),
             }
@@ -237,17 +268,22 @@ impl Service {
     fn spawn(&self, job: &Arc<Job>, grant: Option<&Grant>) -> Handle {
         let lease = grant.filter(|_| job.queue.is_none()).map(|grant| Arc::clone(&grant.lease));
         let report = Arc::new(Report::new(Status::new(job.key.clone(), Some(self.broker.name()), None)));
+        let signals = Arc::new(Signals::default());
+        signals.configure(&job.definition);
+
         let worker = Worker {
             broker: Arc::clone(&self.broker),
             settings: Arc::clone(&self.settings),
             key: job.key.clone(),
             report: Arc::clone(&report),
+            signals: Arc::clone(&signals),
             lease: lease.clone(),
         };
         let (stop, stopped) = oneshot::channel();
         Handle {
             job: Arc::clone(job),
             report,
+            signals,
             lease,
             stop: Some(stop),
             task: tokio::spawn(worker.run(Arc::clone(job), stopped)),
@@ -292,6 +328,11 @@ impl Extension for Service {
                 return vec!["only an administrator may set the key move or all-queues".to_owned()];
             }
             if let Err(error) = self.broker.feature_flags().require_warren_0_3("the upstream key move") {
+                return vec![error.to_string()];
+            }
+            if value.get(TWO_WAY).or(value.get(ALLOW_CHANGES)).is_some()
+                && let Err(error) = self.broker.feature_flags().require_warren_0_7("the upstream key two-way")
+            {
                 return vec![error.to_string()];
             }
             if value.get(crate::federation::ALL_QUEUES).is_some()

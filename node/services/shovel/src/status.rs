@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use warren_broker::metadata::now_ms;
+use warren_client::Tally;
 use warren_proto::amqp091::FieldTable;
 
 use crate::job::{Key, Kind};
@@ -50,6 +51,9 @@ pub struct Status {
     details: BTreeMap<String, String>,
     progress: Progress,
     forwarded_earlier: u64,
+    /// What a cutover's link has carried, by node. The node that lists the links collects it.
+    #[serde(skip)]
+    pub(crate) tallies: BTreeMap<String, Tally>,
 }
 
 impl Status {
@@ -63,6 +67,7 @@ impl Status {
             details: BTreeMap::new(),
             progress: Progress::default(),
             forwarded_earlier: 0,
+            tallies: BTreeMap::new(),
         }
     }
 
@@ -120,6 +125,9 @@ impl Status {
         item["type"] = json!(kind);
         item["node"] = json!(self.node);
         item["forwarded"] = json!(self.forwarded_earlier + self.progress.forwarded);
+        if !self.tallies.is_empty() {
+            item["tallies"] = json!(self.tallies);
+        }
         self.vhost().iter().for_each(|vhost| item["vhost"] = json!(vhost));
         self.reason.iter().for_each(|text| item[reason] = json!(text));
         self.details.iter().for_each(|(name, value)| item[name] = json!(value));
@@ -186,6 +194,16 @@ impl Report {
 
     pub fn describe(&self, details: impl IntoIterator<Item = (String, String)>) {
         self.0.lock().details.extend(details);
+    }
+
+    /// Sets or removes one field of the status. Returns whether this is a change.
+    pub fn set_detail(&self, name: &str, value: Option<String>) -> bool {
+        let details = &mut self.0.lock().details;
+        let before = match &value {
+            Some(value) => details.insert(name.to_owned(), value.clone()),
+            None => details.remove(name),
+        };
+        before != value
     }
 
     /// Returns whether this is a change.

@@ -14,6 +14,7 @@ use warren_metastore::records::{Cluster, Parameter};
 
 use crate::Settings;
 use crate::error::{Error, Result};
+use crate::federation::moving::signals::Signals;
 use crate::federation::{self, Upstream};
 use crate::fields::Parsed;
 use crate::job::{Job, Key, Kind};
@@ -40,11 +41,19 @@ enum Task {
     Queue(Upstream),
 }
 
+/// A worker's open pumps. Only a cutover's link has one for the way back.
+#[derive(Default)]
+pub struct Pumps {
+    pub forward: Option<Pump>,
+    pub back: Option<Pump>,
+}
+
 pub struct Worker {
     pub broker: Arc<Broker>,
     pub settings: Arc<Settings>,
     pub key: Key,
     pub report: Arc<Report>,
+    pub signals: Arc<Signals>,
     /// A queue link has none: it can confirm messages only where its queue has a majority.
     pub lease: Option<Arc<Lease>>,
 }
@@ -52,6 +61,11 @@ pub struct Worker {
 impl Worker {
     pub fn cluster_name(&self) -> String {
         Cluster::name(&self.broker.metadata().tree()).ok().flatten().unwrap_or_default()
+    }
+
+    /// How long the ends of a pump may take to close.
+    pub fn close_timeout(&self) -> Duration {
+        self.settings.shutdown(self.key.kind).close_timeout
     }
 
     fn emit(&self, of_shovel: EventKind, of_link: EventKind) {
@@ -101,17 +115,17 @@ impl Worker {
         if let Task::Exchange(upstream) | Task::Queue(upstream) = &task {
             self.report.describe(upstream.uris.first().map(|uri| ("uri".into(), uri.to_string())));
         }
-        // Keep the pump outside the future that a stop cancels, so that it can still be drained afterwards.
-        let mut slot = None;
+        // Keep the pumps outside the future that a stop cancels, so that they can still be drained afterwards.
+        let mut pumps = Pumps::default();
         let stop = tokio::select! {
             biased;
             () = self.lease_expired() => Ok(Stop::Restart),
             stop = &mut stop => stop,
-            () = self.keep_running(&job, &task, &mut slot) => stop.await,
+            () = self.keep_running(&job, &task, &mut pumps) => stop.await,
         };
-        if let Some(mut pump) = slot {
+        for mut pump in [pumps.forward, pumps.back].into_iter().flatten() {
             pump.drain().await;
-            pump.close(self.settings.shutdown(self.key.kind).close_timeout).await;
+            pump.close(self.close_timeout()).await;
         }
         if let (Ok(Stop::Removed), Task::Exchange(upstream @ Upstream { clean_up: true, .. })) = (stop, &task) {
             let cleaned = timeout(CLEAN_UP_TIMEOUT, federation::exchange::clean_up(self, upstream)).await;
@@ -137,12 +151,12 @@ impl Worker {
         })
     }
 
-    async fn keep_running(&self, job: &Job, task: &Task, slot: &mut Option<Pump>) {
+    async fn keep_running(&self, job: &Job, task: &Task, pumps: &mut Pumps) {
         let delay = match task {
             Task::Shovel(shovel) => shovel.reconnect_delay,
             Task::Exchange(upstream) | Task::Queue(upstream) => upstream.reconnect_delay,
         };
-        while let Err(error) = self.attempt(task, slot).await {
+        while let Err(error) = self.attempt(task, pumps).await {
             let connecting = self.key.kind.is_shovel() && matches!(error, Error::Connect { .. }) && !delay.is_zero();
             self.failed(if connecting { State::Starting } else { State::Failed }, &error);
             if delay.is_zero() {
@@ -161,20 +175,24 @@ impl Worker {
         }
     }
 
-    async fn attempt(&self, task: &Task, slot: &mut Option<Pump>) -> Result {
+    async fn attempt(&self, task: &Task, pumps: &mut Pumps) -> Result {
         let run = match task {
-            Task::Shovel(definition) => shovel::run(self, definition, slot).boxed(),
-            Task::Exchange(upstream) => federation::exchange::run(self, upstream, slot).boxed(),
-            Task::Queue(upstream) if upstream.moves => federation::moving::run(self, upstream, slot).boxed(),
-            Task::Queue(upstream) => federation::queue::run(self, upstream, slot).boxed(),
+            Task::Shovel(definition) => shovel::run(self, definition, &mut pumps.forward).boxed(),
+            Task::Exchange(upstream) => federation::exchange::run(self, upstream, &mut pumps.forward).boxed(),
+            Task::Queue(upstream) if upstream.moves => federation::moving::run(self, upstream, pumps).boxed(),
+            Task::Queue(upstream) => federation::queue::run(self, upstream, &mut pumps.forward).boxed(),
         };
         let outcome = AssertUnwindSafe(run).catch_unwind().await.unwrap_or(Err(Error::Panicked));
-        if let Some(mut pump) = slot.take() {
+        if let Some(mut pump) = pumps.back.take() {
+            pump.drain().await;
+            pump.close(self.close_timeout()).await;
+        }
+        if let Some(mut pump) = pumps.forward.take() {
             if outcome.is_ok() {
                 pump.drain().await;
             }
             self.report.closed(pump.progress());
-            pump.close(self.settings.shutdown(self.key.kind).close_timeout).await;
+            pump.close(self.close_timeout()).await;
         }
         outcome
     }

@@ -16,12 +16,14 @@ mod redact;
 pub mod republish;
 pub mod stomp;
 pub mod stream;
+mod tally;
 mod uri;
 mod wire;
 
 pub use ledger::{Departure, Ledger};
 pub use receipt::{Loss, Receipt, Removed};
 pub use redact::{redact, redact_unchecked, redact_uri};
+pub use tally::Tally;
 pub use uri::{AMBIGUOUS_URI, Given, Tls, Uri, UriError};
 
 /// The lower of two limits, where 0 is no limit.

@@ -45,6 +45,9 @@ pub async fn get(
 ) -> Result<Vec<Value>> {
     broker.check_not_standby(&caller.vhost)?;
     let queue = broker.topology().queue_to_read(caller, queue).await?;
+    if !matches!(settlement, Settlement::Requeue { .. }) {
+        broker.service::<warren_broker::moves::Polls>().note(queue.group);
+    }
     let (mut session, _events) = open_session(broker, caller);
     let fetched = fetch(&mut session, &queue, count, rendering).await;
     let _ = session.settle(0, true, if fetched.is_ok() { settlement } else { Settlement::Requeue { failed: false } });

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use warren_broker::access::{Client, Permission, Principal, Resource, Watch};
 use warren_broker::alarms::Resource as Alarm;
 use warren_broker::error::Refusal;
@@ -22,11 +22,12 @@ use warren_broker::{
 };
 use warren_client::Uri;
 use warren_metastore::records::DestinationKind::{self, Exchange, Queue};
+use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{FieldTable, FieldValue, Method, QueueDeclareOk};
 use warren_proto::message::{KeysHeader, Message};
 
 use super::topology::short;
-use super::{Delivery, End, Event, Sink, Subscription, acks};
+use super::{Delivery, End, Event, FETCH_TAG, Sink, Subscription, acks};
 use crate::error::{Error, Result};
 use crate::worker::Worker;
 
@@ -34,6 +35,8 @@ use crate::worker::Worker;
 const TICK: Duration = Duration::from_millis(500);
 /// Queue events that one wait takes, at most.
 const BATCH: usize = 32;
+/// Silence after which a fetch stops waiting for messages that have expired, or that their queue holds back.
+const FETCH_IDLE: Duration = Duration::from_millis(500);
 
 pub fn system(worker: &Worker) -> Arc<Principal> {
     Principal::system(if worker.key.kind.is_shovel() { "rmq-shovel" } else { "rmq-federation" })
@@ -206,6 +209,30 @@ impl Local {
         Ok(())
     }
 
+    /// Takes up to `count` messages with a brief consumer, whose prefetch keeps it from getting more.
+    async fn consume_batch(&mut self, queue: &str, count: u16) -> Result<Vec<Delivery>> {
+        let tag = format!("{FETCH_TAG}{:x}", warren_env::random::id());
+        let arguments = FieldTable::new().with("x-priority", -1_i64);
+        self.subscribe(&Subscription { queue, tag: &tag, prefetch: count, arguments: &arguments }).await?;
+
+        let mut taken = Vec::new();
+        let mut deadline = Instant::now() + FETCH_IDLE;
+        while taken.len() < usize::from(count) {
+            let mut events = Vec::new();
+            self.session.flush();
+            let Ok(waited) = timeout_at(deadline, self.wait(&mut events)).await else { break };
+            waited?;
+            for event in events {
+                if let Event::Delivery(delivery) = event {
+                    taken.push(delivery);
+                    deadline = Instant::now() + FETCH_IDLE;
+                }
+            }
+        }
+        self.unsubscribe().await?;
+        Ok(taken)
+    }
+
     /// Requeues first, so that a worker's restarts do not count towards a delivery limit.
     fn close_session(&mut self) -> oneshot::Receiver<()> {
         let consumer = self.consumer.take().unwrap_or_default();
@@ -338,6 +365,26 @@ impl End for Local {
                 self.session.cancelled(&tag);
             }
             Ok(())
+        })
+    }
+
+    fn fetch<'a>(&'a mut self, queue: &'a str, count: u16) -> BoxFuture<'a, Result<Vec<Delivery>>> {
+        Box::pin(async move {
+            self.pause(false);
+            let target = self.broker.topology().queue_to_read(&self.caller, queue).await?;
+            // A quorum queue needs a commit for each get. A classic queue gets no consumer, which would lock out an
+            // exclusive one, and whose end would delete an auto-delete queue.
+            if target.kind == QueueKind::Quorum {
+                return self.consume_batch(queue, count).await;
+            }
+
+            let mut taken = Vec::new();
+            for _ in 0..count {
+                let Some((got, _)) = self.session.get(&target, false).await? else { break };
+                let message = Message::parse(got.container)?;
+                taken.push(Delivery { tag: got.delivery_tag, redelivered: got.redelivered, message });
+            }
+            Ok(taken)
         })
     }
 

@@ -18,6 +18,8 @@ use crate::worker::Worker;
 
 /// Heartbeat timeout in seconds, unless the URI sets one.
 pub const HEARTBEAT: u16 = 10;
+/// What the tags of the brief consumers of [`End::fetch`] begin with.
+pub const FETCH_TAG: &str = "warren-cutover-return-";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Protocol {
@@ -100,6 +102,11 @@ pub trait End: Send {
 
     /// Stops further deliveries. Earlier ones can still be acknowledged.
     fn unsubscribe(&mut self) -> BoxFuture<'_, Result>;
+
+    /// Takes up to `count` ready messages, without remaining a consumer of the queue.
+    fn fetch<'a>(&'a mut self, _queue: &'a str, _count: u16) -> BoxFuture<'a, Result<Vec<Delivery>>> {
+        Box::pin(async { Err(Error::Unsupported("fetching a batch")) })
+    }
 
     /// Acknowledges ascending `tags`. No other delivery before `oldest_kept` is unacknowledged.
     fn acknowledge(&mut self, tags: &[u64], oldest_kept: u64);

@@ -6,7 +6,7 @@ pub mod moving;
 pub mod queue;
 mod upstream;
 
-pub use upstream::{ALL_QUEUES, Upstream, Upstreams, asks_to_move, check_set};
+pub use upstream::{ALL_QUEUES, MOVE, Upstream, Upstreams, asks_to_move, check_set};
 
 /// The header that lists the upstreams of a message, newest first.
 const RECEIVED_FROM: &str = "x-received-from";

@@ -77,9 +77,14 @@ fn require_priorities(server: &FieldTable) -> Result {
     if offered == Some(true) { Ok(()) } else { Err(Error::Unsupported("consumer priorities")) }
 }
 
-pub(super) fn has_demand(stats: &QueueStats) -> bool {
+fn has_demand(stats: &QueueStats) -> bool {
+    stats.ready == 0 && has_consumer(stats)
+}
+
+/// Whether the queue has an active consumer that is not a link's or a transfer's.
+pub(super) fn has_consumer(stats: &QueueStats) -> bool {
     let active = |status| matches!(status, ConsumerStatus::Up | ConsumerStatus::SingleActive);
-    stats.ready == 0 && stats.consumers.iter().any(|consumer| consumer.priority >= 0 && active(consumer.status))
+    stats.consumers.iter().any(|consumer| consumer.priority >= 0 && active(consumer.status))
 }
 
 fn transform(worker: &Worker, upstream: &Upstream, uri: &Uri) -> Transform {

@@ -11,12 +11,13 @@ use warren_metastore::records::{Parameter, Stored};
 use warren_proto::amqp091::FieldTable;
 
 use super::INTERNAL_PURPOSE;
+use super::moving::signals::{ALLOW_CHANGES, TWO_WAY};
 use crate::fields::{Fields, Parsed};
 use crate::problem::{InvalidDefinition, Problem};
 use crate::pump::AckMode;
 
 /// The key of an upstream whose queue links keep messages as they are.
-const MOVE: &str = "move";
+pub const MOVE: &str = "move";
 /// The key of an upstream that federates every queue, so that a cutover need not outrank the operator's policies.
 pub const ALL_QUEUES: &str = "all-queues";
 
@@ -65,6 +66,12 @@ impl Upstream {
             clean_up: fields.word("resource-cleanup-mode", &["default", "never"]) != Some("never"),
             consumer_tag: fields.name("consumer-tag").filter(|tag| !tag.is_empty()),
         };
+        // Only validate these two keys here, since a running link follows their changes. Without `move` they would have
+        // no effect, and are refused as unknown.
+        if upstream.moves {
+            fields.flag(TWO_WAY);
+            fields.flag(ALLOW_CHANGES);
+        }
         fields.finish(upstream)
     }
 
@@ -92,7 +99,11 @@ fn overridden(definition: &Value, element: &Value) -> Value {
     // must not point such a link at another broker.
     let overrides = element.as_object().into_iter().flatten().filter(|(key, _)| *key != "upstream");
     let changed = overrides.clone().next().is_some();
-    let inherited = definition.as_object().into_iter().flatten().filter(|(key, _)| !(changed && *key == MOVE));
+    let inherited = definition
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, _)| !(changed && [MOVE, TWO_WAY, ALLOW_CHANGES].contains(&key.as_str())));
     inherited.chain(overrides).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
@@ -115,8 +126,8 @@ pub fn check_set(value: &Value, vhost: &str) -> Parsed<Vec<Uri>> {
         if !element["upstream"].is_string() {
             problems.push(in_element(Problem::MissingKey { key: "upstream".to_owned() }));
         }
-        if element.get(ALL_QUEUES).is_some() {
-            problems.push(in_element(Problem::UnknownKey { key: ALL_QUEUES.to_owned() }));
+        for key in [ALL_QUEUES, TWO_WAY, ALLOW_CHANGES].into_iter().filter(|key| element.get(key).is_some()) {
+            problems.push(in_element(Problem::UnknownKey { key: key.to_owned() }));
         }
         match Upstream::parse(&overridden(&json!({"uri": "amqp://"}), element), vhost) {
             Ok(upstream) => uris.extend(upstream.uris),
@@ -175,6 +186,12 @@ impl<'a> Upstreams<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_links_of_a_cutover_can_be_two_way() {
+        assert!(Upstream::parse(&json!({"uri": "amqp://old", "move": true, "two-way": true}), "/").is_ok());
+        assert!(Upstream::parse(&json!({"uri": "amqp://old", "two-way": true}), "/").is_err());
+    }
 
     #[test]
     fn a_zero_stands_for_what_is_not_set() {

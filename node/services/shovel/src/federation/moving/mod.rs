@@ -1,45 +1,53 @@
 //! The queue link of a cutover, which an upstream with `move` gets. It differs from an ordinary one in that it leaves
 //! messages and upstream as they are:
 //!
-//! - A message keeps its exchange, routing key, `user_id` and deaths, and gets no header.
-//! - The links of a node share one connection to the upstream, and a link declares nothing there.
-//! - It never stops consuming from an auto-delete or expiring queue, which would be deleted with its messages.
+//! - A message keeps its exchange, routing key, `user_id`, deaths and redelivery mark, and gets no header.
+//! - The links of a node share one connection to the upstream, and a link declares no queue there.
+//! - A client that polls counts as a consumer.
+//! - Once it has had a consumer to feed, it keeps the upstream's queue from expiring or deleting itself.
 //! - Its own queue does not expire while it waits for its consumers.
+//!
+//! With `two-way`, it also [returns](way_back) messages while only the upstream has consumers. A message moves only
+//! towards a consumer, so none travels while nobody consumes.
 
-use std::sync::{Arc, Weak};
+mod outgoing;
+mod pool;
+pub mod signals;
+pub mod tally;
+mod way_back;
+
+use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use warren_broker::error::no_queue;
+use warren_broker::moves::queue_config;
 use warren_broker::publisher::adopt_deaths;
-use warren_client::Uri;
 use warren_client::amqp091::Connection;
 use warren_metastore::projections::QueueTarget;
-use warren_proto::amqp091::{FieldTable, TableRef};
+use warren_proto::amqp091::{BasicGet, FieldTable, Method, QueueDeclareOk};
 
 use super::Upstream;
-use super::queue::{MAX_POLL, MIN_POLL, PRIORITY, STATS_TIMEOUT, forward, has_demand};
+use super::queue::{MAX_POLL, MIN_POLL, PRIORITY, STATS_TIMEOUT, forward, has_consumer};
 use crate::end::amqp091::Remote;
-use crate::end::topology::{check_queue, exists};
-use crate::end::{self, HEARTBEAT, Sink, Subscription};
+use crate::end::topology::{check_queue, short};
+use crate::end::{self, FETCH_TAG, HEARTBEAT, Sink, Subscription};
 use crate::error::{Error, Result};
 use crate::pump::{Pump, Transform};
-use crate::worker::Worker;
+use crate::worker::{Pumps, Worker};
+use pool::{Role, connect, pool_of};
+use tally::{Direction, Tallies};
+use way_back::WayBack;
 
 /// Interval between looks for a queue that the upstream lacks. RabbitMQ logs each as an error.
 const MISSING_POLL: Duration = Duration::from_secs(10);
-/// Channels of a connection that are left to links that replace theirs.
-const SPARE_CHANNELS: usize = 16;
-
-/// The connections to one virtual host of an upstream. It is locked while one is opened.
-type Connections = tokio::sync::Mutex<Vec<Weak<Connection>>>;
-
-/// By address and credentials. An entry lives as long as a link that uses it.
-static POOLS: Mutex<Vec<(String, Weak<Connections>)>> = Mutex::new(Vec::new());
+/// The longest interval between two renewals of the upstream's expiring queue.
+const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+/// The most messages that are fetched at a time from an auto-delete queue, for a client that polls.
+const GET_BATCH: u32 = 32;
 
 #[warren_env::boxed]
-pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) -> Result {
+pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Result {
     let key = &worker.key;
     let queue =
         worker.broker.metadata().queue_target(&key.vhost, &key.name).ok_or_else(|| no_queue(&key.vhost, &key.name))?;
@@ -47,119 +55,192 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
     let uri = uri.ok_or(Error::MoveWithoutHost)?;
     let mut uri = worker.settings.amqp091_tls.apply(uri);
     uri.heartbeat.get_or_insert(HEARTBEAT);
+
     let tag = upstream.tag(&key.upstream);
-    let pool = pool_of(&uri);
+    let pool = pool_of(&uri, Role::Consuming);
     let connection = connect(&pool, &uri, &tag).await.map_err(|cause| Error::connect(&uri, cause))?;
     uri.ambiguous = false;
     worker.started([("uri".into(), uri.to_string()), ("consumer_tag".into(), tag.clone())]);
 
-    let source = await_demand(worker, &queue, &connection).await?;
+    let now = Instant::now();
+    let mut link = Link {
+        worker,
+        upstream,
+        queue: &queue,
+        tag: &tag,
+        connection,
+        pump: &mut pumps.forward,
+        way_back: WayBack::new(worker, &queue, uri, &tag, &mut pumps.back),
+        is_subscribed: false,
+        has_served: false,
+        missing_until: now,
+        renewed_at: now,
+        probed_at: now,
+    };
+    let mut poll = MAX_POLL;
+    loop {
+        let returned = link.follow_consumers().await?;
+        let brought = link.pump_for(if returned > 0 { MIN_POLL } else { poll }).await?;
+        poll = if brought + returned > 0 { MIN_POLL } else { MAX_POLL.min(poll * 2) };
+    }
+}
+
+struct Link<'a> {
+    worker: &'a Worker,
+    upstream: &'a Upstream,
+    queue: &'a QueueTarget,
+    tag: &'a str,
+    connection: Arc<Connection>,
+    /// Brings the upstream's messages. It takes a channel, so it is opened only once it is needed.
+    pump: &'a mut Option<Pump>,
+    way_back: WayBack<'a>,
+    is_subscribed: bool,
+    /// Whether the local queue has had a consumer. Until then, the upstream's queue is left to its own clients.
+    has_served: bool,
+    /// The upstream lacked the queue, and is not asked again before this time.
+    missing_until: Instant,
+    /// When the local queue's expiry was last restarted.
+    renewed_at: Instant,
+    /// When the upstream's queue was last declared passively.
+    probed_at: Instant,
+}
+
+impl Link<'_> {
+    /// Decides which way messages go now. Returns how many have gone back to the upstream.
+    async fn follow_consumers(&mut self) -> Result<u64> {
+        self.connection.check()?;
+        let stats = self.worker.broker.queue_stats(self.queue, STATS_TIMEOUT).await?;
+        let expires = queue_config(&self.worker.broker, self.queue).expires_ms.map(Duration::from_millis);
+        let is_consumed = has_consumer(&stats);
+        let is_polled = self.worker.signals.is_polled();
+        let has_demand = stats.ready == 0 && (is_consumed || is_polled);
+        self.has_served |= is_consumed || is_polled;
+
+        if self.queue.record().auto_delete {
+            // The end of a subscription could delete the upstream's queue. So the link subscribes only for a consumer,
+            // whose leaving deletes the local queue too, and serves a client that polls with gets.
+            self.set_subscribed(self.is_subscribed || is_consumed).await?;
+            if has_demand && !self.is_subscribed {
+                self.get().await?;
+            }
+        } else {
+            // Bring the whole backlog of an expiring queue to its consumer, since it would go if the link failed.
+            self.set_subscribed(has_demand || (is_consumed && expires.is_some())).await?;
+        }
+        if let Some(expires) = expires {
+            self.renew(expires).await?;
+        }
+
+        // Any consumer of a client keeps the messages here, also one that is waiting or has a low priority.
+        let has_client = is_polled || stats.consumers.iter().any(|found| !found.tag.starts_with(FETCH_TAG.as_bytes()));
+        if has_client || self.is_subscribed || !self.worker.signals.options().is_two_way {
+            self.way_back.close().await;
+            return Ok(0);
+        }
+        if self.way_back.is_due() {
+            let counts = if stats.ready > 0 { self.probe().await? } else { None };
+            match counts.filter(|counts| counts.consumer_count > 0) {
+                Some(counts) => self.way_back.send(counts.message_count.into()).await,
+                None => self.way_back.rest(),
+            }
+        }
+        Ok(self.way_back.await_confirms().await)
+    }
+
+    /// Brings messages for at most `time`, and returns how many.
+    async fn pump_for(&mut self, time: Duration) -> Result<u64> {
+        let Some(pump) = self.pump.as_mut() else {
+            sleep(time).await;
+            return Ok(0);
+        };
+        let brought = forward(pump, time, self.upstream.prefetch.into()).await?;
+        self.worker.report.progress(pump.progress());
+        Ok(brought)
+    }
+
+    async fn set_subscribed(&mut self, is_wanted: bool) -> Result {
+        if is_wanted == self.is_subscribed {
+            return Ok(());
+        }
+        if self.pump.is_none() {
+            self.probe().await?;
+        }
+        let Some(pump) = self.pump.as_mut() else { return Ok(()) };
+
+        if is_wanted {
+            let arguments = FieldTable::new().with("x-priority", PRIORITY);
+            let queue = &self.worker.key.source;
+            let subscription =
+                Subscription { queue, tag: self.tag, prefetch: self.upstream.prefetch, arguments: &arguments };
+            pump.source.subscribe(&subscription).await?;
+        } else {
+            pump.source.unsubscribe().await?;
+        }
+        self.is_subscribed = is_wanted;
+        Ok(())
+    }
+
+    /// Asks the upstream for a batch of messages, which reach the pump as deliveries.
+    async fn get(&mut self) -> Result {
+        let ready = self.probe().await?.map_or(0, |counts| counts.message_count);
+        if let Some(pump) = self.pump.as_mut().filter(|pump| pump.in_flight() == 0) {
+            let get = Method::from(BasicGet { queue: short(&self.worker.key.source), ..Default::default() });
+            pump.source.apply(vec![get; ready.min(GET_BATCH) as usize]).await?;
+        }
+        Ok(())
+    }
+
+    /// Restarts the expiry of both queues, where that is due.
+    async fn renew(&mut self, expires: Duration) -> Result {
+        if self.renewed_at.elapsed() >= MAX_POLL {
+            self.worker.broker.router().renew(self.queue, STATS_TIMEOUT).await?;
+            self.renewed_at = Instant::now();
+        }
+        let is_due = self.probed_at.elapsed() >= MAX_RENEWAL_INTERVAL.min(expires / 4);
+        if is_due && self.has_served && !self.is_subscribed {
+            self.probe().await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the counts of the upstream's queue, which also restarts its expiry. `None` if the queue is missing.
+    async fn probe(&mut self) -> Result<Option<QueueDeclareOk>> {
+        debug_assert!(!self.is_subscribed, "the link would count its own consumer");
+        if Instant::now() < self.missing_until {
+            return Ok(None);
+        }
+        if self.pump.is_none() {
+            *self.pump = Some(open_pump(self.worker, self.upstream, &self.connection).await?);
+        }
+        let Some(pump) = self.pump.as_mut() else { return Ok(None) };
+
+        self.probed_at = Instant::now();
+        match pump.source.apply(vec![check_queue(&self.worker.key.source)]).await {
+            Err(error) if error.is_not_found() => {}
+            counts => return counts.map(Some),
+        }
+
+        // The refusal has closed the channel, so the pump's delivery tags are no longer valid.
+        self.missing_until = Instant::now() + MISSING_POLL;
+        if let Some(pump) = self.pump.take() {
+            self.worker.report.closed(pump.progress());
+            pump.close(self.worker.close_timeout()).await;
+        }
+        Ok(None)
+    }
+}
+
+async fn open_pump(worker: &Worker, upstream: &Upstream, connection: &Arc<Connection>) -> Result<Pump> {
+    let source = Remote::new(connection.channel().await?).leaving_above(worker.settings.max_message_size);
     let mut destination = end::downstream(worker)?;
-    destination.start_publishing(Sink::Put(&key.name)).await?;
-    let name = key.name.clone();
+    destination.start_publishing(Sink::Put(&worker.key.name)).await?;
+
+    let name = worker.key.name.clone();
     let transform: Transform = Box::new(move |delivery| {
         let message = adopt_deaths(delivery.message)?;
         Ok(Some(if delivery.redelivered { message.redelivered_in(&name) } else { message }))
     });
-    let pump = slot.insert(Pump::new(worker, Box::new(source), destination, upstream.ack_mode, transform));
-    let arguments = FieldTable::new().with("x-priority", PRIORITY);
-    let subscription =
-        Subscription { queue: &key.source, tag: &tag, prefetch: upstream.prefetch, arguments: &arguments };
-    let mut subscribed = false;
-    let mut poll = MIN_POLL;
-    let mut renewed = Instant::now();
-    loop {
-        // Always consume for an auto-delete or expiring queue. Without a consumer, the upstream would delete it with
-        // its backlog.
-        let needs_consumer = queue.record().auto_delete || expires(worker, &queue);
-        let demand = needs_consumer || has_demand(&worker.broker.queue_stats(&queue, STATS_TIMEOUT).await?);
-        match (subscribed, demand) {
-            (false, true) => pump.source.subscribe(&subscription).await?,
-            (true, false) => pump.source.unsubscribe().await?,
-            _ => {}
-        }
-        subscribed = demand;
-        let moved = forward(pump, poll, upstream.prefetch.into()).await?;
-        poll = if moved > 0 { MIN_POLL } else { MAX_POLL.min(poll * 2) };
-        worker.report.progress(pump.progress());
-        if renewed.elapsed() >= MAX_POLL {
-            renew(worker, &queue).await?;
-            renewed = Instant::now();
-        }
-    }
-}
-
-/// Takes no channel until the queue has a consumer to feed, and the upstream has the queue.
-async fn await_demand(worker: &Worker, queue: &Arc<QueueTarget>, connection: &Arc<Connection>) -> Result<Remote> {
-    let mut look_at = Instant::now();
-    loop {
-        connection.check()?;
-        renew(worker, queue).await?;
-        if Instant::now() >= look_at && has_demand(&worker.broker.queue_stats(queue, STATS_TIMEOUT).await?) {
-            let mut source = Remote::new(connection.channel().await?).leaving_above(worker.settings.max_message_size);
-            if exists(&mut source, check_queue(&worker.key.source)).await? {
-                return Ok(source);
-            }
-            look_at = Instant::now() + MISSING_POLL;
-        }
-        sleep(MAX_POLL).await;
-    }
-}
-
-/// Whether the queue is deleted when it is unused for a while.
-fn expires(worker: &Worker, queue: &QueueTarget) -> bool {
-    let by_policy = worker.broker.metadata().projections().peek().vhost(&worker.key.vhost).is_some_and(|vhost| {
-        let applied = vhost.policies().of_queue(&queue.name, queue.kind);
-        [applied.policy, applied.operator_policy]
-            .iter()
-            .flatten()
-            .any(|policy| policy.definition.contains_key("expires"))
-    });
-    by_policy || TableRef::new(&queue.record().arguments).get("x-expires").is_some()
-}
-
-/// Restarts the queue's expiry, if it has one.
-async fn renew(worker: &Worker, queue: &QueueTarget) -> Result {
-    if expires(worker, queue) {
-        worker.broker.router().renew(queue, STATS_TIMEOUT).await?;
-    }
-    Ok(())
-}
-
-fn pool_of(uri: &Uri) -> Arc<Connections> {
-    // Build the key from the URI's fields, because its displayed form hides the address of an ambiguous URI.
-    let key =
-        format!("{:?}", (uri.secure, &uri.host, uri.port, &uri.vhost, &uri.user, &uri.password, &uri.tls_options));
-    let mut pools = POOLS.lock();
-    pools.retain(|(_, pool)| pool.strong_count() > 0);
-    pools.iter().filter(|(other, _)| *other == key).find_map(|(_, pool)| pool.upgrade()).unwrap_or_else(|| {
-        let pool = Arc::default();
-        pools.push((key, Arc::downgrade(&pool)));
-        pool
-    })
-}
-
-/// A connection with room for another link.
-async fn connect(pool: &Connections, uri: &Uri, name: &str) -> Result<Arc<Connection>> {
-    let mut connections = pool.lock().await;
-    connections.retain(|connection| connection.upgrade().is_some_and(|open| open.check().is_ok()));
-    // Each link holds its connection at least once, so the count is an upper bound on the channels.
-    let has_room = |open: &Arc<Connection>| Arc::strong_count(open) + SPARE_CHANNELS <= usize::from(open.channel_max());
-    if let Some(open) = connections.iter().filter_map(Weak::upgrade).find(has_room) {
-        return Ok(open);
-    }
-    let open = Connection::open(uri, name).await?;
-    connections.push(Arc::downgrade(&open));
-    Ok(open)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn upstreams_on_different_hosts_share_no_connection() {
-        let pool = |host: &str| pool_of(&Uri::parse_lazy(&format!("amqp://u:p@{host}/v@1")).unwrap());
-        assert!(Arc::ptr_eq(&pool("a"), &pool("a")) && !Arc::ptr_eq(&pool("a"), &pool("b")));
-    }
+    let mut pump = Pump::new(worker, Box::new(source), destination, upstream.ack_mode, transform);
+    pump.counter = Some(worker.broker.service::<Tallies>().counter(&worker.key, Direction::Forward));
+    Ok(pump)
 }

@@ -1,0 +1,17 @@
+//! What a cutover's link has carried, as the nodes report it to the command.
+
+use serde::{Deserialize, Serialize};
+
+/// The messages that one link has carried while it ran on one node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tally {
+    /// Changes when the node loses its counts, as in a crash. An orderly restart keeps it.
+    pub epoch: u32,
+    /// Messages that the link has brought from the upstream.
+    pub forwarded: u64,
+    /// The forwarded messages that were not persistent.
+    pub transient: u64,
+    /// Messages that the link has moved to the upstream.
+    pub returned: u64,
+}
