@@ -61,6 +61,8 @@ pub struct History {
     pub watches: BTreeMap<Name, Watch>,
     /// What the run has moved, and what the source has removed from the backlogs that are settled.
     pub ledger: Ledger,
+    /// The moved messages that the source delivered again after their queue was emptied.
+    pub repeated: u64,
     pub losses: Vec<SourceLoss>,
     read_at: Option<Instant>,
 }
@@ -101,6 +103,7 @@ impl History {
         let moved = outcome.ledger.arrived();
         self.ledger.arrive(moved);
         self.ledger.note_raced(outcome.raced);
+        self.repeated += outcome.repeated;
         if let Some(watch) = self.watches.get_mut(name) {
             watch.record_turn(moved, outcome.left);
         }

@@ -431,7 +431,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
         let total = self.history.total().max(forwarded);
         let growth = self.growth(target);
         let growth = growth.map_or("an unknown number".to_owned(), |count| {
-            format!("{count}, of which {} may be duplicates", (count - forwarded as i64).max(0))
+            let duplicates = (count - forwarded as i64).max(0) + self.history.repeated as i64;
+            format!("{count}, of which {duplicates} may be duplicates")
         });
         self.console.note(&format!(
             "Drained {total} messages in this run, none left; forwarded {forwarded}; the target's queues grew by {growth}. {}", self.history.balance(&self.accounts)

@@ -31,6 +31,8 @@ pub struct TurnStats {
     /// The confirmed messages that were already gone when the source was told to delete them, so a client may have
     /// received them too.
     pub raced: u64,
+    /// The confirmed messages that an earlier turn may have moved already.
+    pub repeated: u64,
     /// The confirmed messages that the target may have dropped without notice.
     pub unverified: u64,
     /// The other confirmed messages, counted by the Unix second in which they expire at the earliest. Empty for a
@@ -190,6 +192,8 @@ impl Mover {
         // This call also flushes the last acknowledgements.
         if let Ok(Some(counts)) = session.source.channel.count(&name.1) {
             outcome.left = Some(outcome.left.unwrap_or(counts.message_count.into()) + held.len() as u64);
+            self.findings.entry(name.clone()).or_default().was_emptied |=
+                outcome.left == Some(0) && outcome.ledger.arrived() > 0;
             session.held.extend((held.len() > 0).then(|| (name.1.clone(), held)));
             self.sessions.insert(name.0.clone(), session);
         }

@@ -26,6 +26,7 @@ pub struct Delivery {
     pub properties: Bytes,
     pub body: Bytes,
     pub is_persistent: bool,
+    pub is_redelivered: bool,
     /// The message's state in its queue, such as its due time. Only Warren's HTTP API reports it, not an AMQP delivery.
     pub terms: PutTerms,
 }
@@ -37,6 +38,7 @@ impl From<Content<BasicDeliver>> for Delivery {
             exchange: method.exchange.to_string(),
             routing_key: method.routing_key.as_bytes().to_vec(),
             is_persistent: PropertiesRef::locate(&properties).is_ok_and(|located| located.is_persistent()),
+            is_redelivered: method.redelivered,
             properties,
             body,
             terms: PutTerms::default(),

@@ -81,6 +81,7 @@ impl Taken {
         Some(Delivery {
             tag,
             is_persistent: message.is_persistent(),
+            is_redelivered: false,
             exchange: message.exchange().to_owned(),
             routing_key: message.routing_key().to_vec(),
             properties: properties.freeze(),

@@ -92,6 +92,8 @@ pub struct Findings {
     dropped: Option<u64>,
     /// The target queue has received expiring or delayed messages, so its depth cannot show whether it drops any.
     is_uncountable: bool,
+    /// A turn has moved all messages of the queue, so a later redelivery may be one of them.
+    pub was_emptied: bool,
 }
 
 pub struct QueueTransfer<'a> {
@@ -140,8 +142,24 @@ impl QueueTransfer<'_> {
             // A holding queue accepts no consumers. The messages that it releases are moved from the queues that
             // receive them.
             Queue { is_holding: true, .. } => Ok(()),
+            Queue { is_quorum: true, is_warren: false, .. } => {
+                let consumers = self.count(name)?.consumer_count;
+                self.fetch(name, queue, go_on)?;
+                self.await_settled(name, consumers)
+            }
             _ => self.fetch(name, queue, go_on),
         }
+    }
+
+    /// Waits until a quorum queue of RabbitMQ has applied the acknowledgements, so that closing the channel cannot
+    /// requeue moved messages. Such a queue counts a channel with unsettled deliveries as a consumer, on top of the
+    /// `consumers` that it had before the turn.
+    fn await_settled(&mut self, name: &str, consumers: u32) -> Result<(), Failure> {
+        let deadline = Instant::now() + COUNT_TIMEOUT;
+        while self.held.len() == 0 && self.count(name)?.consumer_count > consumers && Instant::now() < deadline {
+            std::thread::sleep(COUNT_POLL);
+        }
+        Ok(())
     }
 
     /// Moves messages with a take. Returns false if the caller must still fetch messages over AMQP.
@@ -320,6 +338,7 @@ impl QueueTransfer<'_> {
             if is_moved {
                 self.moved.push(delivery.tag);
                 self.outcome.ledger.confirm(1);
+                self.outcome.repeated += u64::from(delivery.is_redelivered && self.findings.was_emptied);
                 self.outcome.has_transient |= !delivery.is_persistent;
             }
             !is_moved
