@@ -1,6 +1,6 @@
 //! Reading and changing a cluster through the HTTP API that RabbitMQ and Warren share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -45,15 +45,19 @@ pub fn parameter(component: &str, (vhost, name): &Name) -> String {
 
 /// An administrator's JSON requests.
 #[derive(Clone)]
-pub struct Api(pub http::Api);
+pub struct Api {
+    pub http: http::Api,
+    /// The virtual hosts whose objects the listings show. They show all objects if this is empty.
+    pub vhosts: BTreeSet<String>,
+}
 
 impl Api {
     /// Checks that the user is an administrator.
     pub fn connect(client: http::Api) -> Result<Self> {
-        let api = Api(client);
+        let api = Api { http: client, vhosts: BTreeSet::new() };
         // The tags are a list or, in old versions, a comma-separated string.
         if !api.get("whoami")?["tags"].to_string().split(['"', ',']).any(|tag| tag == "administrator") {
-            return Err(Error::Unauthorized { url: api.0.url, status: 403 });
+            return Err(Error::Unauthorized { url: api.http.url, status: 403 });
         }
         Ok(api)
     }
@@ -61,11 +65,11 @@ impl Api {
     /// Sends a request, and returns `None` for 404. All requests are idempotent, and are repeated after a failure.
     fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Option<Value>> {
         let body = &body.map(Value::to_string).unwrap_or_default();
-        let mut reply = self.0.send(method, path, body);
+        let mut reply = self.http.send(method, path, body);
         for _ in 1..TRIES {
             if matches!(reply, Err(_) | Ok((500.., _))) {
                 std::thread::sleep(RETRY_DELAY);
-                reply = self.0.send(method, path, body);
+                reply = self.http.send(method, path, body);
             }
         }
         let failed = |reason| self.failed(method, path, reason);
@@ -75,7 +79,7 @@ impl Api {
             }
             (200..300, _) => Ok(Some(Value::Null)),
             (404, _) if method != "PUT" => Ok(None),
-            (status @ (401 | 403), _) => Err(Error::Unauthorized { url: self.0.url.clone(), status }),
+            (status @ (401 | 403), _) => Err(Error::Unauthorized { url: self.http.url.clone(), status }),
             (status, body) => {
                 let body: Value = serde_json::from_slice(&body).unwrap_or_default();
                 Err(failed(format!("HTTP {status} {}", warren_client::redact(text(&body, "reason")))))
@@ -84,7 +88,7 @@ impl Api {
     }
 
     fn failed(&self, method: &str, path: &str, reason: String) -> Error {
-        Error::Request { request: format!("{method} {}/api/{path}", self.0.url), reason }
+        Error::Request { request: format!("{method} {}/api/{path}", self.http.url), reason }
     }
 
     pub fn find(&self, path: &str) -> Result<Option<Value>> {
@@ -126,8 +130,20 @@ impl Api {
         Ok(queues)
     }
 
+    /// The same API with listings of all virtual hosts.
+    pub fn unscoped(&self) -> Api {
+        Api { http: self.http.clone(), vhosts: BTreeSet::new() }
+    }
+
+    fn shows(&self, item: &Value) -> bool {
+        // A consumer names its virtual host only as a part of its queue.
+        let vhost = item["vhost"].as_str().or(item["queue"]["vhost"].as_str());
+        self.vhosts.is_empty() || vhost.is_none_or(|vhost| self.vhosts.contains(vhost))
+    }
+
     fn items(&self, path: &str, reply: Value) -> Result<Vec<Value>> {
-        if let Value::Array(items) = reply {
+        if let Value::Array(mut items) = reply {
+            items.retain(|item| self.shows(item));
             Ok(items)
         } else {
             Err(self.failed("GET", path, "the reply is not a list".into()))

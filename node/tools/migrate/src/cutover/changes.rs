@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::choices::vhost_of;
 use super::federation::NAME;
 use super::{Cutover, Step};
 use crate::api::{SHOVEL, UPSTREAM, UPSTREAM_SET, text};
@@ -146,10 +147,12 @@ impl Cutover<'_, '_> {
 
         let vhosts: BTreeSet<&str> = self.state.vhosts.values().map(String::as_str).collect();
         let takes_part = |key: &&Key| {
-            let field = if key.kind == Kind::Vhost { "name" } else { "vhost" };
-            is_setting(key)
-                && self.options.transform.includes(key)
-                && key.fields()[field].as_str().is_none_or(|vhost| vhosts.contains(vhost))
+            // If only some virtual hosts move, the target's other users and global parameters are not this cutover's.
+            let is_selected = match vhost_of(key) {
+                Some(vhost) => vhosts.contains(vhost.as_str()),
+                None => self.choices.vhosts.is_empty() || source.contains_key(*key),
+            };
+            is_setting(key) && self.choices.transform.includes(key) && is_selected
         };
         let keys: BTreeSet<&Key> = source.keys().chain(target.keys()).filter(takes_part).collect();
 

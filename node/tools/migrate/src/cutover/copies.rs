@@ -46,7 +46,7 @@ impl Cutover<'_, '_> {
     /// Reports each copy whose source queue is gone, and deletes it if it is unused and empty, or abandoned.
     pub(super) fn clear_copies(&mut self) -> Result<()> {
         let source = self.definitions(&mut Report::default())?;
-        let transform = &self.options.transform;
+        let transform = &self.choices.transform;
         let file = self.options.file("created");
         let follower = Follower::new(transform, self.options.on_conflict, Some(&file))?;
         let is_orphan = |key: &&Key| key.kind == Kind::Queue && transform.includes(key) && !source.contains_key(key);

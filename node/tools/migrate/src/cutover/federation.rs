@@ -3,17 +3,42 @@
 //! The upstream itself asks for all queues. Warren 0.3 needs [policies](super::legacy) for that.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use warren_client::republish::RETURN_EXCHANGE;
 
-use super::Cutover;
-use crate::api::{UPSTREAM, path};
-use crate::error::Result;
-use crate::transfer::has_exact_puts;
+use super::{Cutover, Step};
+use crate::api::{Api, UPSTREAM, name_of, path, text};
+use crate::definitions::{Key, Kind};
+use crate::error::{Error, Result};
+use crate::transfer::{has_exact_puts, pause};
 
 /// The upstream's name, its links' consumer tag, and the prefix of the policies' names.
 pub const NAME: &str = "warren-cutover";
 const ALL_QUEUES: &str = "all-queues";
+/// How long the links may take to follow a change of their upstream.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+const CHANGE_POLL: Duration = Duration::from_millis(200);
+
+/// Fails unless the target's links can return messages.
+pub fn require_two_way(target: &Api) -> Result<()> {
+    let flags = target.list("feature-flags")?;
+    if flags.iter().any(|flag| flag["name"] == "warren_0.7.0" && flag["state"] == "enabled") {
+        return Ok(());
+    }
+    Err(Error::usage("--two-way", "needs the feature flag warren_0.7.0 in the target"))
+}
+
+/// Whether an object of the source is an exchange through which a link returns messages, or its binding.
+pub fn is_of_way_back(key: &Key) -> bool {
+    let field = match key.kind {
+        Kind::Exchange => "name",
+        Kind::Binding => "source",
+        _ => return false,
+    };
+    text(&key.fields(), field).starts_with(RETURN_EXCHANGE)
+}
 
 impl Cutover<'_, '_> {
     pub(super) fn federate(&mut self) -> Result<()> {
@@ -38,6 +63,11 @@ impl Cutover<'_, '_> {
             } else {
                 self.update_twins(new)?;
             }
+            // The links follow these two keys without a restart.
+            if self.is_two_way() {
+                upstream["two-way"] = json!(true);
+                upstream["allow-changed-messages"] = json!(self.choices.links_may_change_messages);
+            }
             if existing.as_ref() != Some(&upstream) {
                 api.set(&resource, &upstream)?;
             }
@@ -50,6 +80,42 @@ impl Cutover<'_, '_> {
         for vhost in vhosts {
             self.target.api.delete(&path(&["parameters", UPSTREAM, vhost, NAME]))?;
             self.delete_twins(vhost, &[])?;
+        }
+        if !self.choices.is_two_way {
+            return Ok(());
+        }
+
+        self.await_no_link(|_| true)?;
+        for (vhost, name) in self.source.api.list("exchanges?disable_stats=true")?.iter().map(name_of) {
+            if name.starts_with(RETURN_EXCHANGE) {
+                self.source.api.delete(&path(&["exchanges", &vhost, &name]))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the links return messages now. They stop when the drain begins, which they would take for a consumer.
+    pub(super) fn is_two_way(&self) -> bool {
+        self.choices.is_two_way && self.state.done + usize::from(self.state.begun) <= Step::Drain as usize
+    }
+
+    /// Makes the links one-way for the drain, and waits until none of them returns messages.
+    pub(super) fn close_way_back(&mut self) -> Result<()> {
+        if !self.choices.is_two_way {
+            return Ok(());
+        }
+        self.federate()?;
+        self.await_no_link(|link| link["status"] == "running" && link["direction"] == "two-way")
+    }
+
+    fn await_no_link(&self, is_awaited: impl Fn(&Value) -> bool) -> Result<()> {
+        let is_own = |link: &Value| self.state.federated.contains(text(link, "vhost"));
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        while self.links()?.iter().any(|link| is_own(link) && is_awaited(link)) {
+            if Instant::now() > deadline {
+                return Err(Error::StillRunning("federation-links"));
+            }
+            pause(self.stop, CHANGE_POLL)?;
         }
         Ok(())
     }

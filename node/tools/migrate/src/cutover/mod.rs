@@ -3,6 +3,7 @@
 
 mod changes;
 mod checks;
+mod choices;
 mod copies;
 mod federation;
 mod legacy;
@@ -13,6 +14,7 @@ mod losses;
 mod plan;
 mod preflight;
 mod retained;
+mod stranded;
 mod streams;
 mod undo;
 
@@ -24,7 +26,7 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use warren_client::{Receipt, Uri};
 
-use crate::api::{Name, SHOVEL, UPSTREAM, name_of, parameter, text};
+use crate::api::{Api, Name, SHOVEL, UPSTREAM, name_of, parameter, path, text};
 use crate::cli::{Console, TargetOptions, seconds, take_cluster_id};
 use crate::definitions::{Definitions, Key, Kind, Transform};
 use crate::error::{Error, Result, Status};
@@ -34,6 +36,7 @@ use crate::sync::{Follower, OnConflict};
 use crate::transfer::{self, Journal, Nodes, Pace, Transfer, pause};
 use crate::{Target, http};
 use changes::Direction;
+use choices::Choices;
 use link_receipts::LinkReceipt;
 use plan::{Cluster, Plan, State};
 
@@ -80,6 +83,12 @@ pub struct CutoverOptions {
     /// Changes nothing, and shows the steps and the next one's check
     #[arg(long)]
     status: bool,
+    /// Moves only this virtual host of the source; repeatable, and remembered
+    #[arg(long, value_name = "NAME")]
+    vhost: Vec<String>,
+    /// Returns a queue's messages to the source while only the source has consumers; remembered
+    #[arg(long)]
+    two_way: bool,
     /// How long a step's check may take to pass
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     wait: Duration,
@@ -98,8 +107,8 @@ impl CutoverOptions {
     pub(crate) fn run(&self, node: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> Result<Status> {
         let plan: Plan = plan::read(&self.plan)?;
         let mut state = State::load(&self.file("state"))?;
-        let source = plan.source.connect("source")?;
-        let target = plan.target.connect("target")?;
+        let mut source = plan.source.connect("source")?;
+        let mut target = plan.target.connect("target")?;
         let export = plan.source.http("source", self.target.timeout)?;
         let import = plan.target.http("target", self.target.timeout)?;
         let clusters = [export.url.clone(), import.url.clone()];
@@ -109,11 +118,35 @@ impl CutoverOptions {
         if *state.clusters.get_or_insert(clusters.clone()) != clusters {
             return Err(Error::OtherCluster("source or target"));
         }
+
+        let choices = self.choices().resume(&state)?;
+        if state.done == 0 && self.undo.is_none() {
+            require_vhosts(&source.api, &choices)?;
+        }
+        if self.two_way {
+            federation::require_two_way(&target.api)?;
+        }
+        if !self.status {
+            state.choices = Some(choices.clone());
+        }
+        source.api.vhosts.clone_from(&choices.vhosts);
+        target.api.vhosts = choices.target_vhosts();
+
         let mut import = HttpTarget::from(import);
         let node: &mut dyn Target = if self.target.to.is_some() { node } else { &mut import };
         let retained_topics = plan.retained_topics;
-        let mut cutover =
-            Cutover { options: self, source, target, retained_topics, export, node, state, stop, console };
+        let mut cutover = Cutover {
+            options: self,
+            choices: &choices,
+            source,
+            target,
+            retained_topics,
+            export,
+            node,
+            state,
+            stop,
+            console,
+        };
         match self.undo {
             Some(step) => cutover.back_to(step),
             None if self.status => cutover.status().map(|()| Status::Ok),
@@ -127,13 +160,32 @@ impl CutoverOptions {
         }
     }
 
+    fn choices(&self) -> Choices {
+        Choices {
+            transform: self.transform.clone(),
+            vhosts: self.vhost.iter().cloned().collect(),
+            is_two_way: self.two_way,
+            links_may_change_messages: self.pace.allow_changed_messages,
+        }
+    }
+
     fn file(&self, extension: &str) -> PathBuf {
         self.plan.with_added_extension(extension)
     }
 }
 
+fn require_vhosts(source: &Api, choices: &Choices) -> Result<()> {
+    for vhost in &choices.vhosts {
+        if vhost.is_empty() || source.find(&path(&["vhosts", vhost]))?.is_none() {
+            return Err(Error::usage("--vhost", format!("the source has no virtual host {vhost:?}")));
+        }
+    }
+    Ok(())
+}
+
 struct Cutover<'a, 'c> {
     options: &'a CutoverOptions,
+    choices: &'a Choices,
     source: Cluster,
     target: Cluster,
     retained_topics: BTreeMap<String, Vec<String>>,
@@ -187,6 +239,7 @@ impl Cutover<'_, '_> {
         // Until the drain, which does both anyway, each run brings the streams up to date and checks the target's queues.
         if (Step::Consumers as usize..Step::Drain as usize).contains(&self.state.done) {
             self.refresh_streams()?;
+            self.stranded()?.iter().for_each(|line| self.console.note(&format!("Warning: {line}")));
             let problems = self.unsafe_links()?;
             if !problems.is_empty() {
                 problems.iter().for_each(|line| self.console.print(&format!("  {line}")));
@@ -314,6 +367,7 @@ impl Cutover<'_, '_> {
                 self.print_losses();
             }
         }
+        self.stranded()?.iter().for_each(|line| self.console.print(line));
         Ok(())
     }
 
@@ -325,7 +379,14 @@ impl Cutover<'_, '_> {
                     self.state.target_nodes = Nodes::read(&self.target.api)?;
                 }
                 let mut report = Report::default();
+                // An earlier attempt may have covered other virtual hosts.
+                let covered = self.state.vhosts.clone();
+                let held_back = std::mem::take(&mut self.state.held_back);
                 let definitions = self.definitions(&mut report)?;
+                if self.state.vhosts == covered {
+                    let current = std::mem::replace(&mut self.state.held_back, held_back);
+                    self.state.held_back.extend(current);
+                }
                 report.summary().iter().for_each(|line| self.console.note(line));
                 self.save()?;
                 self.sync(&definitions, self.options.on_conflict, report)?;
@@ -366,9 +427,11 @@ impl Cutover<'_, '_> {
     /// The definitions to import. Notes the virtual hosts, and the parameters that are held back.
     fn definitions(&mut self, report: &mut Report) -> Result<Definitions> {
         let mut definitions = self.export.fetch(report)?;
-        let transform = &self.options.transform;
+        let transform = &self.choices.transform;
         take_cluster_id(&mut definitions);
         changes::drop_empty_limits(&mut definitions);
+        self.choices.select(&mut definitions);
+        definitions.retain(|key, _| !federation::is_of_way_back(key));
         let name = |key: &Key| text(&key.fields(), "name").to_owned();
         let vhosts = definitions.keys().filter(|key| key.kind == Kind::Vhost);
         self.state.vhosts = vhosts.map(|key| (name(key), name(&transform.rename(key.clone())))).collect();
@@ -387,7 +450,7 @@ impl Cutover<'_, '_> {
     /// Imports definitions, and deletes the unused objects that an earlier import created and that `definitions` lacks.
     fn sync(&mut self, definitions: &Definitions, on_conflict: OnConflict, mut report: Report) -> Result<()> {
         let ledger = self.options.file("created");
-        let mut follower = Follower::new(&self.options.transform, on_conflict, Some(&ledger))?;
+        let mut follower = Follower::new(&self.choices.transform, on_conflict, Some(&ledger))?;
         // Poll twice to delete everything, because the follower deletes an object only after two polls have lacked it.
         let polls = if definitions.is_empty() { 2 } else { 1 };
         let outcome = (0..polls).try_for_each(|_| {
@@ -423,6 +486,7 @@ impl Cutover<'_, '_> {
     }
 
     fn drain(&mut self) -> Result<Vec<String>> {
+        self.close_way_back()?;
         if self.state.counts.is_none() {
             self.look()?;
             self.state.counts = Some(self.state.backlogs.iter().filter(|count| count.ready > 0).cloned().collect());

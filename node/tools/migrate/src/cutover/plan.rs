@@ -10,6 +10,7 @@ use serde_json::Value;
 use warren_client::{Departure, Ledger, Removed, Uri};
 
 use super::changes::Digests;
+use super::choices::Choices;
 use super::link_receipts::LinkReceipt;
 use super::retained::Copies;
 use super::streams::Progress;
@@ -89,6 +90,9 @@ impl Addresses {
 pub struct State {
     /// The API URLs of source and target.
     pub clusters: Option<[String; 2]>,
+    /// The options of earlier runs; `None` if Warren 0.6 or earlier has begun the cutover.
+    #[serde(default)]
+    pub choices: Option<Choices>,
     /// The target's nodes before the first queue was copied; none if Warren 0.4 has begun the cutover.
     #[serde(default)]
     pub target_nodes: Nodes,

@@ -133,7 +133,7 @@ impl Cutover<'_, '_> {
         let user = &self.source.amqp.uri.user;
         let needed = self.target.api.list("nodes")?.len() + 1;
         problems.extend(tight_limits(api, "vhost", |_| true, needed)?);
-        problems.extend(tight_limits(api, "user", |name| name == user, needed * self.state.vhosts.len())?);
+        problems.extend(tight_limits(&api.unscoped(), "user", |name| name == user, needed * self.state.vhosts.len())?);
         for warning in self.warnings(limits)? {
             self.console.note(&format!("Warning: {warning}"));
         }

@@ -21,6 +21,11 @@ impl Cutover<'_, '_> {
             self.reach(step as usize, false)?;
             self.console.print(&format!("{}: undone", step.name()));
         }
+
+        // Reopen the way back, which the drain has closed.
+        if self.is_two_way() && self.state.done > Step::Federation as usize {
+            self.federate()?;
+        }
         Ok(Status::Ok)
     }
 
@@ -50,6 +55,10 @@ impl Cutover<'_, '_> {
             Step::Definitions => {
                 self.forget_looks();
                 self.sync(&Definitions::new(), self.options.on_conflict, Report::default())?;
+                // The plan's next cutover may move other virtual hosts, with other options.
+                self.state.choices = None;
+                self.state.federated.clear();
+                self.state.held_back.clear();
             }
         }
         Ok(true)

@@ -12,7 +12,8 @@ use crate::report::Report;
 /// Arguments that quorum queues refuse and that do not change what clients see.
 const CLASSIC_TUNING: [&str; 3] = ["x-queue-mode", "x-queue-version", "x-queue-master-locator"];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum MirroredTo {
     Classic,
     Quorum,

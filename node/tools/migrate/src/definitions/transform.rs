@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::mirroring::{self, MirroredTo};
@@ -14,12 +15,13 @@ use crate::report::Report;
 /// declarations fail.
 const OBSOLETE_ARGUMENTS: [&str; 3] = ["x-queue-mode", "x-max-in-memory-length", "x-max-in-memory-bytes"];
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args, Serialize, Deserialize)]
+#[serde(default)]
 #[command(next_help_heading = "Transformations")]
 pub struct Transform {
     /// Drops the ha-* keys of policies, and gives the queues that they mirror this type
     #[arg(long, value_name = "TYPE")]
-    mirrored_to: Option<MirroredTo>,
+    pub mirrored_to: Option<MirroredTo>,
     /// Keeps the ha-* keys of policies with --mirrored-to as well
     #[arg(long)]
     keep_ha_keys: bool,
@@ -28,10 +30,10 @@ pub struct Transform {
     keep_obsolete_arguments: bool,
     /// Renames a virtual host; may be repeated
     #[arg(long, value_name = "OLD=NEW", value_parser = crate::cli::mapping)]
-    rename_vhost: Vec<(String, String)>,
+    pub rename_vhost: Vec<(String, String)>,
     /// Leaves out users and their permissions
     #[arg(long)]
-    skip_users: bool,
+    pub skip_users: bool,
 }
 
 impl Transform {
@@ -54,6 +56,24 @@ impl Transform {
         }
         mirroring::convert_queues(&mut definitions, &policies, mirrored_to, report);
         Ok(definitions)
+    }
+
+    /// Adds the transformations of an `earlier` run, except where these say something else.
+    pub fn inherit(&mut self, earlier: &Transform) {
+        self.mirrored_to = self.mirrored_to.or(earlier.mirrored_to);
+        self.keep_ha_keys |= earlier.keep_ha_keys;
+        self.keep_obsolete_arguments |= earlier.keep_obsolete_arguments;
+        self.skip_users |= earlier.skip_users;
+        for rename in &earlier.rename_vhost {
+            if self.rename_vhost.iter().all(|(old, _)| *old != rename.0) {
+                self.rename_vhost.push(rename.clone());
+            }
+        }
+    }
+
+    /// A virtual host's name in the target.
+    pub fn new_name<'a>(&'a self, vhost: &'a str) -> &'a str {
+        self.rename_vhost.iter().find(|(old, _)| old == vhost).map_or(vhost, |(_, new)| new.as_str())
     }
 
     /// Whether the object takes part in the migration.

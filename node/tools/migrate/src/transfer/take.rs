@@ -51,7 +51,7 @@ impl<'a> Take<'a> {
     pub fn step(&mut self, moved: &[u64], count: u16) -> Result<Page> {
         let request = json!({"cursor": self.cursor, "moved": moved, "count": count, "shared": self.is_shared});
         let failed = |reason: String| Error::Request { request: format!("POST /api/{}", self.resource), reason };
-        let reply = self.api.0.send("POST", &self.resource, &request.to_string());
+        let reply = self.api.http.send("POST", &self.resource, &request.to_string());
 
         let mut page: Page = match reply.map_err(|error| failed(error.to_string()))? {
             (200, body) => serde_json::from_slice(&body).map_err(|_| failed("the reply is no page".into()))?,

@@ -50,7 +50,7 @@ impl Transfer<'_, '_> {
     /// Finds the source's AMQP listener on the host of its API. Behind a proxy or a tunnel that port may be another
     /// broker's, so it must pass a probe. If the API uses TLS, only TLS listeners are tried, to protect the password.
     pub(super) fn find_source(&self, vhost: &str) -> Result<Amqp> {
-        let http = &self.api.0;
+        let http = &self.api.http;
         let (scheme, protocol) = if http.url.starts_with("https:") { ("amqps", "amqp/ssl") } else { ("amqp", "amqp") };
         let mut reason = format!("it lists no {protocol} listener");
         for port in self.api.ports(protocol)? {

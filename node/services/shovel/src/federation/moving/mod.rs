@@ -133,11 +133,15 @@ impl Link<'_> {
 
         // Any consumer of a client keeps the messages here, also one that is waiting or has a low priority.
         let has_client = is_polled || stats.consumers.iter().any(|found| !found.tag.starts_with(FETCH_TAG.as_bytes()));
-        if has_client || self.is_subscribed || !self.worker.signals.options().is_two_way {
+        let is_two_way = self.worker.signals.options().is_two_way;
+        let may_return = is_two_way && !has_client && !self.is_subscribed;
+        if !may_return {
             self.way_back.close().await;
-            return Ok(0);
         }
-        if self.way_back.is_due() {
+        // A cutover begins its drain when this field is gone, so the way back is closed first.
+        self.worker.report.set_detail("direction", is_two_way.then(|| "two-way".to_owned()));
+
+        if may_return && self.way_back.is_due() {
             let counts = if stats.ready > 0 { self.probe().await? } else { None };
             match counts.filter(|counts| counts.consumer_count > 0) {
                 Some(counts) => self.way_back.send(counts.message_count.into()).await,

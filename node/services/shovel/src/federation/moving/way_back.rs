@@ -35,8 +35,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 const RENEGOTIATE_AFTER: Duration = Duration::from_secs(60);
 /// The field of a link's status that says why its messages do not go back.
 const PROBLEM: &str = "return_error";
-/// The field of a link's status that it has while its way back is open.
-const OPEN: &str = "return_status";
 
 pub struct WayBack<'a> {
     worker: &'a Worker,
@@ -161,7 +159,6 @@ impl<'a> WayBack<'a> {
             Pump::new(worker, end::downstream(worker)?, Box::new(destination), AckMode::OnConfirm, unchanged);
         pump.counter = Some(worker.broker.service::<Tallies>().counter(&worker.key, Direction::Back));
         *self.pump = Some(pump);
-        worker.report.set_detail(OPEN, Some("running".to_owned()));
         Ok(())
     }
 
@@ -229,7 +226,6 @@ impl<'a> WayBack<'a> {
             pump.close(self.worker.close_timeout()).await;
         }
         self.trial = None;
-        self.worker.report.set_detail(OPEN, None);
     }
 
     fn report(&self, error: &Error) {

@@ -242,7 +242,10 @@ impl Cutover<'_, '_> {
         let streams: Vec<_> =
             queues.iter().filter(|queue| Skip::of(queue) == Some(Skip::Stream)).map(name_of).collect();
         let listed: BTreeSet<_> = streams.iter().map(|name| path(&[&name.0, &name.1])).collect();
-        let gone = self.state.streams.keys().filter(|id| !listed.contains(*id));
+        let selected = &self.choices.vhosts;
+        let is_selected =
+            |id: &str| selected.is_empty() || selected.iter().any(|vhost| id.starts_with(&path(&[vhost, ""])));
+        let gone = self.state.streams.keys().filter(|id| is_selected(id) && !listed.contains(*id));
         let mut problems: Vec<_> = gone.map(|id| format!("stream {id} has disappeared, {UNCOPIED}")).collect();
         if streams.is_empty() {
             return Ok(problems);
