@@ -12,6 +12,7 @@ use warren_metastore::records::{DropCounts, QueueMark};
 
 use super::Cutover;
 use super::looks::Backlogs;
+use super::tallies::{Carried, LinkCounts, Tallies};
 use crate::api::Name;
 use crate::transfer::{Moved, ask_for_mark, show};
 
@@ -23,6 +24,11 @@ pub struct LinkReceipt {
     /// An auto-delete queue is meant to vanish with its last consumer, so its deletion is not a loss.
     is_auto_delete: bool,
     counters: Counters,
+    #[serde(default)]
+    tallies: Tallies,
+    /// How many of the receipt's messages are known to be persistent.
+    #[serde(default)]
+    persistent: u64,
     /// The target queue may hold messages that the link forwarded, but did not answer the latest poll.
     #[serde(skip)]
     is_unchecked: bool,
@@ -58,11 +64,18 @@ impl LinkReceipt {
     /// Stops tracking the messages that the link has forwarded so far.
     pub fn close(&mut self) {
         self.receipt = Receipt { before: self.receipt.before, ..Receipt::default() };
+        self.persistent = 0;
+    }
+
+    /// Expects the link to count from zero, because its upstream was removed.
+    pub fn reset_counts(&mut self) {
+        self.counters.forwarded = 0;
+        self.tallies = Tallies::default();
     }
 
     /// Enters the counters and the queue's mark of a look. The mark is `None` if the queue is gone. Returns what the
     /// link has counted since the last look.
-    fn record(&mut self, now: Counters, mark: Option<QueueMark>) -> u64 {
+    fn record(&mut self, now: Counters, counts: &LinkCounts, mark: Option<QueueMark>) -> Carried {
         let last = std::mem::replace(&mut self.counters, now);
         if let Some(mark) = mark.filter(|_| self.receipt.before.queue.is_none()) {
             // For a queue that is seen for the first time, start from its state when it was declared: empty, with no
@@ -74,16 +87,28 @@ impl LinkReceipt {
         let is_reset =
             before.is_some() && mark.is_none_or(|mark| mark.queue != before || self.receipt.spans_restart(&mark));
         let growth = |now: u64, last: u64| now.checked_sub(last).unwrap_or(now);
-        let counted = growth(now.forwarded, last.forwarded);
+        let has_tallies = !counts.tallies.is_empty() && (!self.tallies.is_empty() || last.forwarded == 0);
+        let mut carried = self.tallies.advance(&counts.tallies);
+        if !has_tallies {
+            // The worker's count does not tell which messages were persistent, so assume that none was.
+            carried.forwarded = growth(now.forwarded, last.forwarded);
+            carried.transient = carried.forwarded;
+        }
+        let counted = carried.forwarded;
 
-        // If the link's counter was reset, assume that it may have forwarded every message that left the source queue.
+        // If the link's counts were lost, assume that it may have forwarded every message that left the source queue.
         let left = growth(now.delivered, last.delivered).max(last.ready.saturating_sub(now.ready));
-        let uncounted = if is_reset { left.saturating_sub(counted) } else { 0 };
+        let uncounted = if is_reset && !carried.is_complete { left.saturating_sub(counted) } else { 0 };
         self.receipt.confirmed += counted;
         self.receipt.uncounted += uncounted;
-        // The link does not report whether its messages were persistent, so assume that some were not.
-        self.receipt.has_transient = self.receipt.given() > 0;
-        counted
+        self.persistent += counted.saturating_sub(carried.transient);
+        self.receipt.has_transient = self.transient() > 0;
+        carried
+    }
+
+    /// How many of the receipt's messages may be transient.
+    fn transient(&self) -> u64 {
+        self.receipt.given().saturating_sub(self.persistent)
     }
 
     /// Begins the next receipt, without the messages that were just named as `unverified`.
@@ -92,6 +117,10 @@ impl LinkReceipt {
         let is_same = mark.queue == self.receipt.before.queue;
         let confirmed = if is_same { self.receipt.confirmed.saturating_sub(unverified).min(mark.depth) } else { 0 };
         let before = QueueMark { depth: mark.depth - confirmed, ..mark };
+        // The queue does not tell which messages it still has, so assume that the transient ones are among them.
+        let has_restarted = self.receipt.spans_restart(&mark);
+        let transient = self.transient().saturating_sub(if has_restarted { unverified } else { 0 });
+        self.persistent = confirmed.saturating_sub(transient);
         self.receipt = Receipt { before, confirmed, ..Receipt::default() };
     }
 }
@@ -102,7 +131,7 @@ impl Cutover<'_, '_> {
         &mut self,
         sources: &BTreeMap<Name, Value>,
         backlogs: &Backlogs,
-        links: &BTreeMap<Name, u64>,
+        links: &BTreeMap<Name, LinkCounts>,
     ) -> Brought {
         let mut known: BTreeMap<Name, LinkReceipt> =
             self.state.linked.drain(..).map(|link| (link.source.clone(), link)).collect();
@@ -114,8 +143,9 @@ impl Cutover<'_, '_> {
             let queue = sources.get(&name).unwrap_or(&Value::Null);
             let mut link = known.remove(&name).unwrap_or_else(|| LinkReceipt::after(name.clone(), 0));
             link.is_auto_delete |= queue["auto_delete"] == true;
+            let counts = links.get(&to).cloned().unwrap_or_default();
             let counters = Counters {
-                forwarded: links.get(&to).copied().unwrap_or(0),
+                forwarded: counts.forwarded,
                 delivered: queue["message_stats"]["deliver_get"].as_u64().unwrap_or(link.counters.delivered),
                 ready: backlogs.get(&name).and_then(Option::as_ref).map_or(link.counters.ready, |now| now.found),
             };
@@ -128,9 +158,10 @@ impl Cutover<'_, '_> {
             };
             link.is_unchecked = false;
 
-            let counted = link.record(counters, mark);
-            let unverified = self.check_link_receipt(&link, mark, &to);
-            let counted = counted + unverified.saturating_sub(link.receipt.confirmed);
+            let carried = link.record(counters, &counts, mark);
+            self.state.returned_by_links += carried.returned;
+            let unverified = self.check_link_receipt(&link, &carried, mark, &to);
+            let counted = carried.forwarded + unverified.saturating_sub(link.receipt.confirmed);
             brought.moved.insert(name, Moved { counted, uncounted: 0 });
             brought.unverified += unverified;
 
@@ -144,7 +175,7 @@ impl Cutover<'_, '_> {
     }
 
     /// Returns how many messages the queue `to` may have lost.
-    fn check_link_receipt(&mut self, link: &LinkReceipt, mark: Option<QueueMark>, to: &Name) -> u64 {
+    fn check_link_receipt(&mut self, link: &LinkReceipt, carried: &Carried, mark: Option<QueueMark>, to: &Name) -> u64 {
         // There is nothing to compare with: the target reports no queue identities, or has not had this queue yet.
         if link.receipt.before.queue.is_none() {
             return 0;
@@ -159,6 +190,18 @@ impl Cutover<'_, '_> {
                 show(to),
                 link.receipt.given()
             )),
+            // The node has kept its counts, so it has stopped in order, and has kept the persistent messages too.
+            Err(Loss::Restarted) if carried.is_complete => {
+                let count = link.transient();
+                if count > 0 {
+                    self.lose(format!(
+                        "the target may have dropped {count} messages of a link: queue {} {}, and they were transient",
+                        show(to),
+                        Loss::Restarted
+                    ));
+                }
+                return count;
+            }
             Err(loss) => {
                 let count = link.receipt.unverified(loss);
                 self.lose(format!("the target may have dropped {count} messages of a link: queue {} {loss}", show(to)));

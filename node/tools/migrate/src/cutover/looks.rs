@@ -12,6 +12,7 @@ use warren_client::Ledger;
 use super::checks::by_name;
 use super::link_receipts::Brought;
 use super::plan::Count;
+use super::tallies::LinkCounts;
 use super::{Cutover, Step};
 use crate::api::{Name, text};
 use crate::error::Result;
@@ -109,12 +110,12 @@ impl Cutover<'_, '_> {
         losers
     }
 
-    /// How many messages each link has brought, by the target's queue.
-    fn forwarded(&self) -> Result<BTreeMap<Name, u64>> {
+    /// How many messages each link has carried, by the target's queue.
+    fn forwarded(&self) -> Result<BTreeMap<Name, LinkCounts>> {
         let mut forwarded = BTreeMap::new();
         for link in self.links()? {
             let queue = (text(&link, "vhost").to_owned(), text(&link, "queue").to_owned());
-            forwarded.insert(queue, link["forwarded"].as_u64().unwrap_or(0));
+            forwarded.insert(queue, serde_json::from_value(link).unwrap_or_default());
         }
         Ok(forwarded)
     }
@@ -123,6 +124,7 @@ impl Cutover<'_, '_> {
     pub(super) fn forget_looks(&mut self) {
         self.state.backlogs.clear();
         self.state.linked.clear();
+        self.state.returned_by_links = 0;
         self.state.ledger = Ledger::default();
     }
 

@@ -16,6 +16,7 @@ mod preflight;
 mod retained;
 mod stranded;
 mod streams;
+mod tallies;
 mod undo;
 
 use std::collections::BTreeMap;
@@ -300,7 +301,11 @@ impl Cutover<'_, '_> {
             return;
         }
         self.copies_balance().iter().for_each(|line| self.console.note(line));
-        self.console.note(&format!("Balance of the cutover: {}", self.balance()));
+        let returned = match self.choices.is_two_way {
+            true => format!("; returned {} to the source", self.state.returned_by_links),
+            false => String::new(),
+        };
+        self.console.note(&format!("Balance of the cutover: {}{returned}", self.balance()));
     }
 
     /// Prints what remains in the source. The cutover is already complete, so a failure here is only a warning.

@@ -118,6 +118,9 @@ pub struct State {
     /// What the links have given the target's queues.
     #[serde(default)]
     pub linked: Vec<LinkReceipt>,
+    /// The messages that two-way links have moved to the source.
+    #[serde(default)]
+    pub returned_by_links: u64,
     /// The warnings about unsafe links that the operator has accepted.
     #[serde(default)]
     pub accepted_links: BTreeSet<String>,

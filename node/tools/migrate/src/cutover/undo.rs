@@ -3,6 +3,7 @@
 use clap::ValueEnum;
 
 use super::changes::Direction;
+use super::link_receipts::LinkReceipt;
 use super::{Cutover, Step};
 use crate::definitions::Definitions;
 use crate::error::{Error, Result, Status};
@@ -12,6 +13,10 @@ use crate::transfer::{self, Journal, Transfer};
 impl Cutover<'_, '_> {
     pub(super) fn back_to(&mut self, first: Step) -> Result<Status> {
         self.watch()?;
+        if self.state.done > Step::Cleanup as usize {
+            self.state.linked.iter_mut().for_each(LinkReceipt::reset_counts);
+        }
+
         let begun = Step::value_variants().iter().take(self.state.done + usize::from(self.state.begun));
         for &step in begun.rev().filter(|step| **step >= first) {
             self.reach(step as usize, true)?;
