@@ -1,6 +1,7 @@
 //! `warren migrate cutover`: moves a running cluster's definitions and messages, in steps that can be repeated and
 //! undone.
 
+mod addresses;
 mod changes;
 mod checks;
 mod choices;
@@ -420,6 +421,7 @@ impl Cutover<'_, '_> {
             Step::Cleanup => {
                 self.unfederate()?;
                 self.clear_copies()?;
+                self.addressed_links()?.iter().for_each(|line| self.console.note(&format!("Warning: {line}")));
                 for (path, value) in &self.state.held_back {
                     self.target.api.set(path, value)?;
                     self.console.print(&format!("  set {path}"));

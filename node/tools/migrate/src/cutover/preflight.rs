@@ -6,6 +6,7 @@ use serde_json::Value;
 use warren_proto::amqp091::FieldValue;
 
 use super::Cutover;
+use super::addresses::OwnAddresses;
 use super::checks::is_client;
 use crate::api::{Api, name_of, path, text};
 use crate::definitions::normalize::EXACT_ARGUMENTS;
@@ -89,6 +90,36 @@ fn queue_warnings(queues: &[Value], from_rabbitmq: bool, max_size: u64) -> Vec<S
     warnings.into_iter().flatten().collect()
 }
 
+/// Warns of what RabbitMQ 4 has changed, which a source of version 3 meets for the first time in Warren.
+fn version_3_warnings(queues: &[Value], target_version: &str) -> Vec<String> {
+    let unlimited = about(
+        queues,
+        |queue| queue["type"] == "quorum" && setting(queue, "delivery-limit").is_none(),
+        "these quorum queues have no delivery limit in the source; in Warren the default is 20, after which a message \
+         is dead-lettered or dropped, unless a policy sets delivery-limit to -1",
+    );
+    let celery = (!target_version.starts_with("3.")).then(|| {
+        "Celery stops using global prefetch when a broker announces version 4, so a few ETA tasks can freeze a worker; \
+         if you use Celery, set server_properties.version = 3.13.7 and rabbitmq_compatibility = 4.2 on the target's nodes"
+            .to_owned()
+    });
+    unlimited.into_iter().chain(celery).collect()
+}
+
+/// Warns of direct reply-to, and names the connections that the source lists as its consumers.
+fn direct_reply_warning(consumers: &[Value]) -> String {
+    let requesters =
+        consumers.iter().filter(|found| text(&found["queue"], "name").starts_with("amq.rabbitmq.reply-to"));
+    let connections: BTreeSet<String> =
+        requesters.map(|consumer| consumer["channel_details"]["connection_name"].to_string()).collect();
+    let clients = some_of(&Vec::from_iter(connections));
+    format!(
+        "direct replies do not cross between the clusters, so move a client that uses direct reply-to together with the \
+         services that answer it: {}",
+        clients.as_deref().unwrap_or("the source does not tell whether any client does")
+    )
+}
+
 /// The limits on connections that leave fewer than `needed` free. `scope` is `vhost` or `user`.
 fn tight_limits(api: &Api, scope: &str, applies: impl Fn(&str) -> bool, needed: usize) -> Result<Vec<String>> {
     let mut limits = api.list(&format!("{scope}-limits"))?;
@@ -113,9 +144,11 @@ impl Cutover<'_, '_> {
     pub(super) fn preflight(&mut self) -> Result<Vec<String>> {
         let mut problems = self.missing_rights()?;
         let mut limits = [None, None];
+        let mut target_version = None;
         for (old, new) in self.state.vhosts.clone() {
             let source = self.source.amqp.server_property(&old, MAX_SIZE_PROPERTY);
             let target = self.target.amqp.server_property(&new, MAX_SIZE_PROPERTY);
+            target_version = self.target.amqp.server_property(&new, "version").ok().flatten().or(target_version);
             if let Ok(false) = self.target.amqp.with(&new, has_puts) {
                 problems.push("the target must be Warren 0.3 or later, and its amqp user an administrator".into());
             }
@@ -134,7 +167,9 @@ impl Cutover<'_, '_> {
         let needed = self.target.api.list("nodes")?.len() + 1;
         problems.extend(tight_limits(api, "vhost", |_| true, needed)?);
         problems.extend(tight_limits(&api.unscoped(), "user", |name| name == user, needed * self.state.vhosts.len())?);
-        for warning in self.warnings(limits)? {
+        for warning in
+            self.warnings(limits, target_version.as_ref().and_then(FieldValue::as_str).unwrap_or_default())?
+        {
             self.console.note(&format!("Warning: {warning}"));
         }
         Ok(problems.into_iter().collect::<BTreeSet<_>>().into_iter().collect())
@@ -159,11 +194,17 @@ impl Cutover<'_, '_> {
         Ok(missing)
     }
 
-    fn warnings(&self, [source_limit, target_limit]: [Option<u64>; 2]) -> Result<Vec<String>> {
+    fn warnings(&self, [source_limit, target_limit]: [Option<u64>; 2], target_version: &str) -> Result<Vec<String>> {
         let overview = self.source.api.get("overview")?;
         let from_rabbitmq = !self.source.api.is_warren()?;
         let target_limit = target_limit.unwrap_or(u64::MAX);
-        let mut warnings = queue_warnings(&self.source.api.queues()?, from_rabbitmq, target_limit);
+        let queues = self.source.api.queues()?;
+        let mut warnings = queue_warnings(&queues, from_rabbitmq, target_limit);
+        if from_rabbitmq && text(&overview, "rabbitmq_version").starts_with("3.") {
+            warnings.extend(version_3_warnings(&queues, target_version));
+        }
+        warnings.extend(self.addressed_links()?);
+        warnings.push(direct_reply_warning(&self.source.api.list("consumers")?));
         warnings.extend(about(
             &self.source.api.list("exchanges")?,
             |exchange| exchange["type"] == "x-delayed-message",
@@ -230,6 +271,18 @@ impl Cutover<'_, '_> {
         Ok(warnings)
     }
 
+    /// A warning for each shovel and upstream that would go on using the source when it runs in the target.
+    pub(super) fn addressed_links(&self) -> Result<Vec<String>> {
+        if self.state.held_back.is_empty() {
+            return Ok(Vec::new());
+        }
+        let source = OwnAddresses::read(&self.source)?;
+        let addressed = self.state.held_back.iter().filter(|(_, definition)| source.are_named_in(definition));
+        let advice =
+            "so its copy in the target goes on using the source; amqp:///VHOST means the cluster that it runs in";
+        Ok(addressed.map(|(path, _)| format!("{path} names the source by its address, {advice}")).collect())
+    }
+
     /// Names the exchanges with messages that no client can read. Warren keeps those in queues, which are drained.
     pub(super) fn held_in_exchanges(&self) -> Result<Vec<String>> {
         let api = &self.source.api;
@@ -270,6 +323,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_source_of_version_3_is_warned_of_what_is_not_yet_set() {
+        let queue = |name: &str, policy: Value| json!({"vhost": "/", "name": name, "type": "quorum", "effective_policy_definition": policy});
+        let queues = [queue("limited", json!({"delivery-limit": 5})), queue("endless", json!({}))];
+        let warnings = version_3_warnings(&queues, "4.3.0");
+        assert!(
+            warnings[0].ends_with(r#"-1: "endless" in vhost "/""#) && warnings[1].contains("Celery"),
+            "{warnings:?}"
+        );
+        assert_eq!(version_3_warnings(&queues[..1], "3.13.7"), [""; 0]);
+    }
+
+    #[test]
+    fn the_listed_users_of_direct_reply_to_are_named() {
+        let consumer = |queue: &str| json!({"queue": {"name": queue}, "channel_details": {"connection_name": "till"}});
+        assert!(direct_reply_warning(&[consumer("amq.rabbitmq.reply-to.a")]).ends_with(r#": "till""#));
+        assert!(direct_reply_warning(&[consumer("orders")]).contains("does not tell"));
+    }
 
     #[test]
     fn a_delayed_exchange_is_empty_only_if_its_only_node_says_so() {
