@@ -3,14 +3,18 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use warren_client::Uri;
 use warren_client::amqp091::{self, Client};
-use warren_proto::amqp091::{FieldTable, FieldValue, Method, QueueDeclare, QueueDeclareOk, ShortStr};
+use warren_proto::amqp091::{
+    ExchangeBind, ExchangeDeclare, FieldTable, FieldValue, Method, QueueBind, QueueDeclare, QueueDeclareOk, ShortStr,
+};
 
-use crate::api::{Name, path};
+use crate::api::{Name, path, text};
+use crate::definitions::normalize::EXACT_ARGUMENTS;
 use crate::error::{Error, Result};
 
 /// The name of this command's connections.
@@ -174,6 +178,37 @@ impl Drop for Amqp {
 
 fn failed(uri: &Uri, source: amqp091::Error) -> Error {
     Error::Amqp { uri: uri.to_string(), source }
+}
+
+/// The arguments of an exported binding, with their exact types where the broker tells them.
+fn binding_arguments(binding: &Value) -> FieldTable {
+    let exact = binding[EXACT_ARGUMENTS].as_str().and_then(|exact| BASE64_STANDARD.decode(exact).ok());
+    exact.and_then(|encoded| FieldTable::decode_bare(&encoded).ok()).unwrap_or_else(|| table(&binding["arguments"]))
+}
+
+/// The declaration of an exchange as the HTTP API describes it.
+pub fn exchange_declaration(exchange: &Value) -> ExchangeDeclare {
+    ExchangeDeclare {
+        exchange: ShortStr::truncated(text(exchange, "name")),
+        kind: ShortStr::truncated(text(exchange, "type")),
+        durable: exchange["durable"] == true,
+        auto_delete: exchange["auto_delete"] == true,
+        internal: exchange["internal"] == true,
+        arguments: table(&exchange["arguments"]),
+        ..Default::default()
+    }
+}
+
+/// The method that makes a binding as the HTTP API describes it.
+pub fn bind_method(binding: &Value) -> Method {
+    let [source, destination, routing_key] =
+        ["source", "destination", "routing_key"].map(|field| ShortStr::truncated(text(binding, field)));
+    let arguments = binding_arguments(binding);
+    if binding["destination_type"] == "exchange" {
+        ExchangeBind { source, destination, routing_key, arguments, ..Default::default() }.into()
+    } else {
+        QueueBind { exchange: source, queue: destination, routing_key, arguments, ..Default::default() }.into()
+    }
 }
 
 pub fn table(object: &Value) -> FieldTable {

@@ -14,6 +14,7 @@ mod looks;
 mod losses;
 mod plan;
 mod preflight;
+mod restore;
 mod retained;
 mod stranded;
 mod streams;
@@ -393,6 +394,7 @@ impl Cutover<'_, '_> {
                     let current = std::mem::replace(&mut self.state.held_back, held_back);
                     self.state.held_back.extend(current);
                 }
+                self.state.native_links = self.target_links()?.into_keys().collect();
                 report.summary().iter().for_each(|line| self.console.note(line));
                 self.save()?;
                 self.sync(&definitions, self.options.on_conflict, report)?;

@@ -110,6 +110,9 @@ pub struct State {
     pub agreed: Vec<(Key, Digests)>,
     /// The source's shovels and upstreams, by API path. They must not run in both clusters at once.
     pub held_back: BTreeMap<String, Value>,
+    /// The shovels and upstreams that the target had before the cutover, by API path. An undo leaves them there.
+    #[serde(default)]
+    pub native_links: BTreeSet<String>,
     /// The source's queues as they were last seen.
     #[serde(default)]
     pub backlogs: Vec<Count>,

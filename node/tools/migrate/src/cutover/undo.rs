@@ -15,6 +15,7 @@ impl Cutover<'_, '_> {
         self.watch()?;
         if self.state.done > Step::Cleanup as usize {
             self.state.linked.iter_mut().for_each(LinkReceipt::reset_counts);
+            self.update_held_back()?;
         }
 
         let begun = Step::value_variants().iter().take(self.state.done + usize::from(self.state.begun));
@@ -31,6 +32,17 @@ impl Cutover<'_, '_> {
         if self.is_two_way() && self.state.done > Step::Federation as usize {
             self.federate()?;
         }
+        // An undo of `federation` has restored the source before it moved the messages.
+        if matches!(first, Step::Consumers | Step::Publishers) && self.state.done > Step::Federation as usize {
+            let problems = self.restore_source()?;
+            problems.iter().for_each(|line| self.console.print(&format!("  {line}")));
+            if !problems.is_empty() && !self.options.accept.contains(&first) {
+                let step = first.name();
+                self.console
+                    .note(&format!("Not everything is back in the source. Resolve this, or add --accept {step}."));
+                return Ok(Status::Failed);
+            }
+        }
         Ok(Status::Ok)
     }
 
@@ -38,7 +50,10 @@ impl Cutover<'_, '_> {
     fn undo(&mut self, step: Step) -> Result<bool> {
         match step {
             Step::Cleanup => {
-                self.state.held_back.keys().try_for_each(|path| self.target.api.delete(path))?;
+                for path in self.state.held_back.keys() {
+                    self.target.api.delete(path)?;
+                    self.console.print(&format!("  removed {path}, which the undo of publishers sets in the source"));
+                }
                 self.federate()?;
             }
             Step::Verify => _ = self.state.accepted.remove(&step.name()),
@@ -84,6 +99,8 @@ impl Cutover<'_, '_> {
 
         self.unfederate()?;
         self.forget_looks();
+        let unrestored = self.restore_source()?;
+
         let vhosts = self.state.vhosts.iter().map(|(old, new)| (new.clone(), old.clone())).collect();
         let options = transfer::Options { is_cutover: true, ..self.transfer(vhosts) };
         let earlier = self.state.returned.clone();
@@ -110,7 +127,7 @@ impl Cutover<'_, '_> {
             }
             moved => moved? == Status::Ok,
         };
-        let uncopied = [self.streams_ahead()?, self.retained_ahead()?].concat();
+        let uncopied = [unrestored, self.streams_ahead()?, self.retained_ahead()?].concat();
         uncopied.iter().for_each(|line| self.console.print(&format!("  {line}")));
         let is_complete = (is_moved && uncopied.is_empty()) || self.options.accept.contains(&Step::Federation);
         if !is_complete {

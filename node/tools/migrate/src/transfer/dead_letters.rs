@@ -3,21 +3,17 @@
 //! The exchanges and queues of a route are created if the target lacks them. Existing exchanges and policies are never
 //! changed: if they break a route, the queue is not moved.
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
 use warren_client::amqp091::Error::ChannelClosed;
 use warren_metastore::reachability::{Hop, find_route};
-use warren_proto::amqp091::{
-    EXACT_PUTS, ExchangeBind, ExchangeDeclare, FieldTable, FieldValue, Method, QueueBind, ShortStr,
-};
+use warren_proto::amqp091::{EXACT_PUTS, ExchangeDeclare, FieldTable, FieldValue, ShortStr};
 
 use super::limits::{Settings, Unfit};
 use super::snapshot::{Queue, Skip};
 use super::target::create;
 use super::{Transfer, show};
-use crate::amqp::{Amqp, table};
+use crate::amqp::{Amqp, bind_method, exchange_declaration};
 use crate::api::{Api, Name, path, text};
-use crate::definitions::normalize::EXACT_ARGUMENTS;
 use crate::error::{Error, Result};
 
 /// Binding keys that one question to the target names. They must fit into a frame.
@@ -206,15 +202,7 @@ impl Transfer<'_, '_> {
         }
         let Some(found) = self.api.find(&path(&["exchanges", &name.0, &name.1]))? else { return Ok(()) };
 
-        let declare = ExchangeDeclare {
-            exchange: ShortStr::truncated(&to.1),
-            kind: ShortStr::truncated(text(&found, "type")),
-            durable: found["durable"] == true,
-            auto_delete: found["auto_delete"] == true,
-            internal: found["internal"] == true,
-            arguments: table(&found["arguments"]),
-            ..Default::default()
-        };
+        let declare = exchange_declaration(&found);
         let what = format!("create target exchange {} with its bindings", show(&to));
         self.change(what, || target.with(&to.0, |channel| channel.call(declare)).map(drop))?;
 
@@ -228,22 +216,13 @@ impl Transfer<'_, '_> {
 
     fn carry_binding(&mut self, from: &Name, binding: &Value, target: &mut Amqp) -> Result<()> {
         let end = (from.0.clone(), text(binding, "destination").to_owned());
-        let [source, destination, routing_key] =
-            [from.1.as_str(), end.1.as_str(), text(binding, "routing_key")].map(ShortStr::truncated);
-        let exact = binding[EXACT_ARGUMENTS].as_str().and_then(|exact| BASE64_STANDARD.decode(exact).ok());
-        let exact = exact.and_then(|encoded| FieldTable::decode_bare(&encoded).ok());
-        let arguments = exact.unwrap_or_else(|| table(&binding["arguments"]));
-
-        let bind: Method = if binding["destination_type"] == "exchange" {
+        if binding["destination_type"] == "exchange" {
             self.carry_exchange(&end, target)?;
-            ExchangeBind { source, destination, routing_key, arguments, ..Default::default() }.into()
-        } else if self.carry_queue(&end, target)? {
-            QueueBind { exchange: source, queue: destination, routing_key, arguments, ..Default::default() }.into()
-        } else {
+        } else if !self.carry_queue(&end, target)? {
             return Ok(());
-        };
+        }
         if !self.options.dry_run {
-            target.with(&self.options.target_of(from).0, |channel| channel.call(bind))?;
+            target.with(&self.options.target_of(from).0, |channel| channel.call(bind_method(binding)))?;
         }
         Ok(())
     }

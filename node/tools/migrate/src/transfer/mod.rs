@@ -53,6 +53,7 @@ use report::Round;
 pub use report::show;
 pub use snapshot::{Queue, Skip, depth, setting};
 use snapshot::{Snapshot, shovel_name};
+pub use target::create as create_queue;
 pub use upstreams::SAVED;
 
 /// How long deleted shovels and links may take to stop.

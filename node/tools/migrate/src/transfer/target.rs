@@ -124,7 +124,7 @@ impl Transfer<'_, '_> {
 
 /// Declares a queue as the source has it, so that its clients can declare it again. If that fails for a transient or
 /// auto-delete queue, declares a durable queue without auto-delete instead.
-pub(super) fn create(target: &mut Amqp, name: &Name, queue: &Queue) -> Result<()> {
+pub fn create(target: &mut Amqp, name: &Name, queue: &Queue) -> Result<()> {
     match target.create(name, queue.durable, queue.auto_delete, &queue.arguments) {
         Err(_) if !queue.durable || queue.auto_delete => target.create(name, true, false, &queue.arguments),
         outcome => outcome,

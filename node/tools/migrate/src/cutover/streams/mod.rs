@@ -4,6 +4,7 @@
 //! gives them the same ids, so the target drops them. Offsets differ where the source has trimmed its beginning or
 //! spent offsets on tracking, so a stored one is translated by counting messages.
 
+mod offsets_back;
 mod progress;
 mod retention;
 
