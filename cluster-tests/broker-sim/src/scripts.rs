@@ -551,7 +551,7 @@ async fn late_removal_of_mirror(world: &World) -> Attempt {
     let classic = broker.metadata().queue_target("/", QUEUE).ok_or("the queue is missing")?;
     let group = classic.group;
     let convert = world
-        .operate(0, |broker| async move { broker.replicas().convert_to_quorum(group, Duration::from_secs(30)).await });
+        .operate(0, |broker| async move { broker.mirroring().convert_to_quorum(group, Duration::from_secs(30)).await });
     convert.await?;
     let remove = world.operate(0, |broker| async move {
         broker.replicas().delete_member(&classic, &name(FAR), Default::default()).await

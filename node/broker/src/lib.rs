@@ -49,6 +49,7 @@ pub use connections::{Channel, ChannelStats, Connection, ConnectionInfo, HoldRea
 pub use interceptors::Interceptors;
 pub use node::Broker;
 pub use publisher::Publisher;
+pub use queue_supervisor::QueueSupervisor;
 pub use sampler::open_descriptors;
 pub use warren_cluster::policy::LeaderLocator;
 pub use warren_cluster::tasks::Tasks;

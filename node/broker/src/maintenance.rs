@@ -22,6 +22,7 @@ use warren_raft::machine::Role;
 use warren_raft::runtime::Host;
 
 use crate::config::NodeConfig;
+use crate::placement::Placer;
 use crate::replicas::TRANSFER_TIME;
 
 /// The most leadership transfers that run at a time.
@@ -56,6 +57,7 @@ pub struct Maintenance {
     pub(crate) metadata: Metadata,
     pub(crate) queue_transport: Arc<QueueTransport>,
     pub(crate) queues: Host<GroupMachine>,
+    pub(crate) placer: Arc<Placer>,
     pub(crate) drained: tokio::sync::Mutex<bool>,
     pub(crate) announced_stop: Mutex<Option<AnnouncedStop>>,
     pub(crate) is_expected_back: AtomicBool,
@@ -64,10 +66,7 @@ pub struct Maintenance {
 impl Maintenance {
     /// Nodes that an operator has taken out of service, as far as this node knows.
     pub fn nodes_in_maintenance(&self) -> Vec<NodeId> {
-        let marked = NodeMaintenance::list(&self.metadata.tree()).unwrap_or_default();
-        // A state that only newer binaries know counts as out of service.
-        let marked = marked.iter().filter(|m| m.status != MaintenanceStatus::Regular);
-        marked.map(|m| NodeId::of_name(&m.node)).collect()
+        self.placer.drained_nodes()
     }
 
     /// Whether this node is out of service.

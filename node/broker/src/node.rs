@@ -28,13 +28,17 @@ use crate::definitions_document::Document;
 use crate::forget::NodeRemoval;
 use crate::limits::{Admission, ClientClaim, ConnectionLimits};
 use crate::maintenance::Maintenance;
+use crate::mirroring::Mirroring;
 use crate::operations::admin::Accounts;
 use crate::operations::legacy::Legacy;
 use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
 use crate::operations::{Context, Topology};
+use crate::placement::Placer;
 use crate::plugins::Plugins;
+use crate::queue_supervisor::QueueSupervisor;
 use crate::quota::Quotas;
+use crate::relocation::Relocations;
 use crate::repair::Repairs;
 use crate::replicas::Replicas;
 pub use warren_cluster::policy::LeaderLocator;
@@ -79,8 +83,6 @@ pub struct Broker {
     /// The log stores of the metadata and of the queues.
     pub(crate) stores: [Arc<dyn LogStore>; 2],
     pub(crate) started: Instant,
-    /// Triggers a round of membership reconciliation.
-    pub(crate) may_grow: Arc<tokio::sync::Notify>,
     pub(crate) limits: Arc<ConnectionLimits>,
     /// Definitions that wait until the cluster has its nodes.
     pub(crate) waiting_definitions: parking_lot::Mutex<VecDeque<Arc<Document>>>,
@@ -91,7 +93,11 @@ pub struct Broker {
     pub(crate) parameters: Arc<Parameters>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) legacy: Arc<Legacy>,
+    pub(crate) placer: Arc<Placer>,
     pub(crate) replicas: Arc<Replicas>,
+    pub(crate) supervisor: Arc<QueueSupervisor>,
+    pub(crate) mirroring: Arc<Mirroring>,
+    pub(crate) relocations: Arc<Relocations>,
     pub(crate) repairs: Arc<Repairs>,
     pub(crate) topology: Arc<Topology>,
     pub(crate) node_removal: Arc<NodeRemoval>,
@@ -124,7 +130,27 @@ impl Broker {
         &self.legacy
     }
 
-    /// Starts, adds, removes and repairs the members of replicated queues.
+    /// Chooses the nodes for replicas and leaders.
+    pub fn placer(&self) -> &Placer {
+        &self.placer
+    }
+
+    /// Starts, stops and quarantines this node's replicas.
+    pub fn supervisor(&self) -> &QueueSupervisor {
+        &self.supervisor
+    }
+
+    /// Converts classic queues to mirrored queues and back, and to quorum queues.
+    pub fn mirroring(&self) -> &Mirroring {
+        &self.mirroring
+    }
+
+    /// Rebalances replicas, and decommissions nodes.
+    pub fn relocations(&self) -> &Relocations {
+        &self.relocations
+    }
+
+    /// Adds and removes the members of replicated queues, and moves their leaders.
     pub fn replicas(&self) -> &Arc<Replicas> {
         &self.replicas
     }

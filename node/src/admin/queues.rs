@@ -53,7 +53,7 @@ pub async fn attention(process: &dyn Process, request: &Request) -> CommandResul
 
 /// The members of a queue, with their zones if it is spread over any.
 pub async fn quorum_status(broker: &Broker, queue: &QueueTarget, timeout: Duration) -> CommandResult {
-    let zones = broker.replicas().zones(queue);
+    let zones = broker.placer().zones(queue);
     let members = groups::quorum_status(broker, queue, timeout).await?.into_iter().map(|member| {
         let mut row = json!(member);
         if let Some(zone) = zones.of(NodeId::of_name(&member.node)) {

@@ -20,7 +20,7 @@ pub async fn plan(call: Call<'_>) -> CommandResult {
 
 pub fn list(broker: &Broker) -> CommandResult {
     let status = relocation::status(broker);
-    let mut warnings = broker.replicas().stalled_moves();
+    let mut warnings = broker.relocations().stalled_moves();
     if warnings.is_empty() && status.waiting.is_some() {
         warnings.push(status.describe());
     }
@@ -33,7 +33,7 @@ pub async fn cancel(broker: &Broker) -> CommandResult {
     } else {
         "No rebalance of replicas or decommission is running".to_owned()
     };
-    value(json!({"text": text, "warnings": broker.replicas().stalled_moves()}))
+    value(json!({"text": text, "warnings": broker.relocations().stalled_moves()}))
 }
 
 fn wish(Call { state, request, .. }: Call<'_>) -> Result<Wish> {

@@ -59,8 +59,8 @@ pub(super) async fn rebalance(world: &World, queues: &[String]) -> Attempt {
 fn is_moving(world: &World) -> bool {
     let brokers = world.nodes.iter().filter_map(|node| node.borrow().broker());
     brokers.filter(|(broker, _)| broker.metadata().leader() == Some(broker.me())).any(|(broker, _)| {
-        let latest = broker.replicas().relocation();
-        latest.is_some_and(|latest| latest.is_active() || !broker.replicas().moves_under_way().is_empty())
+        let latest = broker.relocations().relocation();
+        latest.is_some_and(|latest| latest.is_active() || !broker.relocations().moves_under_way().is_empty())
     })
 }
 

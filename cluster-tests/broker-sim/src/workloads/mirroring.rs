@@ -127,7 +127,7 @@ async fn ask_for_quorum(world: &World, name: &str) -> Attempt {
     let name = name.to_owned();
     let convert = world.operate(world.any_node(), |broker| async move {
         let group = broker.metadata().queue("/", &name).ok_or(ConvertError::NotFound)?.group;
-        broker.replicas().convert_to_quorum(group, Duration::from_secs(2)).await
+        broker.mirroring().convert_to_quorum(group, Duration::from_secs(2)).await
     });
     convert.await
 }

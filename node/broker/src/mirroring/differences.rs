@@ -8,9 +8,9 @@ use warren_proto::table::FieldTable;
 use warren_queue_host::queue_rpc::protocol::ConsumerStats;
 use warren_queues::quorum::{Config, Mode, Overflow};
 
+use super::Mirroring;
 use super::to_quorum::DROPPED;
 use super::{ConvertError, check_convertible};
-use crate::replicas::Replicas;
 
 /// Something that works differently after a conversion, and does not prevent it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +52,7 @@ impl Difference {
     }
 }
 
-impl Replicas {
+impl Mirroring {
     /// The differences that a classic queue's arguments and policies would make. Fails as its conversion would.
     #[warren_env::boxed]
     pub async fn conversion_differences(&self, group: GroupId) -> Result<Vec<Difference>, ConvertError> {

@@ -22,10 +22,10 @@ use warren_queue_host::queue::group::HandoverStep;
 use warren_queue_host::reservations::Reservation;
 use warren_queues::quorum::{MV4, MV5, MV8};
 
+use super::Mirroring;
 use super::StepError;
 use super::copy::{Copier, blocking, sync_store};
 use super::member::SoleMember;
-use crate::replicas::Replicas;
 
 /// The copy has caught up when at most this many chunks are left. They are copied in the last freeze.
 const FINAL_CHUNKS: u64 = 2;
@@ -46,7 +46,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Each report is a write to the metadata.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Replicas {
+impl Mirroring {
     pub(super) async fn hand_over(
         &self,
         stored: &Stored<Queue>,
@@ -91,7 +91,7 @@ impl Replicas {
     /// move does not wait for that.
     fn first_machine_version(&self) -> MachineVersion {
         let flags = &self.router.flags;
-        let is_known = |version| self.metadata.nodes().iter().all(|node| self.knows_version(node.id, version));
+        let is_known = |version| self.metadata.nodes().iter().all(|node| self.placer.knows_version(node.id, version));
         if flags.has_warren_0_7() && is_known(MV8) {
             // Below version 8, the move's change of leader would make MQTT subscribers drop their QoS 0 backlog.
             MV8
@@ -105,7 +105,7 @@ impl Replicas {
 
     pub(super) fn check_wanted(&self, group: GroupId, direction: Handover) -> Result<(), StepError> {
         let queue = self.metadata.queue_of_group(group).ok_or(StepError::Stopped)?;
-        if self.wanted_mirrors(&queue).is_some() != (direction == Handover::ToLog) {
+        if self.placer.wanted_mirrors(&queue).is_some() != (direction == Handover::ToLog) {
             return Err(StepError::Superseded);
         }
         if self.alarms.own().is_empty() { Ok(()) } else { Err(StepError::Alarm) }

@@ -11,9 +11,9 @@ use warren_queue_host::queue::group::QuorumMachine;
 use warren_queue_host::reservations::Reservation;
 use warren_queues::quorum::Deduplication;
 
+use super::Mirroring;
 use super::StepError;
 use super::member::SoleMember;
-use crate::replicas::Replicas;
 
 /// A chunk as it is read, encoded and written, with the records of its messages.
 const BUFFER_BYTES: u64 = 3 << 20;
@@ -87,7 +87,7 @@ impl Extent {
     }
 }
 
-impl Replicas {
+impl Mirroring {
     /// Waits for the memory of a handover, for as long as that is wanted.
     pub(super) async fn reserve_memory(
         &self,

@@ -20,13 +20,23 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
+use warren_cluster::alarms::Alarms;
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::{Metadata, Observer, WriteError};
 use warren_env::time::Instant;
 use warren_metastore::records::{Delta, Queue, QueueKind};
 use warren_proto::ids::{GroupId, NodeId};
+use warren_queue_host::queue::classic::ClassicHost;
+use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::machine::GroupMachine;
+use warren_queue_host::queue::quarantine::Quarantine;
+use warren_queue_host::queue::queue_transport::QueueTransport;
+use warren_queue_host::queue_rpc::router::QueueRouter;
+use warren_raft::runtime::Host;
 
-use self::plan::{Step, is_moving};
+use self::plan::Step;
+use crate::config::NodeConfig;
+use crate::placement::{Placer, is_moving};
 use crate::replicas::{InitialRole, MemberError, Replicas, Safety};
 
 pub use differences::Difference;
@@ -112,8 +122,8 @@ impl Observer for Requests {
 }
 
 /// Runs until the broker is gone.
-pub(crate) async fn run(replicas: Weak<Replicas>, requests: Arc<Notify>) {
-    let Some(mut policies) = replicas.upgrade().map(|replicas| replicas.metadata.policies_changed()) else { return };
+pub(crate) async fn run(mirroring: Weak<Mirroring>, requests: Arc<Notify>) {
+    let Some(mut policies) = mirroring.upgrade().map(|mirroring| mirroring.metadata.policies_changed()) else { return };
     let mut due = VecDeque::new();
     let mut running = FuturesUnordered::new();
     let mut busy = BTreeSet::new();
@@ -122,14 +132,14 @@ pub(crate) async fn run(replicas: Weak<Replicas>, requests: Arc<Notify>) {
     let mut scan_at = Instant::now();
 
     loop {
-        let Some(replicas) = replicas.upgrade() else { return };
+        let Some(mirroring) = mirroring.upgrade() else { return };
         let now = Instant::now();
-        let lost = replicas.lost_nodes(&mut down_since);
+        let lost = mirroring.lost_nodes(&mut down_since);
 
         if now >= scan_at {
             scan_at = now + SCAN_INTERVAL;
             resting.retain(|_, until| *until > now);
-            due = replicas.due_queues(&lost);
+            due = mirroring.due_queues(&lost);
             due.retain(|group| !busy.contains(group) && !resting.contains_key(group));
         }
 
@@ -137,11 +147,11 @@ pub(crate) async fn run(replicas: Weak<Replicas>, requests: Arc<Notify>) {
             && let Some(group) = due.pop_front()
         {
             busy.insert(group);
-            let replicas = Arc::clone(&replicas);
+            let mirroring = Arc::clone(&mirroring);
             let lost = lost.clone();
-            running.push(async move { (group, replicas.take_steps(group, &lost).await) });
+            running.push(async move { (group, mirroring.take_steps(group, &lost).await) });
         }
-        drop(replicas);
+        drop(mirroring);
 
         tokio::select! {
             Some((group, rest_until)) = running.next() => {
@@ -156,7 +166,50 @@ pub(crate) async fn run(replicas: Weak<Replicas>, requests: Arc<Notify>) {
     }
 }
 
-impl Replicas {
+/// Converts classic queues to mirrored queues and back, and to quorum queues.
+pub struct Mirroring {
+    me: NodeId,
+    incarnation: u64,
+    metadata: Metadata,
+    queue_transport: Arc<QueueTransport>,
+    queues: Host<GroupMachine>,
+    classic: Arc<ClassicHost>,
+    hosts: Arc<QueueHosts>,
+    config: Arc<NodeConfig>,
+    router: Arc<QueueRouter>,
+    alarms: Arc<Alarms>,
+    quarantine: Arc<Quarantine>,
+    placer: Arc<Placer>,
+    replicas: Arc<Replicas>,
+}
+
+impl Mirroring {
+    pub(crate) fn new(
+        hosts: &Arc<QueueHosts>,
+        config: &Arc<NodeConfig>,
+        router: &Arc<QueueRouter>,
+        alarms: &Arc<Alarms>,
+        quarantine: &Arc<Quarantine>,
+        placer: &Arc<Placer>,
+        replicas: &Arc<Replicas>,
+    ) -> Self {
+        Mirroring {
+            me: hosts.me,
+            incarnation: hosts.incarnation,
+            metadata: hosts.metadata.clone(),
+            queue_transport: Arc::clone(&hosts.queue_transport),
+            queues: hosts.quorum.clone(),
+            classic: Arc::clone(&hosts.classic),
+            hosts: Arc::clone(hosts),
+            config: Arc::clone(config),
+            router: Arc::clone(router),
+            alarms: Arc::clone(alarms),
+            quarantine: Arc::clone(quarantine),
+            placer: Arc::clone(placer),
+            replicas: Arc::clone(replicas),
+        }
+    }
+
     fn lost_nodes(&self, down_since: &mut BTreeMap<NodeId, Instant>) -> Vec<NodeId> {
         let down = self.metadata.nodes().into_iter().map(|node| node.id).filter(|id| !self.queue_transport.is_up(*id));
         *down_since = down.map(|id| (id, down_since.get(&id).copied().unwrap_or_else(Instant::now))).collect();
@@ -217,8 +270,8 @@ impl Replicas {
             Step::Wait => tokio::time::sleep(CATCH_UP_POLL).await,
             Step::Recover => self.conclude_handover(group, None).await?,
             Step::HandOver(direction) => self.hand_over(&queue, direction, memory.ok_or(StepError::Stopped)?).await?,
-            Step::Add(node) => self.add_member(&target, &node, InitialRole::Promotable).await?,
-            Step::Remove(member) => self.remove_member(&target, member, Safety::KeepMajority).await?,
+            Step::Add(node) => self.replicas.add_member(&target, &node, InitialRole::Promotable).await?,
+            Step::Remove(member) => self.replicas.remove_member(&target, member, Safety::KeepMajority).await?,
             Step::BecomeQuorum => self.become_quorum(&queue).await?,
         }
         Ok(())

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use warren_cluster::policy::{self, Mirrors};
-use warren_metastore::records::{Handover, Member, MoveStage, Queue, QueueKind};
+use warren_cluster::policy::Mirrors;
+use warren_metastore::records::{Handover, Member, Queue, QueueKind};
 use warren_proto::ids::{MemberUid, NodeId};
 use warren_queues::quorum::MV4;
 use warren_raft::log_store::{MemberRole, Membership};
 use warren_raft::machine::Role;
 
-use super::check_enabled;
-use crate::replicas::Replicas;
+use super::Mirroring;
+use crate::placement::is_moving;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
@@ -25,34 +25,7 @@ pub(super) enum Step {
     Wait,
 }
 
-/// Whether the executor of a move decides on the queue's members.
-pub(super) fn is_moving(queue: &Queue) -> bool {
-    queue.replica_move().is_some_and(|change| change.stage() != MoveStage::Restoring)
-}
-
-impl Replicas {
-    /// What the policies of a classic queue of this name ask for.
-    pub(crate) fn mirrors_by_policy(&self, vhost: &str, name: &str) -> Option<Mirrors> {
-        let view = self.metadata.projections().peek();
-        let policies = Some(view.vhost(vhost)?.policies()).filter(|policies| policies.mirror())?;
-        Mirrors::of(&policy::merged(&policies.of_queue(name, QueueKind::Classic)))
-    }
-
-    /// Where a classic queue is to have members, if anywhere.
-    pub fn wanted_mirrors(&self, queue: &Queue) -> Option<Mirrors> {
-        self.lasting_mirrors(queue).or_else(|| is_moving(queue).then_some(Mirrors::Exactly(1)))
-    }
-
-    /// Like `wanted_mirrors`, but ignores the temporary group that a queue needs to move to another node.
-    pub(crate) fn lasting_mirrors(&self, queue: &Queue) -> Option<Mirrors> {
-        if queue.conversion().to_quorum {
-            return Some(Mirrors::Exactly(queue.members.len().max(self.config.queues.initial_cluster_size)));
-        }
-        // While mirroring is disabled, no further queue is mirrored, but queues that have replicas keep them.
-        let is_allowed = || !queue.members.is_empty() || check_enabled(&self.router.flags, &self.metadata).is_ok();
-        self.mirrors_by_policy(&queue.vhost, &queue.name).filter(|_| queue.exclusive_owner.is_none() && is_allowed())
-    }
-
+impl Mirroring {
     /// `None` if nothing is due, or not on this node. Members on `lost` nodes are replaced where that is possible.
     pub(super) fn next_step(&self, queue: &Queue, lost: &[NodeId]) -> Option<Step> {
         if queue.kind != QueueKind::Classic || self.metadata.is_standby_vhost(&queue.vhost) {
@@ -70,7 +43,7 @@ impl Replicas {
         if queue.conversion().handover.is_some() {
             return Some(Step::Recover);
         }
-        self.wanted_mirrors(queue).filter(|_| self.config.queues.machine_version >= MV4)?;
+        self.placer.wanted_mirrors(queue).filter(|_| self.config.queues.machine_version >= MV4)?;
         // Wait until the supervisor has deleted the member that an earlier conversion left, or it could delete the new
         // member instead.
         Some(if self.queues.has_group(queue.group) { Step::Wait } else { Step::HandOver(Handover::ToLog) })
@@ -79,7 +52,7 @@ impl Replicas {
     fn member_step(&self, queue: &Queue, group: &Membership, lost: &[NodeId]) -> Option<Step> {
         let is_up = |node: NodeId| self.queue_transport.is_up(node);
         let role = |member: &Member| group.member(member.uid).filter(|_| is_up(member.node)).map(|known| known.role);
-        let wanted = self.wanted_mirrors(queue);
+        let wanted = self.placer.wanted_mirrors(queue);
         let mirrors = wanted.clone().unwrap_or(Mirrors::Exactly(1));
 
         // The members to keep sort first. On a tie the newer one stays, so that an operator can move a replica by
@@ -109,7 +82,7 @@ impl Replicas {
 
         // Each removal needs a majority of the remaining members, so remove the least available ones first: those that
         // are down, then those on nodes in maintenance mode.
-        let is_drained = |member: &Member| self.maintenance.nodes_in_maintenance().contains(&member.node);
+        let is_drained = |member: &Member| self.placer.drained_nodes().contains(&member.node);
         let urgency = |member: &&Member| (role(member).is_none(), is_drained(member), member.node != self.me);
         if let Some(member) = surplus.iter().max_by_key(urgency) {
             return Some(Step::Remove(member.uid));
@@ -132,7 +105,7 @@ impl Replicas {
             return None;
         }
         // Ignore the nodes' loads, so that repeated calls choose the same node.
-        let node = self.model_group(queue).next_member(&self.model_nodes(&Default::default()))?;
-        self.name_of(node).ok().map(Arc::from)
+        let node = self.placer.model_group(queue).next_member(&self.placer.model_nodes(&Default::default()))?;
+        self.replicas.name_of(node).ok().map(Arc::from)
     }
 }

@@ -11,9 +11,8 @@ use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::classic::Overflow;
 use warren_queues::quorum::{Config, MV4};
 
-use super::{Disabled, StepError, check_convertible};
+use super::{Disabled, Mirroring, StepError, check_convertible};
 use crate::operations::exchange::bare;
-use crate::replicas::Replicas;
 
 /// Arguments that quorum queues refuse and that do not change what clients see. A highest priority above 0 is an
 /// obstacle.
@@ -64,7 +63,7 @@ pub enum ConvertError {
     Timeout,
 }
 
-impl Replicas {
+impl Mirroring {
     /// Converts a classic queue to a quorum queue, and waits until it is done. Succeeds at once for a quorum queue.
     #[warren_env::boxed]
     pub async fn convert_to_quorum(&self, group: GroupId, timeout: Duration) -> Result<(), ConvertError> {
@@ -113,7 +112,7 @@ impl Replicas {
         let before = policies(QueueKind::Classic);
         let policies = policies(QueueKind::Quorum);
         let nodes = self.metadata.nodes();
-        let away = self.maintenance.nodes_in_maintenance();
+        let away = self.placer.drained_nodes();
         let serving =
             nodes.iter().filter(|node| self.queue_transport.is_up(node.id) && !away.contains(&node.id)).count();
         let new = policy::quorum_config(&arguments, &policies, &Config::default());
@@ -143,7 +142,7 @@ impl Replicas {
                 serving.max(queue.members.len()) < nodes.len().min(self.config.queues.initial_cluster_size),
                 Obstacle::TooFewNodes,
             ),
-            (nodes.iter().any(|node| !self.knows_version(node.id, MV4)), Obstacle::OldNode),
+            (nodes.iter().any(|node| !self.placer.knows_version(node.id, MV4)), Obstacle::OldNode),
             (
                 self.config.disabled_queue_types.iter().any(|name| *name == QueueKind::Quorum.name()),
                 Obstacle::TypeDisabled,

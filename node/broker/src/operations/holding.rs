@@ -133,7 +133,7 @@ impl Topology {
     /// Returns once the queue of that name, which a concurrent declare may have created, has a leader.
     pub(super) async fn start_holding_queue(&self, planned: &Queue) -> Result<(), BrokerError> {
         if let Some(target) = self.metadata.queue_target(&planned.vhost, &planned.name) {
-            self.replicas.start_here(&target.record()).await;
+            self.hosts.start(&target.record()).await;
             self.router.renew(&target, QUEUE_TIMEOUT).await?;
         }
         Ok(())

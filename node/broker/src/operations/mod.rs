@@ -27,6 +27,7 @@ pub mod vhost;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use warren_cluster::alarms::Alarms;
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::tree::MetaError;
@@ -44,9 +45,8 @@ use warren_queue_host::stats::Stats;
 use crate::access::{Access, Principal};
 use crate::config::NodeConfig;
 use crate::connections::Connections;
-use crate::maintenance::Maintenance;
 use crate::operations::admin::Accounts;
-use crate::replicas::Replicas;
+use crate::placement::Placer;
 
 pub use actor::{Actor, Denied};
 pub use binding::BindingSpec;
@@ -109,8 +109,8 @@ pub struct Topology {
     pub(crate) exclusive: parking_lot::Mutex<HashMap<u64, OwnQueues>>,
     pub(crate) access: Arc<Access>,
     pub(crate) accounts: Arc<Accounts>,
-    pub(crate) maintenance: Arc<Maintenance>,
-    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) alarms: Arc<Alarms>,
+    pub(crate) placer: Arc<Placer>,
 }
 
 impl Topology {

@@ -220,7 +220,7 @@ impl Topology {
             Err(error) => return Err(super::refused(&error, "declaring queue", &spec.name)),
         }
 
-        self.replicas.start_here(&queue).await;
+        self.hosts.start(&queue).await;
         let declared = QueueDeclared { name: spec.name.clone(), messages: 0, consumers: 0, created: true };
         // The queue was created, even if a delete has followed already.
         let Ok(target) = self.target(cx, &spec.name) else { return Ok(Some(declared)) };

@@ -58,7 +58,7 @@ impl Topology {
             let skips_blocked = binding.destination_kind == DestinationKind::Exchange
                 && blocked_since.is_some_and(|since| since.elapsed() >= MAX_STALL);
             // Alarms do not block binds, but a replay fills memory and disk as publishes do, so it pauses during one.
-            let is_alarmed = !self.replicas.alarms.now().is_empty();
+            let is_alarmed = !self.alarms.now().is_empty();
             let may_publish = |session: &Session| !is_alarmed && (skips_blocked || !session.is_blocked());
 
             for _ in 0..BATCH {

@@ -2,12 +2,49 @@
 //!
 //! The [`planner`] makes every choice of a node, from the `model` of the cluster.
 
+mod mirrors;
 pub(crate) mod model;
 pub mod planner;
 mod weakness;
 
+use std::sync::Arc;
+
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::metadata::Metadata;
+use warren_proto::ids::NodeId;
+use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::machine::GroupMachine;
+use warren_queue_host::queue::queue_transport::QueueTransport;
+use warren_raft::runtime::Host;
+
+use crate::config::NodeConfig;
+
+pub(crate) use mirrors::is_moving;
 pub(crate) use model::{ZONE_ARGUMENT, ZONE_POLICY_KEY};
 pub use weakness::Weakness;
 
 /// The fewest voters that survive the loss of one.
 pub(crate) const REDUNDANT: usize = 3;
+
+/// Describes the cluster to the planner, and asks it for nodes. It changes nothing and calls no peer.
+pub struct Placer {
+    me: NodeId,
+    metadata: Metadata,
+    queue_transport: Arc<QueueTransport>,
+    queues: Host<GroupMachine>,
+    config: Arc<NodeConfig>,
+    flags: Arc<FeatureFlags>,
+}
+
+impl Placer {
+    pub(crate) fn new(hosts: &QueueHosts, config: &Arc<NodeConfig>, flags: &Arc<FeatureFlags>) -> Self {
+        Placer {
+            me: hosts.me,
+            metadata: hosts.metadata.clone(),
+            queue_transport: Arc::clone(&hosts.queue_transport),
+            queues: hosts.quorum.clone(),
+            config: Arc::clone(config),
+            flags: Arc::clone(flags),
+        }
+    }
+}

@@ -5,14 +5,14 @@ use std::collections::HashMap;
 use serde_json::Value;
 use warren_cluster::policy::{self, Mirrors};
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{Definition, Queue, QueueKind};
+use warren_metastore::records::{Definition, MaintenanceStatus, NodeMaintenance, Queue, QueueKind, Relocation};
 use warren_proto::ids::{MachineVersion, NodeId};
 use warren_proto::table::{FieldTable, FieldValue};
 
+use super::Placer;
 use super::REDUNDANT;
 use super::planner::{Group, Node, State, Zones};
 use crate::operations::arguments;
-use crate::replicas::Replicas;
 
 /// The queue argument that names the tag of the zones.
 pub(crate) const ZONE_ARGUMENT: &str = "x-member-placement-tag";
@@ -26,7 +26,7 @@ pub(crate) fn hosts(queue: &Queue) -> Vec<NodeId> {
     if queue.members.is_empty() { vec![queue.home] } else { queue.members.iter().map(|member| member.node).collect() }
 }
 
-impl Replicas {
+impl Placer {
     /// The zones by the tag that the policies name, else the arguments, else this node's configuration.
     pub(crate) fn zones_by(&self, arguments: &FieldTable, policies: &Definition) -> Zones {
         let tag = policies
@@ -64,6 +64,25 @@ impl Replicas {
         }
     }
 
+    /// Whether a node's binary supports a machine version. A node that has recorded none is assumed to.
+    pub(crate) fn knows_version(&self, node: NodeId, version: MachineVersion) -> bool {
+        let known = self.metadata.nodes().into_iter().find(|n| n.id == node).map_or(0, |n| n.machine_version);
+        known == 0 || known >= version.0
+    }
+
+    /// The nodes in maintenance mode.
+    pub(crate) fn drained_nodes(&self) -> Vec<NodeId> {
+        let marked = NodeMaintenance::list(&self.metadata.tree()).unwrap_or_default();
+        // A state that only newer binaries know counts as out of service.
+        let marked = marked.iter().filter(|m| m.status != MaintenanceStatus::Regular);
+        marked.map(|m| NodeId::of_name(&m.node)).collect()
+    }
+
+    /// The node that is being decommissioned. It gets no new replicas.
+    pub(crate) fn leaving_node(&self) -> Option<NodeId> {
+        Relocation::get(&self.metadata.tree()).ok()??.leaving()
+    }
+
     /// How many members of replicated queues each node has.
     pub(crate) fn members_by_node(&self) -> HashMap<NodeId, usize> {
         let mut loads: HashMap<NodeId, usize> = HashMap::new();
@@ -75,7 +94,7 @@ impl Replicas {
 
     /// The cluster's nodes, each with unlimited room. Those that `loads` lacks count as empty.
     pub(crate) fn model_nodes(&self, loads: &HashMap<NodeId, usize>) -> Vec<Node> {
-        let drained = self.maintenance.nodes_in_maintenance();
+        let drained = self.drained_nodes();
         let leaving = self.leaving_node();
         let node = |id: NodeId| {
             let state = match id {

@@ -3,9 +3,9 @@
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::NodeId;
 
+use super::Placer;
 use super::REDUNDANT;
 use super::model::hosts;
-use crate::replicas::Replicas;
 
 /// Why a queue stops with one node or zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +20,7 @@ pub enum Weakness {
     TwoZones,
 }
 
-impl Replicas {
+impl Placer {
     /// Judges a replicated queue by its record. One that is being moved has a replica more for a moment, and passes.
     pub fn weakness(&self, queue: &Queue) -> Option<Weakness> {
         if queue.replica_move().is_some() {

@@ -4,16 +4,24 @@
 //! when the deletion of its queue is seen. Data whose queue is merely absent from the metadata goes into quarantine.
 
 mod quarantine;
+mod rejoin;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tracing::field::display;
-use warren_cluster::metadata::Observer;
+use warren_cluster::alarms::Alarms;
+use warren_cluster::metadata::{Metadata, Observer};
 use warren_metastore::records::{Delta, Queue, Stored};
-use warren_proto::ids::GroupId;
+use warren_proto::ids::{GroupId, NodeId};
+use warren_queue_host::queue::classic::ClassicHost;
+use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::machine::GroupMachine;
+use warren_queue_host::queue::quarantine::Quarantine;
+use warren_raft::runtime::Host;
 
+use crate::config::NodeConfig;
 use crate::replicas::Replicas;
 use crate::replicas::reconcile::SeenDifferences;
 
@@ -60,7 +68,7 @@ impl Observer for Changes {
 
 /// Runs until the broker is gone.
 #[warren_env::boxed]
-pub async fn run(replicas: std::sync::Weak<Replicas>, changes: &mut mpsc::UnboundedReceiver<QueueChange>) {
+pub async fn run(supervisor: std::sync::Weak<QueueSupervisor>, changes: &mut mpsc::UnboundedReceiver<QueueChange>) {
     let mut compare = tokio::time::interval(COMPARE_EVERY);
     let mut repair: Option<tokio::task::JoinHandle<SeenDifferences>> = None;
     compare.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -72,32 +80,32 @@ pub async fn run(replicas: std::sync::Weak<Replicas>, changes: &mut mpsc::Unboun
             },
             _ = compare.tick() => QueueChange::Compare,
         };
-        let Some(replicas) = replicas.upgrade() else { return };
+        let Some(supervisor) = supervisor.upgrade() else { return };
 
         let mut repair_after = None;
         match change {
             // A replayed log names queues and members that are long gone, so each change is checked against the current
             // metadata.
             QueueChange::Created(group) => {
-                replicas.follow_members(group).await;
-                replicas.may_grow.notify_one();
+                supervisor.follow_members(group).await;
+                supervisor.replicas.may_grow().notify_one();
             }
-            QueueChange::Changed(group) => replicas.follow_members(group).await,
-            QueueChange::Deleted(queue) if !replicas.exists(queue.group) => {
-                replicas.hosts.report_deleted_member(&queue).await;
-                replicas.hosts.retire_member(&queue).await;
+            QueueChange::Changed(group) => supervisor.follow_members(group).await,
+            QueueChange::Deleted(queue) if !supervisor.exists(queue.group) => {
+                supervisor.hosts.report_deleted_member(&queue).await;
+                supervisor.hosts.retire_member(&queue).await;
             }
             QueueChange::Deleted(_) => {}
             QueueChange::Corrupted(group) => {
-                replicas.stop_corrupt_replica(group);
+                supervisor.stop_corrupt_replica(group);
                 repair_after = Some(FAILOVER_TIMEOUT);
             }
             QueueChange::Compare => {
-                replicas.compare_queues(changes.is_empty()).await;
+                supervisor.compare_queues(changes.is_empty()).await;
                 repair_after = Some(Duration::ZERO);
             }
         }
-        if replicas.quarantine.has_foreign() {
+        if supervisor.quarantine.has_foreign() {
             repair_after = repair_after.or(Some(Duration::from_millis(1)));
         }
 
@@ -109,25 +117,54 @@ pub async fn run(replicas: std::sync::Weak<Replicas>, changes: &mut mpsc::Unboun
                 Some(ended) => ended.await.unwrap_or_default(),
                 None => SeenDifferences::default(),
             };
-            let replicas = Arc::clone(&replicas);
+            let supervisor = Arc::clone(&supervisor);
             repair = Some(tokio::spawn(async move {
                 tokio::time::sleep(pause).await;
-                replicas.complete_members().await;
-                replicas.set_foreign_aside().await;
-                replicas.set_unknown_aside().await;
+                supervisor.complete_members().await;
+                supervisor.set_foreign_aside().await;
+                supervisor.set_unknown_aside().await;
 
                 // Only periodic comparisons count as scans, so that a difference has time to resolve itself.
-                if pause.is_zero() { replicas.repair_records(seen).await } else { seen }
+                if pause.is_zero() { supervisor.replicas.repair_records(seen).await } else { seen }
             }));
         }
     }
 }
 
-impl Replicas {
-    /// Starts this node's part of a queue, unless it is running.
-    #[warren_env::boxed]
-    pub async fn start_here(&self, queue: &Queue) {
-        self.hosts.start(queue).await;
+/// Starts, stops and quarantines this node's replicas.
+pub struct QueueSupervisor {
+    me: NodeId,
+    incarnation: u64,
+    metadata: Metadata,
+    queues: Host<GroupMachine>,
+    classic: Arc<ClassicHost>,
+    hosts: Arc<QueueHosts>,
+    config: Arc<NodeConfig>,
+    alarms: Arc<Alarms>,
+    quarantine: Arc<Quarantine>,
+    replicas: Arc<Replicas>,
+}
+
+impl QueueSupervisor {
+    pub(crate) fn new(
+        hosts: &Arc<QueueHosts>,
+        config: &Arc<NodeConfig>,
+        alarms: &Arc<Alarms>,
+        quarantine: &Arc<Quarantine>,
+        replicas: &Arc<Replicas>,
+    ) -> Self {
+        QueueSupervisor {
+            me: hosts.me,
+            incarnation: hosts.incarnation,
+            metadata: hosts.metadata.clone(),
+            queues: hosts.quorum.clone(),
+            classic: Arc::clone(&hosts.classic),
+            hosts: Arc::clone(hosts),
+            config: Arc::clone(config),
+            alarms: Arc::clone(alarms),
+            quarantine: Arc::clone(quarantine),
+            replicas: Arc::clone(replicas),
+        }
     }
 
     /// Makes the local member match the queue's record. If the record has another member on this node, the old one was
@@ -154,7 +191,7 @@ impl Replicas {
             self.hosts.remove_member(queue.group).await;
         }
 
-        self.start_here(&queue).await;
+        self.replicas.start_here(&queue).await;
     }
 
     /// Stops a corrupt replica at once, so that it neither leads nor votes with data that it cannot read.

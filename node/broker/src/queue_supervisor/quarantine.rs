@@ -12,7 +12,8 @@ use warren_metastore::records::{self, Queue};
 use warren_proto::ids::{GroupId, MemberUid};
 use warren_raft::runtime::HostError;
 
-use crate::replicas::{MemberError, Replicas, Safety};
+use super::QueueSupervisor;
+use crate::replicas::{MemberError, Safety};
 
 /// A copy must leave this much disk space free, above the limit of the disk alarm.
 const ROOM: u64 = 256 << 20;
@@ -20,7 +21,7 @@ const ROOM: u64 = 256 << 20;
 /// Delay after an attempt that ran out of disk space.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
-impl Replicas {
+impl QueueSupervisor {
     /// The files in this node's quarantine, in order of their names, with their sizes in bytes.
     pub fn quarantined(&self) -> std::io::Result<Vec<(PathBuf, u64)>> {
         let mut files = Vec::new();
@@ -51,20 +52,20 @@ impl Replicas {
     }
 
     /// Quarantines the members that were replaced while this node was away, and starts their successors.
-    pub(crate) async fn set_foreign_aside(&self) {
+    pub(super) async fn set_foreign_aside(&self) {
         let foreign = std::mem::take(&mut *self.quarantine.foreign.lock());
         for group in foreign {
             if !self.set_aside(group, "replica was replaced").await {
                 self.quarantine.note_foreign(group);
             } else if let Some(queue) = self.metadata.queue_of_group(group) {
-                self.start_here(&queue).await;
+                self.replicas.start_here(&queue).await;
             }
         }
     }
 
     /// Stops the local groups that belong to no queue, unless they are draining an outbox. Those that stay unknown
     /// become due for quarantine, but only if `settled`: a pending change may be their deletion.
-    pub(crate) async fn quarantine_unknown(&self, settled: bool) {
+    pub(super) async fn quarantine_unknown(&self, settled: bool) {
         let mut local = self.queues.groups();
         let corrupted = self.quarantine.corrupted();
         for group in corrupted.iter().filter(|group| self.queues.has_group(**group)) {
@@ -114,7 +115,7 @@ impl Replicas {
     }
 
     /// Deletes expired quarantine files, and quarantines the groups that are due. It returns once their data is copied.
-    pub(crate) async fn set_unknown_aside(&self) {
+    pub(super) async fn set_unknown_aside(&self) {
         if let Err(error) = self.quarantine.expire() {
             tracing::warn!(%error, "failed to delete expired quarantine files");
         }
@@ -185,21 +186,22 @@ impl Replicas {
 
     /// Replaces this node's corrupt member in the queue's record, and quarantines its data. The caller adds the new
     /// member to the group.
-    pub(crate) async fn replace_corrupted(&self, queue: &Queue, own: &records::Member) -> Result<(), MemberError> {
+    pub(super) async fn replace_corrupted(&self, queue: &Queue, own: &records::Member) -> Result<(), MemberError> {
         let target = self.metadata.queue_target(&queue.vhost, &queue.name).ok_or(MemberError::NotFound)?;
         // A leader elsewhere proves that the group works without this member. Otherwise its data may be the last copy.
-        if self.queue_leader(&target).await.is_none_or(|leader| leader == self.me) {
+        if self.replicas.queue_leader(&target).await.is_none_or(|leader| leader == self.me) {
             return Err(MemberError::Timeout);
         }
-        self.await_history(&target, self.me, Safety::KeepMajority).await?;
+        self.replicas.await_history(&target, self.me, Safety::KeepMajority).await?;
 
         let local = self.quarantine.store.member(queue.group);
         if local.is_none_or(|local| local == own.uid) {
             let new = records::Member { uid: MemberUid(random::id()), joined: true, ..*own };
-            self.write_members(&target, |members| {
-                members.iter_mut().filter(|m| m.uid == own.uid).for_each(|member| *member = new);
-            })
-            .await?;
+            self.replicas
+                .write_members(&target, |members| {
+                    members.iter_mut().filter(|m| m.uid == own.uid).for_each(|member| *member = new);
+                })
+                .await?;
         }
 
         match self.set_aside(queue.group, "corrupt").await {

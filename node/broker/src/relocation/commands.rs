@@ -10,9 +10,9 @@ use warren_metastore::records::{Relocation, RelocationState, Stored};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::majority::{self, Fitness};
 
+use super::Relocations;
 use super::proposal::{PlannedMove, Proposal, describe};
 use crate::forget::ForgetError;
-use crate::replicas::Replicas;
 
 /// How long a command waits for current metadata, and for the last step of an earlier decommission.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,7 +48,7 @@ fn is_repetition(a: &Relocation, b: &Relocation) -> bool {
         && a.queue_pattern == b.queue_pattern
 }
 
-impl Replicas {
+impl Relocations {
     /// The cluster's latest relocation, as far as this node knows.
     pub fn relocation(&self) -> Option<Stored<Relocation>> {
         let mut latest = Relocation::get(&self.metadata.tree()).ok()??;
@@ -61,11 +61,6 @@ impl Replicas {
     pub(super) async fn current_relocation(&self) -> Result<Option<Stored<Relocation>>, RelocationError> {
         self.metadata.fence(TIMEOUT).await?;
         Ok(self.relocation())
-    }
-
-    /// The node that is being decommissioned. It gets no new replicas.
-    pub(crate) fn leaving_node(&self) -> Option<NodeId> {
-        self.relocation()?.leaving()
     }
 
     /// The moves that have begun, by virtual host and queue.

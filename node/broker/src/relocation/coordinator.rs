@@ -13,6 +13,7 @@ use warren_env::time::Instant;
 use warren_metastore::records::{Relocation, RelocationState, ReplicaMove, Stored};
 use warren_proto::ids::{GroupId, NodeId};
 
+use super::Relocations;
 use super::commands::RelocationError;
 use super::departure::Departure;
 use super::proposal::{PlannedMove, Proposal, describe};
@@ -21,7 +22,7 @@ use crate::node::Broker;
 use crate::placement::REDUNDANT;
 use crate::placement::model::hosts;
 use crate::placement::planner::{Leadership, Move, spread_leaders};
-use crate::replicas::{MemberError, Placement, Replicas};
+use crate::replicas::{MemberError, Placement};
 
 /// Moves under way. They share disks and links with the clients.
 const MAX_MOVES: usize = 4;
@@ -50,7 +51,7 @@ pub(crate) async fn run(broker: Weak<Broker>) {
     loop {
         moves.await_any().await;
         let Some(broker) = broker.upgrade() else { return };
-        let Some(relocation) = broker.replicas.relocation() else { continue };
+        let Some(relocation) = broker.relocations.relocation() else { continue };
         departure.follow(&broker, &relocation).await;
 
         if broker.metadata.leader() != Some(broker.me) {
@@ -95,26 +96,26 @@ impl Moves {
         }
     }
 
-    fn spawn(&mut self, replicas: &Arc<Replicas>, planned: PlannedMove) {
+    fn spawn(&mut self, relocations: &Arc<Relocations>, planned: PlannedMove) {
         let group = planned.queue.group;
         if self.running.contains_key(&group) {
             return;
         }
         self.running.insert(group, planned.change);
 
-        let replicas = Arc::clone(replicas);
+        let relocations = Arc::clone(relocations);
         let earlier = self.failed.get(&group).cloned();
         self.tasks.spawn(async move {
             let queue = &planned.queue;
             let work = async {
                 if queue.replica_move().is_none() {
-                    replicas.begin_move(&planned).await?;
+                    relocations.begin_move(&planned).await?;
                 }
-                replicas.execute_move(group).await
+                relocations.execute_move(group).await
             };
             let outcome = work.await;
             if let Err(error) = &outcome {
-                if earlier.as_ref() != Some(error) && replicas.metadata.has_queue(group) {
+                if earlier.as_ref() != Some(error) && relocations.metadata.has_queue(group) {
                     tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to move replica, will retry");
                 }
                 sleep(TICK).await;
@@ -124,9 +125,9 @@ impl Moves {
     }
 
     /// Works on every move that is in a record.
-    fn adopt(&mut self, replicas: &Arc<Replicas>) {
-        for recorded in replicas.moves_under_way() {
-            self.spawn(replicas, recorded);
+    fn adopt(&mut self, relocations: &Arc<Relocations>) {
+        for recorded in relocations.moves_under_way() {
+            self.spawn(relocations, recorded);
         }
         self.failed.retain(|group, _| self.running.contains_key(group));
     }
@@ -160,12 +161,12 @@ struct Coordinator {
 impl Coordinator {
     #[warren_env::boxed]
     async fn round(&mut self, broker: &Broker, relocation: &Stored<Relocation>, moves: &mut Moves) {
-        let replicas = &broker.replicas;
+        let relocations = &broker.relocations;
         let is_idle = self.backlog.is_empty() && moves.load(relocation.id).0 == 0;
         let replans = relocation.is_active() && (is_idle || is_due(self.planned_at, PLAN_LIFETIME));
         if replans || !moves.failed.is_empty() || is_due(self.scanned_at, SCAN_INTERVAL) {
             self.scanned_at = Some(Instant::now());
-            moves.adopt(replicas);
+            moves.adopt(relocations);
         }
         if !relocation.is_active() {
             return;
@@ -178,9 +179,9 @@ impl Coordinator {
                 Err(error) => self.waiting = Some(error.to_string()),
             }
         }
-        self.dispatch(replicas, moves);
+        self.dispatch(relocations, moves);
         if state != relocation.state() || is_due(self.reported_at, TICK) {
-            self.report(replicas, relocation, state, moves).await;
+            self.report(relocations, relocation, state, moves).await;
         }
     }
 
@@ -191,14 +192,15 @@ impl Coordinator {
         relocation: &Stored<Relocation>,
         moves: &Moves,
     ) -> Result<RelocationState, RelocationError> {
-        let replicas = &broker.replicas;
-        let survey = replicas.survey().await;
+        let relocations = &broker.relocations;
+        let survey = relocations.survey().await;
         // Catch up with the metadata before planning, so that a node is removed only if current records show it empty.
         // Skip this round if the relocation has changed.
-        if replicas.current_relocation().await?.is_none_or(|current| current.mod_revision != relocation.mod_revision) {
+        if relocations.current_relocation().await?.is_none_or(|current| current.mod_revision != relocation.mod_revision)
+        {
             return Ok(relocation.state());
         }
-        let mut proposal = warren_env::blocking::in_place(|| replicas.propose(relocation, &survey, &self.plan));
+        let mut proposal = warren_env::blocking::in_place(|| relocations.propose(relocation, &survey, &self.plan));
         self.planned_at = Some(Instant::now());
         if !proposal.plan.is_empty() {
             self.plan = std::mem::take(&mut proposal.plan);
@@ -215,7 +217,7 @@ impl Coordinator {
         let absence = proposal.awaited.map(|node| {
             format!(
                 "node {} is out of service; bring it back, or cancel and start again",
-                replicas.queue_transport.name_of(node)
+                relocations.queue_transport.name_of(node)
             )
         });
         let has_plan = absence.is_none() || relocation.node.is_some();
@@ -223,7 +225,7 @@ impl Coordinator {
         let is_held = self.obstructed != Some(0);
         self.waiting = absence
             .or_else(|| proposal.describe_obstacles(MAX_NAMED))
-            .or_else(|| held_by_dead_letters(replicas, moves, &survey));
+            .or_else(|| held_by_dead_letters(relocations, moves, &survey));
         if is_held || proposal.has_moves_under_way || !self.backlog.is_empty() || moves.load(relocation.id).0 > 0 {
             return Ok(relocation.state());
         }
@@ -233,7 +235,7 @@ impl Coordinator {
             return self.dismiss(broker, name, relocation.state(), &proposal, &survey).await;
         }
         self.leader_rounds += 1;
-        let is_even = balance_leaders(replicas, relocation, &proposal.absent, &survey).await;
+        let is_even = balance_leaders(relocations, relocation, &proposal.absent, &survey).await;
         Ok(if is_even || self.leader_rounds >= MAX_LEADER_ROUNDS { RelocationState::Done } else { relocation.state() })
     }
 
@@ -251,7 +253,7 @@ impl Coordinator {
             broker.node_removal.remove_emptied(name, &proposal.deleted).await?;
             return Ok(RelocationState::Done);
         }
-        broker.replicas.check_majority_without(node)?;
+        broker.relocations.check_majority_without(node)?;
 
         let since = *self.draining_since.get_or_insert_with(Instant::now);
         let is_marked = broker.maintenance.nodes_in_maintenance().contains(&node);
@@ -260,15 +262,15 @@ impl Coordinator {
         Ok(if may_go { RelocationState::Removing } else { RelocationState::Draining })
     }
 
-    fn dispatch(&mut self, replicas: &Arc<Replicas>, moves: &mut Moves) {
+    fn dispatch(&mut self, relocations: &Arc<Relocations>, moves: &mut Moves) {
         while let Some(next) = self.backlog.pop_front() {
             let (count, bytes) = moves.load(self.relocation);
             if count >= MAX_MOVES || (count > 0 && bytes + next.change.bytes > MAX_BYTES) {
                 self.backlog.push_front(next);
                 break;
             }
-            if next.change.to.is_none_or(|to| replicas.queue_transport.is_up(NodeId(to))) {
-                moves.spawn(replicas, next);
+            if next.change.to.is_none_or(|to| relocations.queue_transport.is_up(NodeId(to))) {
+                moves.spawn(relocations, next);
             } else {
                 self.deferred.push(next);
             }
@@ -277,7 +279,7 @@ impl Coordinator {
 
     async fn report(
         &mut self,
-        replicas: &Replicas,
+        relocations: &Relocations,
         stored: &Stored<Relocation>,
         state: RelocationState,
         moves: &Moves,
@@ -292,8 +294,11 @@ impl Coordinator {
             relocation.bytes_left = bytes + planned().map(|planned| planned.change.bytes).sum::<u64>();
             relocation.moves = relocation.moves.max(relocation.moves_left);
         }
-        let waiting =
-            replicas.stalled_moves().pop().or_else(|| self.waiting.clone()).or_else(|| hindrance(replicas, moves));
+        let waiting = relocations
+            .stalled_moves()
+            .pop()
+            .or_else(|| self.waiting.clone())
+            .or_else(|| hindrance(relocations, moves));
         relocation.waiting = waiting.filter(|_| relocation.is_active());
         if relocation == stored.record {
             return;
@@ -301,7 +306,7 @@ impl Coordinator {
 
         // After a failure, or an operator's write in between, the next round starts from what is stored.
         self.reported_at = Some(Instant::now());
-        if replicas.metadata.write(relocation.replace(Some(stored.mod_revision))).await.is_ok()
+        if relocations.metadata.write(relocation.replace(Some(stored.mod_revision))).await.is_ok()
             && state != stored.state()
         {
             tracing::info!(node = relocation.node, ?state, moves = relocation.moves, "relocation advanced");
@@ -309,26 +314,27 @@ impl Coordinator {
     }
 }
 
-fn held_by_dead_letters(replicas: &Replicas, moves: &Moves, survey: &Survey) -> Option<String> {
+fn held_by_dead_letters(relocations: &Relocations, moves: &Moves, survey: &Survey) -> Option<String> {
     let group =
         moves.running.keys().find(|group| survey.replicas(**group).any(|(_, replica)| replica.has_dead_letters))?;
-    let queue = replicas.metadata.queue_of_group(*group)?;
+    let queue = relocations.metadata.queue_of_group(*group)?;
     Some(format!("{} moves once the targets of its dead letters have taken them", describe(&queue)))
 }
 
 /// Why one of the moves under way does not get on, if that is known.
-fn hindrance(replicas: &Replicas, moves: &Moves) -> Option<String> {
-    let alarms = replicas.alarms.all();
+fn hindrance(relocations: &Relocations, moves: &Moves) -> Option<String> {
+    let alarms = relocations.alarms.all();
     moves.running.iter().find_map(|(group, change)| {
-        let queue = replicas.metadata.queue_of_group(*group)?;
+        let queue = relocations.metadata.queue_of_group(*group)?;
         let alarm = alarms.iter().find(|(node, _)| node.0 == change.from || Some(node.0) == change.to);
         let alarm = alarm.map(|(node, resource)| {
-            format!("node {} has a {} alarm", replicas.queue_transport.name_of(*node), resource.name())
+            format!("node {} has a {} alarm", relocations.queue_transport.name_of(*node), resource.name())
         });
         // A source node that is down blocks the move only if the queue has too few other replicas to copy from.
         let source = Some(change.from).filter(|_| queue.members.len() < REDUNDANT);
-        let down = change.to.into_iter().chain(source).map(NodeId).find(|node| !replicas.queue_transport.is_up(*node));
-        let down = down.map(|node| format!("node {} is down", replicas.queue_transport.name_of(node)));
+        let down =
+            change.to.into_iter().chain(source).map(NodeId).find(|node| !relocations.queue_transport.is_up(*node));
+        let down = down.map(|node| format!("node {} is down", relocations.queue_transport.name_of(node)));
         let reason = down.or_else(|| moves.failed.get(group).map(MemberError::to_string)).or(alarm)?;
         Some(format!("{}: {reason}", describe(&queue)))
     })
@@ -336,11 +342,16 @@ fn hindrance(replicas: &Replicas, moves: &Moves) -> Option<String> {
 
 /// Returns whether every queue with all its nodes in service has the leader that it is to have.
 #[warren_env::boxed]
-async fn balance_leaders(replicas: &Replicas, relocation: &Relocation, absent: &[NodeId], survey: &Survey) -> bool {
+async fn balance_leaders(
+    relocations: &Relocations,
+    relocation: &Relocation,
+    absent: &[NodeId],
+    survey: &Survey,
+) -> bool {
     let mut is_complete = true;
     let mut groups = Vec::new();
     let mut leaderships = Vec::new();
-    for queue in replicas.covered_queues(relocation) {
+    for queue in relocations.covered_queues(relocation) {
         let mut members = hosts(&queue);
         members.retain(|node| !survey.is_non_voter(queue.group, *node));
         if let Some((leader, _)) = survey.replicas(queue.group).find(|(_, replica)| replica.leads) {
@@ -351,21 +362,31 @@ async fn balance_leaders(replicas: &Replicas, relocation: &Relocation, absent: &
         }
     }
 
-    let serving: Vec<NodeId> =
-        survey.0.keys().copied().filter(|node| !absent.contains(node) && !replicas.has_slow_disk(*node)).collect();
+    let serving: Vec<NodeId> = survey
+        .0
+        .keys()
+        .copied()
+        .filter(|node| !absent.contains(node) && !relocations.placer.has_slow_disk(*node))
+        .collect();
     let planned = groups.into_iter().zip(spread_leaders(&leaderships, &serving));
     let transfers = stream::iter(planned).map(|((group, leader), to)| async move {
-        let Some(target) = replicas.metadata.projections().peek().queue_of_group(group).cloned() else { return Ok(()) };
+        let Some(target) = relocations.metadata.projections().peek().queue_of_group(group).cloned() else {
+            return Ok(());
+        };
         // Record the preferred leader before the transfer, so that the leadership does not move back. A preferred node
         // that is absent or has a slow disk stays preferred.
         if target
             .record()
             .preferred_leader()
-            .is_none_or(|node| !absent.contains(&node) && !replicas.has_slow_disk(node))
+            .is_none_or(|node| !absent.contains(&node) && !relocations.placer.has_slow_disk(node))
         {
-            replicas.prefer_leader(&target, to, Placement::Chosen).await?;
+            relocations.replicas.prefer_leader(&target, to, Placement::Chosen).await?;
         }
-        if to == leader { Ok(()) } else { replicas.transfer_leadership(&target, &replicas.name_of(to)?).await }
+        if to == leader {
+            Ok(())
+        } else {
+            relocations.replicas.transfer_leadership(&target, &relocations.replicas.name_of(to)?).await
+        }
     });
     let outcomes: Vec<Result<(), MemberError>> = transfers.buffer_unordered(MAX_TRANSFERS).collect().await;
     is_complete && outcomes.iter().all(Result::is_ok)

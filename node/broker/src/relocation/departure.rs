@@ -30,7 +30,7 @@ impl Departure {
 
         // Ask the peers whether this node has been removed, since a removed node gets no more metadata updates.
         if broker.member.was_removed().await {
-            broker.replicas.is_decommissioned.store(true, Ordering::Relaxed);
+            broker.relocations.is_decommissioned.store(true, Ordering::Relaxed);
             tracing::info!("this node was decommissioned");
             tokio::time::sleep(LINGER).await;
             abandon(EXIT_NEEDS_OPERATOR, || tracing::error!("{ADVICE}"));

@@ -15,11 +15,12 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Member, MoveStage, Queue, QueueKind, ReplicaMove, Stored};
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 
+use super::Relocations;
 use super::proposal::PlannedMove;
 use crate::placement::model::hosts;
 use crate::placement::planner::{self, Goal};
 use crate::replicas::orders::Order;
-use crate::replicas::{ADD_TIME, InitialRole, MemberError, Replicas, Safety, TRANSFER_TIME};
+use crate::replicas::{ADD_TIME, InitialRole, MemberError, Safety, TRANSFER_TIME};
 
 /// The pause between two looks at a move is a tenth of its age, within these bounds.
 const MIN_POLL: Duration = Duration::from_millis(20);
@@ -37,7 +38,7 @@ async fn pause(started: Instant) {
     sleep((started.elapsed() / 10).clamp(MIN_POLL, MAX_POLL)).await;
 }
 
-impl Replicas {
+impl Relocations {
     /// Notes a move in its queue's record, unless the queue has changed its nodes since the plan.
     pub(super) async fn begin_move(&self, planned: &PlannedMove) -> Result<(), MemberError> {
         let Some(queue) = self.metadata.queue_of_group(planned.queue.group) else { return Ok(()) };
@@ -114,7 +115,7 @@ impl Replicas {
     fn is_being_restored(&self, queue: &Queue) -> bool {
         queue.kind == QueueKind::Classic
             && matches!(queue.members[..], [only] if self.queue_transport.is_up(only.node))
-            && self.lasting_mirrors(queue).is_none()
+            && self.placer.lasting_mirrors(queue).is_none()
             && !self.metadata.is_standby_vhost(&queue.vhost)
     }
 
@@ -143,7 +144,7 @@ impl Replicas {
         let change = queue.replica_move();
 
         let Some(member) = member_on(queue, to) else {
-            let node_incarnation = self.running_node(&self.name_of(to)?)?.incarnation;
+            let node_incarnation = self.replicas.running_node(&self.replicas.name_of(to)?)?.incarnation;
             let new = Member { uid: MemberUid(warren_env::random::id()), node: to, node_incarnation, joined: true };
             let add = |record: &mut Queue| {
                 // Another node may have undone the move meanwhile.
@@ -151,17 +152,17 @@ impl Replicas {
                     record.members.push(new);
                 }
             };
-            return self.write_record(target, add).await.map(|()| false);
+            return self.replicas.write_record(target, add).await.map(|()| false);
         };
 
         let is_non_voter = change.is_some_and(|change| change.is_non_voter);
         let part = if is_non_voter { InitialRole::NonVoter } else { InitialRole::Promotable };
         let uid = member.uid.0;
-        self.order(target, Order::Add { uid, node: to.0, part }, ADD_TIME).await?;
+        self.replicas.order(target, Order::Add { uid, node: to.0, part }, ADD_TIME).await?;
 
         let question = if self.router.flags.has_warren_0_6() { Order::CaughtUp { uid } } else { Order::Settled };
-        match self.order(target, question, TRANSFER_TIME).await {
-            Ok(()) => self.has_history(target, to).await,
+        match self.replicas.order(target, question, TRANSFER_TIME).await {
+            Ok(()) => self.replicas.has_history(target, to).await,
             Err(MemberError::NonVoters) => Ok(false),
             Err(error) => Err(error),
         }
@@ -174,14 +175,15 @@ impl Replicas {
         member: Member,
         successor: Option<NodeId>,
     ) -> Result<(), MemberError> {
-        if let Some(to) = successor.filter(|node| self.queue_transport.is_up(*node) && !self.has_slow_disk(*node))
-            && self.queue_leader(target).await == Some(member.node)
+        if let Some(to) =
+            successor.filter(|node| self.queue_transport.is_up(*node) && !self.placer.has_slow_disk(*node))
+            && self.replicas.queue_leader(target).await == Some(member.node)
         {
             // If this fails, the removal hands the leadership to any voter.
-            let _ = self.order(target, Order::Transfer { to: to.0 }, TRANSFER_TIME).await;
+            let _ = self.replicas.order(target, Order::Transfer { to: to.0 }, TRANSFER_TIME).await;
         }
-        self.await_history(target, member.node, Safety::KeepMajority).await?;
-        self.remove_member(target, member.uid, Safety::KeepMajority).await
+        self.replicas.await_history(target, member.node, Safety::KeepMajority).await?;
+        self.replicas.remove_member(target, member.uid, Safety::KeepMajority).await
     }
 
     /// Spreads a queue's replicas evenly over its zones, as a rebalance of leaders does first. These moves are in no
@@ -189,17 +191,17 @@ impl Replicas {
     #[warren_env::boxed]
     pub async fn spread(&self, target: &QueueTarget) -> Result<(), MemberError> {
         let queue = target.record();
-        let group = self.model_group(&queue);
+        let group = self.placer.model_group(&queue);
         let is_claimed = queue.replica_move().is_some() || self.relocation().is_some_and(|latest| latest.is_active());
-        let moves = |loads| planner::plan(self.model_nodes(&loads), vec![group.clone()], Goal::Zones, &[]).moves;
+        let moves = |loads| planner::plan(self.placer.model_nodes(&loads), vec![group.clone()], Goal::Zones, &[]).moves;
         // First plan without the nodes' loads. Counting those reads all queues, and most queues need no move.
         if is_claimed || moves(Default::default()).is_empty() {
             return Ok(());
         }
 
-        for planner::Move { from, to, .. } in moves(self.members_by_node()) {
+        for planner::Move { from, to, .. } in moves(self.placer.members_by_node()) {
             let Some(to) = to else { continue };
-            self.check_settled(target).await?;
+            self.replicas.check_settled(target).await?;
             let copied = self.await_copy(target, to).await;
             let (surplus, successor) = if copied.is_ok() { (from, to) } else { (to, from) };
             if let Some(member) = member_on(&target.record(), surplus) {
@@ -213,7 +215,7 @@ impl Replicas {
 
     async fn await_copy(&self, target: &QueueTarget, to: NodeId) -> Result<(), MemberError> {
         let started = Instant::now();
-        while !self.copy_replica(target, &self.stored(target)?.record, to).await? {
+        while !self.copy_replica(target, &self.replicas.stored(target)?.record, to).await? {
             if started.elapsed() >= UNRECORDED_TIMEOUT {
                 return Err(MemberError::NonVoters);
             }

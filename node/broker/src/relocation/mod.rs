@@ -13,5 +13,63 @@ mod executor;
 mod proposal;
 mod survey;
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use warren_cluster::alarms::Alarms;
+use warren_cluster::metadata::Metadata;
+use warren_proto::ids::NodeId;
+use warren_queue_host::queue::classic::ClassicHost;
+use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::machine::GroupMachine;
+use warren_queue_host::queue::queue_transport::QueueTransport;
+use warren_queue_host::queue_rpc::router::QueueRouter;
+use warren_raft::runtime::Host;
+use warren_raft::transport::Transport;
+
+use crate::placement::Placer;
+use crate::replicas::Replicas;
+
 pub use commands::RelocationError;
 pub use proposal::{Obstacle, PlannedMove, Proposal};
+
+/// Rebalances replicas, and decommissions nodes.
+pub struct Relocations {
+    me: NodeId,
+    metadata: Metadata,
+    queue_transport: Arc<QueueTransport>,
+    queues: Host<GroupMachine>,
+    classic: Arc<ClassicHost>,
+    transport: Transport,
+    router: Arc<QueueRouter>,
+    alarms: Arc<Alarms>,
+    placer: Arc<Placer>,
+    replicas: Arc<Replicas>,
+    /// This node has learnt from its peers that its decommission is done.
+    is_decommissioned: AtomicBool,
+}
+
+impl Relocations {
+    pub(crate) fn new(
+        hosts: &QueueHosts,
+        transport: &Transport,
+        router: &Arc<QueueRouter>,
+        alarms: &Arc<Alarms>,
+        placer: &Arc<Placer>,
+        replicas: &Arc<Replicas>,
+    ) -> Self {
+        Relocations {
+            me: hosts.me,
+            metadata: hosts.metadata.clone(),
+            queue_transport: Arc::clone(&hosts.queue_transport),
+            queues: hosts.quorum.clone(),
+            classic: Arc::clone(&hosts.classic),
+            transport: transport.clone(),
+            router: Arc::clone(router),
+            alarms: Arc::clone(alarms),
+            placer: Arc::clone(placer),
+            replicas: Arc::clone(replicas),
+            is_decommissioned: Default::default(),
+        }
+    }
+}

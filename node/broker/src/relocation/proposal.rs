@@ -8,10 +8,10 @@ use warren_metastore::records::{MoveStage, Queue, QueueKind, Relocation, Replica
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queues::quorum::MV4;
 
+use super::Relocations;
 use super::survey::Survey;
 use crate::placement::model::hosts;
 use crate::placement::planner::{self, Goal, Group, Node, Shortage, State};
-use crate::replicas::Replicas;
 
 /// Why a queue cannot leave a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -105,7 +105,7 @@ fn eventual_hosts(queue: &Queue, relocation: &Relocation) -> Vec<NodeId> {
     nodes
 }
 
-impl Replicas {
+impl Relocations {
     /// The queues that a relocation weighs. Mirrored queues count as quorum queues too.
     pub(super) fn covered_queues(&self, relocation: &Relocation) -> Vec<Arc<Stored<Queue>>> {
         let mut queues = self.metadata.queues();
@@ -158,7 +158,7 @@ impl Replicas {
                     // and a classic store.
                     let bytes = survey.bytes(queue.group);
                     let scratch = if queue.is_replicated() { 0 } else { bytes };
-                    let group = self.model_group(queue);
+                    let group = self.placer.model_group(queue);
                     groups.push(Group {
                         bytes,
                         scratch,
@@ -193,7 +193,7 @@ impl Replicas {
     fn is_resized_by_policy(&self, queue: &Queue, size: usize) -> bool {
         queue.kind == QueueKind::Classic
             && !self.metadata.is_standby_vhost(&queue.vhost)
-            && self.lasting_mirrors(queue).is_none_or(|mirrors| mirrors.size() != size)
+            && self.placer.lasting_mirrors(queue).is_none_or(|mirrors| mirrors.size() != size)
     }
 
     /// The nodes as they will be after the moves that are under way.
@@ -206,7 +206,7 @@ impl Replicas {
         }
         let under_way: Vec<ReplicaMove> = queues.iter().filter_map(|queue| queue.replica_move()).collect();
 
-        let mut nodes = self.model_nodes(&loads);
+        let mut nodes = self.placer.model_nodes(&loads);
         for node in &mut nodes {
             let arriving =
                 under_way.iter().filter(|change| change.to == Some(node.id.0)).map(|change| change.bytes).sum();
@@ -239,7 +239,7 @@ impl Replicas {
             return None;
         }
 
-        if self.metadata.nodes().iter().any(|node| !self.knows_version(node.id, MV4)) {
+        if self.metadata.nodes().iter().any(|node| !self.placer.knows_version(node.id, MV4)) {
             return Some(Obstacle::NoDestination);
         }
         (survey.0.get(&queue.home)?.room <= survey.bytes(queue.group)).then_some(Obstacle::NoRoomToCopy)

@@ -1,5 +1,7 @@
 //! Asks the nodes for what the metadata does not tell: their room, and the sizes and leaders of their replicas.
 
+use super::Relocations;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +12,6 @@ use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
-
-use crate::replicas::Replicas;
 
 /// The peer call that is answered with the pages of a [`Report`]. Needs `warren_0.6.0`.
 const REPORT: Method<(), Report> = Method::new("placement/report", Codec::EMPTY, Codec::JSON);
@@ -58,7 +58,7 @@ impl Survey {
     }
 }
 
-impl Replicas {
+impl Relocations {
     pub(crate) fn register_placement_calls(self: &Arc<Self>, calls: &PeerCalls) {
         REPORT.serve_stream(calls, self, |replicas, (), replies| async move {
             let mut page = replicas.local_report().await;

@@ -9,8 +9,7 @@ use warren_raft::log_store::{Member, StoreError};
 use warren_raft::machine::Role;
 use warren_raft::repair::{PeerSnapshot, Request, Supply};
 
-use super::{Repairs, peers};
-use crate::replicas::Replicas;
+use super::{Context, Repairs, peers};
 
 /// Bytes that are verified from each suspect on.
 const STEP_BYTES: u64 = 4 << 20;
@@ -28,8 +27,8 @@ enum Obstacle {
 }
 
 /// Verifies a replica's suspects, and replaces those that are damaged.
-pub(super) async fn replica(repairs: &Repairs, replicas: &Replicas, group: GroupId) {
-    let Some(status) = replicas.queues.status(group) else {
+pub(super) async fn replica(repairs: &Repairs, cx: &Context, group: GroupId) {
+    let Some(status) = cx.hosts.quorum.status(group) else {
         // The replica was deleted, or is being replaced.
         repairs.suspects.remove(group);
         return;
@@ -38,16 +37,16 @@ pub(super) async fn replica(repairs: &Repairs, replicas: &Replicas, group: Group
     let mut peers: Vec<Member> = status.membership.members.iter().filter(|m| m.uid != status.me).copied().collect();
     // Ask the leader last, to spare it the extra reads.
     peers.sort_by_key(|peer| Some(peer.node) == status.leader);
-    if peers.is_empty() || !replicas.router.flags.has_warren_0_5() {
+    if peers.is_empty() || !cx.flags.has_warren_0_5() {
         let cause = repairs.suspects.remove(group).map(|case| case.cause);
         return repairs.rebuild(group, &cause.unwrap_or_default());
     }
-    Attempt { repairs, replicas, status, peers }.run().await;
+    Attempt { repairs, cx, status, peers }.run().await;
 }
 
 struct Attempt<'a> {
     repairs: &'a Repairs,
-    replicas: &'a Replicas,
+    cx: &'a Context,
     /// The local member when the attempt began.
     status: GroupStatus,
     peers: Vec<Member>,
@@ -57,9 +56,9 @@ impl Attempt<'_> {
     async fn run(&self) {
         let group = self.status.group;
         let suspects = &self.repairs.suspects;
-        let record = self.replicas.metadata.queue_of_group(group);
+        let record = self.cx.hosts.metadata.queue_of_group(group);
         let (queue, vhost) = record.as_ref().map(|queue| (&*queue.name, &*queue.vhost)).unzip();
-        let history = &self.replicas.metadata.events().history;
+        let history = &self.cx.hosts.metadata.events().history;
 
         let mut obstacle = None;
         let mut from = Some(0);
@@ -104,7 +103,7 @@ impl Attempt<'_> {
         for peer in &self.peers {
             while !damaged.is_empty() {
                 let request = Request::entries(group, peer.uid, &damaged, floor);
-                let reply = peers::ask(&self.replicas.transport, peer.node, request).await;
+                let reply = peers::ask(&self.cx.transport, peer.node, request).await;
                 let Some(Supply { mut entries, floor: peer_floor }) = reply.and_then(Supply::decode) else { break };
                 entries.retain(|entry| damaged.contains(&(entry.index, entry.term)));
                 if entries.is_empty() {
@@ -133,7 +132,7 @@ impl Attempt<'_> {
     async fn leave_leading_to(&self, peer: &Member) {
         if self.status.role == Role::Leader {
             let _ =
-                self.replicas.queues.transfer_leadership(self.status.group, Some(peer.node), TRANSFER_TIMEOUT).await;
+                self.cx.hosts.quorum.transfer_leadership(self.status.group, Some(peer.node), TRANSFER_TIMEOUT).await;
         }
     }
 
@@ -141,7 +140,7 @@ impl Attempt<'_> {
     /// pruned it. A newer local snapshot than the one at `floor` then ends the need for it, or lets a pruned copy do.
     async fn get_past(&self, index: u64, floor: u64, snapshots: Vec<(u64, Member)>) {
         let GroupStatus { group, me, .. } = self.status;
-        let queues = &self.replicas.queues;
+        let queues = &self.cx.hosts.quorum;
         let Some(status) = queues.status(group) else { return };
         if index <= status.applied {
             if index > floor || snapshots.iter().any(|(at, _)| *at > floor) {
@@ -154,8 +153,7 @@ impl Attempt<'_> {
         // beyond the log's end, the leader brings the log up to it first.
         let usable = snapshots.into_iter().filter(|(at, _)| (index..=status.last_written).contains(at));
         let Some((_, peer)) = usable.max_by_key(|(at, _)| *at) else { return };
-        let Some(reply) = peers::ask(&self.replicas.transport, peer.node, Request::snapshot(group, peer.uid)).await
-        else {
+        let Some(reply) = peers::ask(&self.cx.transport, peer.node, Request::snapshot(group, peer.uid)).await else {
             return;
         };
         let Ok(Some(snapshot)) = warren_env::blocking::spawn(move || PeerSnapshot::decode(reply, me)).await else {
@@ -166,7 +164,7 @@ impl Attempt<'_> {
             // Rebuild the replica only if the other running voters are a majority, since it cannot vote during the
             // rebuild.
             let voters = || status.membership.voters();
-            let others_up = voters().filter(|m| m.uid != me && self.replicas.transport.is_up(m.node)).count();
+            let others_up = voters().filter(|m| m.uid != me && self.cx.transport.is_up(m.node)).count();
             if others_up > voters().count() / 2 {
                 self.repairs.rebuild(group, &error.to_string());
             }

@@ -18,13 +18,16 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
+use warren_cluster::feature_flags::FeatureFlags;
 use warren_proto::ids::GroupId;
+use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::quarantine::Quarantine;
 use warren_raft::log_store::StoreError;
 use warren_raft::storage::{Damage, Database};
+use warren_raft::transport::Transport;
 
+use crate::node::Broker;
 use crate::queue_supervisor::QueueChange;
-use crate::replicas::Replicas;
 pub use scrub::{ScrubError, Scrubbed};
 use suspects::Suspects;
 
@@ -33,6 +36,24 @@ const AT_ONCE: usize = 4;
 /// The pause after a round that left damage. It doubles up to the maximum, and newly reported damage ends it.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
+
+/// The components that mending and scrubbing use. They start later than [`Repairs`] does.
+#[derive(Clone)]
+pub(crate) struct Context {
+    hosts: Arc<QueueHosts>,
+    transport: Transport,
+    flags: Arc<FeatureFlags>,
+}
+
+impl Context {
+    pub fn of(broker: &Broker) -> Self {
+        Context {
+            hosts: Arc::clone(&broker.hosts),
+            transport: broker.transport.clone(),
+            flags: Arc::clone(&broker.flags),
+        }
+    }
+}
 
 /// What has happened since the node started.
 #[derive(Debug, Clone, Copy, Default)]
@@ -114,11 +135,11 @@ impl Repairs {
 
     /// Mends what is reported, for ever.
     #[warren_env::boxed]
-    pub(crate) async fn run(self: Arc<Self>, replicas: Arc<Replicas>) {
+    pub(crate) async fn run(self: Arc<Self>, cx: Context) {
         let mut backoff = MIN_BACKOFF;
         loop {
             let groups = stream::iter(self.suspects.groups());
-            groups.for_each_concurrent(AT_ONCE, |group| mend::replica(&self, &replicas, group)).await;
+            groups.for_each_concurrent(AT_ONCE, |group| mend::replica(&self, &cx, group)).await;
 
             if self.suspects.groups().is_empty() {
                 backoff = MIN_BACKOFF;

@@ -14,9 +14,8 @@ use warren_proto::ids::GroupId;
 use warren_proto::peer::StreamCursor;
 use warren_raft::log_store::StoreError;
 
-use super::Repairs;
+use super::{Context, Repairs};
 use crate::node::Broker;
-use crate::replicas::Replicas;
 
 /// A node that has just started needs its disk to catch up.
 const FIRST_DELAY: Duration = Duration::from_secs(10 * 60);
@@ -50,18 +49,18 @@ impl Broker {
     /// replica here, or no other one.
     #[warren_env::boxed]
     pub async fn scrub(&self, groups: &[GroupId]) -> Vec<(GroupId, Result<Scrubbed, ScrubError>)> {
-        Pass { repairs: &self.repairs, replicas: &self.replicas, rate: None }.run(groups).await
+        Pass { repairs: &self.repairs, cx: &Context::of(self), rate: None }.run(groups).await
     }
 }
 
 impl Repairs {
     /// Scrubs all replicas at `rate` bytes a second, for ever.
     #[warren_env::boxed]
-    pub(crate) async fn keep_scrubbing(self: Arc<Self>, replicas: Arc<Replicas>, rate: NonZeroU64) {
+    pub(crate) async fn keep_scrubbing(self: Arc<Self>, cx: Context, rate: NonZeroU64) {
         tokio::time::sleep(FIRST_DELAY).await;
         // Do not scrub before `warren_0.5.0` is enabled. Without that flag, finding damage stops the replica, which may
         // be worse than leaving the damage unread.
-        while !replicas.router.flags.has_warren_0_5() {
+        while !cx.flags.has_warren_0_5() {
             tokio::time::sleep(FIRST_DELAY).await;
         }
 
@@ -69,11 +68,11 @@ impl Repairs {
             let began = Instant::now();
             // Start at a random replica, so that a node that keeps restarting before a pass ends does not scrub the
             // same replicas each time.
-            let mut groups = replicas.queues.groups();
+            let mut groups = cx.hosts.quorum.groups();
             let first = random::id() as usize % groups.len().max(1);
             groups.rotate_left(first);
 
-            Pass { repairs: &self, replicas: &replicas, rate: Some(rate) }.run(&groups).await;
+            Pass { repairs: &self, cx: &cx, rate: Some(rate) }.run(&groups).await;
             self.stats.lock().scrub_passes += 1;
             tokio::time::sleep(INTERVAL.saturating_sub(began.elapsed())).await;
         }
@@ -82,7 +81,7 @@ impl Repairs {
 
 struct Pass<'a> {
     repairs: &'a Repairs,
-    replicas: &'a Replicas,
+    cx: &'a Context,
     /// In bytes a second.
     rate: Option<NonZeroU64>,
 }
@@ -92,7 +91,7 @@ impl Pass<'_> {
         let mut outcomes = Vec::new();
         let mut total = Scrubbed::default();
         for &group in groups {
-            let status = self.replicas.queues.status(group).filter(|status| status.membership.members.len() > 1);
+            let status = self.cx.hosts.quorum.status(group).filter(|status| status.membership.members.len() > 1);
             let Some(status) = status else { continue };
 
             let mut scrubbed = Scrubbed::default();
@@ -110,7 +109,7 @@ impl Pass<'_> {
             let Scrubbed { bytes, damaged } = total;
             tracing::info!(replicas, bytes, damaged, "scrub finished");
             let fields = || json!({"replicas": replicas, "bytes": bytes, "damaged": damaged});
-            self.replicas.metadata.events().history.record("scrub.finished", None, fields);
+            self.cx.hosts.metadata.events().history.record("scrub.finished", None, fields);
         }
         outcomes
     }
@@ -129,7 +128,7 @@ impl Pass<'_> {
             self.count(step, scrubbed).await;
         }
 
-        let streams = &self.replicas.hosts.streams;
+        let streams = &self.cx.hosts.streams;
         let Some(replica) = streams.replica(group) else { return Ok(()) };
         let end = *replica.end.borrow();
         let mut cursor = StreamCursor::default();

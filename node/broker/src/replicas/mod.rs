@@ -14,21 +14,16 @@ pub(crate) mod regrowth;
 mod stream_history;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use warren_cluster::alarms::Alarms;
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{self, Queue, Stored};
-use warren_proto::ids::{GroupId, MemberUid, NodeId};
-use warren_queue_host::queue::classic::ClassicHost;
+use warren_proto::ids::{MemberUid, NodeId};
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
-use warren_queue_host::queue::quarantine::Quarantine;
 use warren_queue_host::queue::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_raft::driver::ChangeError;
@@ -37,8 +32,8 @@ use warren_raft::runtime::Host;
 use warren_raft::transport::Transport;
 
 use crate::config::NodeConfig;
-use crate::maintenance::Maintenance;
 use crate::operations::legacy::Legacy;
+use crate::placement::Placer;
 use crate::replicas::orders::{ChangeLocks, Order};
 
 /// A member is added within this time, or the change is undone.
@@ -177,30 +172,58 @@ pub enum Placement {
     IfUnplaced,
 }
 
-/// Starts, adds, removes and repairs the members of replicated queues.
+/// Adds and removes the members of replicated queues, and moves their leaders.
 pub struct Replicas {
-    pub(crate) config: Arc<NodeConfig>,
-    pub(crate) me: NodeId,
-    pub(crate) incarnation: u64,
-    pub(crate) metadata: Metadata,
-    pub(crate) transport: Transport,
-    pub(crate) alarms: Arc<Alarms>,
-    pub(crate) queue_transport: Arc<QueueTransport>,
-    pub(crate) router: Arc<QueueRouter>,
-    pub(crate) hosts: Arc<QueueHosts>,
-    pub(crate) queues: Host<GroupMachine>,
-    pub(crate) classic: Arc<ClassicHost>,
-    pub(crate) quarantine: Arc<Quarantine>,
-    pub(crate) change_locks: ChangeLocks,
-    /// Triggers a round of membership reconciliation.
-    pub(crate) may_grow: Arc<Notify>,
-    /// This node has learnt from its peers that its decommission is done.
-    pub(crate) is_decommissioned: AtomicBool,
-    pub(crate) maintenance: Arc<Maintenance>,
-    pub(crate) legacy: Arc<Legacy>,
+    me: NodeId,
+    metadata: Metadata,
+    queue_transport: Arc<QueueTransport>,
+    queues: Host<GroupMachine>,
+    hosts: Arc<QueueHosts>,
+    config: Arc<NodeConfig>,
+    transport: Transport,
+    router: Arc<QueueRouter>,
+    placer: Arc<Placer>,
+    legacy: Arc<Legacy>,
+    change_locks: ChangeLocks,
+    may_grow: Arc<Notify>,
 }
 
 impl Replicas {
+    pub(crate) fn new(
+        hosts: &Arc<QueueHosts>,
+        config: &Arc<NodeConfig>,
+        transport: &Transport,
+        router: &Arc<QueueRouter>,
+        placer: &Arc<Placer>,
+        legacy: &Arc<Legacy>,
+    ) -> Self {
+        Replicas {
+            me: hosts.me,
+            metadata: hosts.metadata.clone(),
+            queue_transport: Arc::clone(&hosts.queue_transport),
+            queues: hosts.quorum.clone(),
+            hosts: Arc::clone(hosts),
+            config: Arc::clone(config),
+            transport: transport.clone(),
+            router: Arc::clone(router),
+            placer: Arc::clone(placer),
+            legacy: Arc::clone(legacy),
+            change_locks: Default::default(),
+            may_grow: Default::default(),
+        }
+    }
+
+    /// Triggers a round of membership reconciliation when it is notified.
+    pub(crate) fn may_grow(&self) -> &Arc<Notify> {
+        &self.may_grow
+    }
+
+    /// Starts this node's part of a queue, unless it is running.
+    #[warren_env::boxed]
+    pub async fn start_here(&self, queue: &Queue) {
+        self.hosts.start(queue).await;
+    }
+
     /// The leader of a quorum queue. `None` if none is found within a second.
     #[warren_env::boxed]
     pub async fn queue_leader(&self, target: &QueueTarget) -> Option<NodeId> {
@@ -420,54 +443,5 @@ impl Replicas {
             }
         })
         .await
-    }
-
-    /// Replaces this node's members whose data is lost or corrupt, and repeats the addition of those that their groups
-    /// do not know yet.
-    pub(crate) async fn complete_members(&self) {
-        let quorum = self.metadata.queues().into_iter().filter(|q| q.is_replicated());
-        // Concurrently, so that a queue without a leader does not hold up the others.
-        stream::iter(quorum)
-            .for_each_concurrent(AT_ONCE, |queue| async move { self.complete_member(&queue).await })
-            .await;
-    }
-
-    async fn complete_member(&self, queue: &Queue) {
-        let Some(own) = queue.members.iter().find(|m| m.node == self.me) else { return };
-        let lost = own.node_incarnation.0 != self.incarnation;
-        let corrupted = self.quarantine.is_corrupted(queue.group);
-        if !lost && !corrupted && !self.waits_to_join(queue.group, own.uid) {
-            return;
-        }
-        if lost && queue.members.len() == 1 {
-            tracing::warn!(
-                queue = %queue.name, vhost = %queue.vhost,
-                "only replica lost with this node's data; the queue can only be deleted"
-            );
-            return;
-        }
-
-        if corrupted && let Err(error) = self.replace_corrupted(queue, own).await {
-            tracing::warn!(
-                queue = %queue.name, vhost = %queue.vhost, %error,
-                "failed to replace corrupt replica, will retry; its data is kept"
-            );
-            return;
-        }
-
-        let Some(target) = self.metadata.queue_target(&queue.vhost, &queue.name) else { return };
-        match self.add_member(&target, &self.config.name, InitialRole::Promotable).await {
-            Ok(()) => tracing::info!(queue = %queue.name, vhost = %queue.vhost, "replica joining queue"),
-            Err(error) => {
-                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "replica failed to join queue, will retry");
-            }
-        }
-    }
-
-    /// Whether the local member still has its initial membership, which means that no leader has contacted it.
-    fn waits_to_join(&self, group: GroupId, own: MemberUid) -> bool {
-        let status = self.queues.status(group).filter(|s| s.me == own && s.leader.is_none());
-        let begun = MemberRole::Promotable { target: u64::MAX };
-        status.is_some_and(|s| s.membership.member(own).is_some_and(|m| m.role == begun))
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
-use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
+use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_raft::driver::{ChangeError, GroupStatus, MemberChange, Removal};
 use warren_raft::log_store::{Member, MemberRole, Membership};
 use warren_raft::machine::Role;
@@ -241,7 +241,7 @@ impl Replicas {
         if status.membership.member(uid).is_some() {
             return Ok(());
         }
-        if !self.knows_version(node, status.version) {
+        if !self.placer.knows_version(node, status.version) {
             return Err(Refused::TooOld);
         }
 
@@ -275,7 +275,7 @@ impl Replicas {
         let change = MemberChange::Remove(uid);
         let removed = match safety {
             Safety::KeepMajority => {
-                let stopping = self.maintenance.nodes_in_maintenance();
+                let stopping = self.placer.drained_nodes();
                 self.queues.remove_safely(group, Removal { change, stopping }).await
             }
             Safety::Force if is_own => Err(ChangeError::RemovesLeader),
@@ -332,12 +332,6 @@ impl Replicas {
         let is_in_the_way = blocks_conversion(membership, uid, |node| self.queue_transport.is_up(node));
         let queue = self.metadata.queue_of_group(group);
         queue.is_some_and(|queue| queue.kind != QueueKind::Classic || (queue.conversion().to_quorum && !is_in_the_way))
-    }
-
-    /// Whether a node's binary supports a machine version. A node that has recorded none is assumed to.
-    pub(crate) fn knows_version(&self, node: NodeId, version: MachineVersion) -> bool {
-        let known = self.metadata.nodes().into_iter().find(|n| n.id == node).map_or(0, |n| n.machine_version);
-        known == 0 || known >= version.0
     }
 
     /// Sends an order to a queue's leader, and retries until it is executed or the time is up.

@@ -91,7 +91,7 @@ impl Replicas {
         // No event announces a promotion, so a pending one calls for another round. It is checked first, so that a
         // promotion that completes during this round is not missed.
         let mut has_more = queues.iter().any(|queue| self.is_promoting(queue.group) || queue.replica_move().is_some());
-        let mut nodes = self.model_nodes(&self.members_by_node());
+        let mut nodes = self.placer.model_nodes(&self.placer.members_by_node());
         let mut tried = 0;
         for (queue, status) in self.led_here(queues).collect::<Vec<_>>() {
             // Earlier queues may have taken long, so the record is read again.
@@ -145,7 +145,7 @@ impl Replicas {
 
         // Grow an odd-sized group only if there are nodes for two more members, since one more adds no fault tolerance.
         // The exception is a queue that lacks exactly one member of its declared size.
-        let group = self.model_group(queue);
+        let group = self.placer.model_group(queue);
         if size % 2 == 1 && group.candidates(nodes).count() < 2 && queue.owed_size() != Some(size + 1) {
             return Ok(false);
         }
@@ -162,8 +162,8 @@ impl Replicas {
         let internal = (is_short && is_internal(queue)).then_some(usual);
 
         let reconciled = reconciliation.and_then(|settings| {
-            let (arguments, policies) = self.settings_of(queue);
-            match (queue.kind, self.asked_size(queue.kind, &arguments, &policies)) {
+            let (arguments, policies) = self.placer.settings_of(queue);
+            match (queue.kind, self.placer.asked_size(queue.kind, &arguments, &policies)) {
                 (QueueKind::Quorum, _) => settings.target_size.max(policy::target_group_size(&arguments, &policies)),
                 // A stream without a declared size grows back to the target size or the next odd size after losing a
                 // member, but is not copied to every node that joins.

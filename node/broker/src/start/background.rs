@@ -20,7 +20,7 @@ use crate::operations::{expiry, orphans};
 use crate::queue_supervisor::{self, QueueChange};
 use crate::relocation::coordinator;
 use crate::replicas::regrowth;
-use crate::{forget, maintenance, mirroring, quota, sampler};
+use crate::{forget, maintenance, mirroring, quota, repair, sampler};
 
 /// Wraps a task's receiver so that it survives a restart of the task.
 fn inbox<R>(receiver: R) -> Arc<Mutex<R>> {
@@ -62,15 +62,15 @@ pub(super) fn spawn(
     let replace_after = broker.config.metadata.voter_replacement;
     tasks.spawn(
         "queue supervisor",
-        (Arc::downgrade(&broker.replicas), inbox(changes)),
-        |(replicas, changes)| async move {
-            queue_supervisor::run(replicas, &mut *changes.lock().await).await;
+        (Arc::downgrade(&broker.supervisor), inbox(changes)),
+        |(supervisor, changes)| async move {
+            queue_supervisor::run(supervisor, &mut *changes.lock().await).await;
         },
     );
-    let state = (Arc::clone(&broker.repairs), Arc::clone(&broker.replicas));
-    tasks.spawn("log repair", state.clone(), |(repairs, replicas)| repairs.run(replicas));
+    let state = (Arc::clone(&broker.repairs), repair::Context::of(broker));
+    tasks.spawn("log repair", state.clone(), |(repairs, cx)| repairs.run(cx));
     if let Some(rate) = NonZeroU64::new(broker.config.scrub_rate) {
-        tasks.spawn("scrubber", state, move |(repairs, replicas)| repairs.keep_scrubbing(replicas, rate));
+        tasks.spawn("scrubber", state, move |(repairs, cx)| repairs.keep_scrubbing(cx, rate));
     }
     tasks.spawn("pause detection", Arc::clone(&broker.hosts), |hosts| {
         Arc::clone(&hosts.pauses).run(hosts.metadata.clone(), move || hosts.has_peers())
@@ -81,11 +81,11 @@ pub(super) fn spawn(
     tasks.spawn("relocation", Arc::downgrade(broker), coordinator::run);
     let requests = Arc::default();
     broker.metadata.observe(Arc::new(mirroring::Requests(Arc::clone(&requests))));
-    tasks.spawn("mirroring", (Arc::downgrade(&broker.replicas), requests), |(replicas, requests)| {
-        mirroring::run(replicas, requests)
+    tasks.spawn("mirroring", (Arc::downgrade(&broker.mirroring), requests), |(mirroring, requests)| {
+        mirroring::run(mirroring, requests)
     });
 
-    let state = (Arc::clone(&broker.hosts), Arc::clone(&broker.may_grow));
+    let state = (Arc::clone(&broker.hosts), Arc::clone(broker.replicas.may_grow()));
     tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));
     let state = (Arc::clone(&broker.hosts), broker.transport.clone(), Arc::clone(&broker.flags));
     tasks.spawn("key eviction", state, |(hosts, transport, flags)| key_eviction::run(hosts, transport, flags));

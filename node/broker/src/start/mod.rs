@@ -83,7 +83,7 @@ impl Broker {
 
         classic::report_corruption(&corruption, &broker.metadata, broker.me);
         broker.hosts.streams.report_incomplete(&broker.queues);
-        broker.replicas.report_incomplete();
+        broker.supervisor.report_incomplete();
         if lost_writes {
             stores::report_lost_writes(&broker.metadata, broker.me);
         }
@@ -104,7 +104,7 @@ impl Broker {
 
         progress("starting queues");
         broker.classic.serve(leftovers.iter().copied());
-        broker.replicas.compare_queues(false).await;
+        broker.supervisor.compare_queues(false).await;
         broker.dead_letters().start();
         background::spawn(&broker, changes, reports, leftovers);
         crate::announce::start(&broker).await;

@@ -148,7 +148,7 @@ impl Broker {
                 self.router.peer_up(node);
                 self.sessions.node_up(node);
                 self.queue_transport.repeat_claims(node);
-                self.may_grow.notify_one();
+                self.replicas.may_grow().notify_one();
             }
             PeerEvent::Suspected(node) => {
                 self.flags.peer_down(node);

@@ -14,6 +14,7 @@ use warren_queue_host::budget::{Budget, Part};
 use warren_queue_host::intake::SpoolDirectory;
 use warren_queue_host::queue::classic;
 use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::quarantine::Quarantine;
 use warren_raft::defect::Defect;
 use warren_raft::log_store::{DiskDemand, LogStore, StoreError};
 use warren_raft::storage::{self, Database, StoreConfig};
@@ -141,10 +142,10 @@ pub(super) fn disk_demand(stores: &[Arc<dyn LogStore>; 2], hosts: &Arc<QueueHost
 }
 
 /// Keeps catching up and repairing above the limit of the disk alarm, which an operator can change at any time.
-pub(super) fn follow_disk_limit(broker: &Broker) {
+pub(super) fn follow_disk_limit(broker: &Broker, quarantine: &Quarantine) {
     let alarms = Arc::downgrade(&broker.alarms);
     let limit = move || alarms.upgrade().map_or(0, |alarms| alarms.stats().disk_limit);
-    broker.replicas.quarantine.store.follow_disk_limit(Box::new(limit.clone()));
+    quarantine.store.follow_disk_limit(Box::new(limit.clone()));
     broker.hosts.streams.follow_disk_limit(Box::new(limit));
 }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Notify;
 use warren_cluster::alarms::Alarms;
 use warren_cluster::clock::ClusterClock;
 use warren_cluster::feature_flags::FeatureFlags;
@@ -28,12 +27,16 @@ use crate::connections::Connections;
 use crate::forget::NodeRemoval;
 use crate::limits::ConnectionLimits;
 use crate::maintenance::Maintenance;
+use crate::mirroring::Mirroring;
 use crate::node::Broker;
 use crate::operations::Topology;
 use crate::operations::admin::Accounts;
 use crate::operations::legacy::Legacy;
 use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
+use crate::placement::Placer;
+use crate::queue_supervisor::QueueSupervisor;
+use crate::relocation::Relocations;
 use crate::repair::Repairs;
 use crate::replicas::Replicas;
 use crate::uri_cipher::UriCipher;
@@ -59,7 +62,6 @@ impl Boot {
             alarms: Arc::new(Alarms::new(transport.clone(), &config.name, config.alarms.clone(), directories, demand)),
             config: Arc::new(config),
             tasks: Arc::default(),
-            may_grow: Arc::default(),
             metadata,
             flags,
             transport,
@@ -68,13 +70,13 @@ impl Boot {
             hosts,
             router,
         };
-        let broker = Arc::new(shared.into_broker(clock, stores, quarantine, repairs));
+        let broker = Arc::new(shared.into_broker(clock, stores, Arc::clone(&quarantine), repairs));
 
         // These two were built before the components that they call.
         broker.dead_letters().connect(Arc::downgrade(&broker.router), Arc::downgrade(&broker.hosts));
         broker.flags.connect(broker.metadata.clone(), broker.hosts.clone());
 
-        super::stores::follow_disk_limit(&broker);
+        super::stores::follow_disk_limit(&broker, &quarantine);
         register_calls(&broker, &calls);
         broker
     }
@@ -89,7 +91,7 @@ fn register_calls(broker: &Arc<Broker>, calls: &Arc<PeerCalls>) {
     broker.quotas.register_calls(calls);
     broker.metadata.events().deletions.register_calls(calls);
     broker.replicas.register_member_calls(calls);
-    broker.replicas.register_placement_calls(calls);
+    broker.relocations.register_placement_calls(calls);
     broker.reply_addresses.register_reply_calls(calls);
     broker.register_browse_calls(calls);
     crate::secret_rotation::register_calls(broker, calls);
@@ -113,7 +115,6 @@ struct Shared {
     router: Arc<QueueRouter>,
     alarms: Arc<Alarms>,
     tasks: Arc<Tasks>,
-    may_grow: Arc<Notify>,
 }
 
 impl Shared {
@@ -127,10 +128,16 @@ impl Shared {
         // A service holds only those that were built before it, so there is no cycle of references.
         let access = self.access();
         let accounts = self.accounts();
-        let maintenance = self.maintenance();
         let legacy = self.legacy();
-        let replicas = self.replicas(quarantine, &maintenance, &legacy);
-        let topology = self.topology(&access, &accounts, &maintenance, &replicas);
+
+        let Shared { hosts, config, flags, transport, router, alarms, .. } = &self;
+        let placer = Arc::new(Placer::new(hosts, config, flags));
+        let maintenance = self.maintenance(&placer);
+        let replicas = Arc::new(Replicas::new(hosts, config, transport, router, &placer, &legacy));
+        let supervisor = Arc::new(QueueSupervisor::new(hosts, config, alarms, &quarantine, &replicas));
+        let mirroring = Arc::new(Mirroring::new(hosts, config, router, alarms, &quarantine, &placer, &replicas));
+        let relocations = Arc::new(Relocations::new(hosts, transport, router, alarms, &placer, &replicas));
+        let topology = self.topology(&access, &accounts, &placer);
 
         Broker {
             parameters: self.parameters(),
@@ -142,7 +149,11 @@ impl Shared {
             accounts,
             maintenance,
             legacy,
+            placer,
             replicas,
+            supervisor,
+            mirroring,
+            relocations,
             topology,
 
             plugins: tokio::sync::watch::Sender::new(self.config.plugins),
@@ -167,7 +178,6 @@ impl Shared {
             router: self.router,
             alarms: self.alarms,
             tasks: self.tasks,
-            may_grow: self.may_grow,
             clock,
             stores,
             repairs,
@@ -218,13 +228,14 @@ impl Shared {
         })
     }
 
-    fn maintenance(&self) -> Arc<Maintenance> {
+    fn maintenance(&self, placer: &Arc<Placer>) -> Arc<Maintenance> {
         Arc::new(Maintenance {
             config: Arc::clone(&self.config),
             me: self.me,
             metadata: self.metadata.clone(),
             queue_transport: Arc::clone(&self.hosts.queue_transport),
             queues: self.hosts.quorum.clone(),
+            placer: Arc::clone(placer),
             drained: Default::default(),
             announced_stop: Default::default(),
             is_expected_back: Default::default(),
@@ -245,40 +256,7 @@ impl Shared {
         })
     }
 
-    fn replicas(
-        &self,
-        quarantine: Arc<Quarantine>,
-        maintenance: &Arc<Maintenance>,
-        legacy: &Arc<Legacy>,
-    ) -> Arc<Replicas> {
-        Arc::new(Replicas {
-            config: Arc::clone(&self.config),
-            me: self.me,
-            incarnation: self.incarnation,
-            metadata: self.metadata.clone(),
-            transport: self.transport.clone(),
-            alarms: Arc::clone(&self.alarms),
-            queue_transport: Arc::clone(&self.hosts.queue_transport),
-            router: Arc::clone(&self.router),
-            hosts: Arc::clone(&self.hosts),
-            queues: self.hosts.quorum.clone(),
-            classic: Arc::clone(&self.hosts.classic),
-            quarantine,
-            change_locks: Default::default(),
-            is_decommissioned: Default::default(),
-            may_grow: Arc::clone(&self.may_grow),
-            maintenance: Arc::clone(maintenance),
-            legacy: Arc::clone(legacy),
-        })
-    }
-
-    fn topology(
-        &self,
-        access: &Arc<Access>,
-        accounts: &Arc<Accounts>,
-        maintenance: &Arc<Maintenance>,
-        replicas: &Arc<Replicas>,
-    ) -> Arc<Topology> {
+    fn topology(&self, access: &Arc<Access>, accounts: &Arc<Accounts>, placer: &Arc<Placer>) -> Arc<Topology> {
         Arc::new(Topology {
             config: Arc::clone(&self.config),
             me: self.me,
@@ -294,8 +272,8 @@ impl Shared {
             exclusive: Default::default(),
             access: Arc::clone(access),
             accounts: Arc::clone(accounts),
-            maintenance: Arc::clone(maintenance),
-            replicas: Arc::clone(replicas),
+            alarms: Arc::clone(&self.alarms),
+            placer: Arc::clone(placer),
         })
     }
 

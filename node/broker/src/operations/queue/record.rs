@@ -33,7 +33,9 @@ impl Topology {
         let locator = policy::leader_locator(&spec.arguments, &policies).unwrap_or(self.config.queues.leader_locator);
         let home = match locator {
             LeaderLocator::Balanced if !spec.exclusive => self.node_to_lead(kind),
-            LeaderLocator::ClientLocal if Capabilities::of(kind).replicated && self.maintenance.is_in_maintenance() => {
+            LeaderLocator::ClientLocal
+                if Capabilities::of(kind).replicated && self.placer.drained_nodes().contains(&self.me) =>
+            {
                 self.node_to_lead(kind)
             }
             LeaderLocator::Balanced | LeaderLocator::ClientLocal => self.me,
@@ -52,7 +54,7 @@ impl Topology {
     ) -> Queue {
         // Choose another home if this one is being decommissioned. Exclusive and MQTT QoS 0 queues have to stay on
         // their connection's node.
-        let is_leaving = !spec.exclusive && kind != QueueKind::MqttQos0 && self.replicas.leaving_node() == Some(home);
+        let is_leaving = !spec.exclusive && kind != QueueKind::MqttQos0 && self.placer.leaving_node() == Some(home);
         let home = if is_leaving { self.node_to_lead(kind) } else { home };
 
         let mut full_size = 0;
@@ -61,9 +63,9 @@ impl Topology {
             QueueKind::Classic | QueueKind::MqttQos0 => Vec::new(),
             QueueKind::Quorum | QueueKind::Stream => {
                 let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
-                let size = self.replicas.asked_size(kind, &spec.arguments, &policies);
+                let size = self.placer.asked_size(kind, &spec.arguments, &policies);
                 full_size = size.min(self.config.target_cluster_size.max(self.metadata.nodes().len()));
-                self.place(home, size, &self.replicas.zones_by(&spec.arguments, &policies), |_| true)
+                self.place(home, size, &self.placer.zones_by(&spec.arguments, &policies), |_| true)
             }
         };
         // A policy can keep a mirrored queue off the node that it was declared on.
@@ -98,11 +100,11 @@ impl Topology {
     /// The members of a new classic queue that a policy mirrors. Nodes that are down get theirs later, unless the queue
     /// has a majority without them.
     fn place_mirrors(&self, home: NodeId, vhost: &str, name: &str) -> Option<Vec<Member>> {
-        let mirrors = self.replicas.mirrors_by_policy(vhost, name)?;
+        let mirrors = self.placer.mirrors_by_policy(vhost, name)?;
         crate::mirroring::check_enabled(&self.flags, &self.metadata).ok()?;
         let policies = policy::merged(&self.metadata.queue_policies(vhost, name, QueueKind::Classic));
-        let zones = self.replicas.zones_by(&FieldTable::new(), &policies);
-        let fits = |node| mirrors.allows(node) && self.replicas.knows_version(node, MV4);
+        let zones = self.placer.zones_by(&FieldTable::new(), &policies);
+        let fits = |node| mirrors.allows(node) && self.placer.knows_version(node, MV4);
         let mut members = self.place(home, mirrors.size(), &zones, fits);
         let is_up = |member: &Member| self.queue_transport.is_up(member.node);
         if members.iter().filter(|member| is_up(member)).count() <= members.len() / 2 {
@@ -119,10 +121,10 @@ impl Topology {
     /// The node in service that leads the fewest queues of this type. This node wins a tie. With many queues, the
     /// choice is random.
     fn node_to_lead(&self, kind: QueueKind) -> NodeId {
-        let nodes = self.replicas.model_nodes(&HashMap::new());
+        let nodes = self.placer.model_nodes(&HashMap::new());
         let mut running: Vec<NodeId> = nodes.iter().filter(|n| n.state == State::Serving).map(|n| n.id).collect();
-        if !running.iter().all(|id| self.replicas.has_slow_disk(*id)) {
-            running.retain(|id| !self.replicas.has_slow_disk(*id));
+        if !running.iter().all(|id| self.placer.has_slow_disk(*id)) {
+            running.retain(|id| !self.placer.has_slow_disk(*id));
         }
         if self.has_many_queues() {
             return running
@@ -148,7 +150,7 @@ impl Topology {
         let size = size.max(1);
         // Exclude a node that is being decommissioned, unless it is the home, which happens only if no other node is in
         // service.
-        let leaving = self.replicas.leaving_node().filter(|node| *node != home);
+        let leaving = self.placer.leaving_node().filter(|node| *node != home);
         let mut nodes = self.metadata.nodes();
         nodes.retain(|node| fits(node.id) && Some(node.id) != leaving);
 
@@ -156,8 +158,8 @@ impl Topology {
         let turn = (warren_env::random::id() % nodes.len().max(1) as u64) as usize;
         nodes.rotate_left(turn);
 
-        let loads = if self.has_many_queues() { HashMap::new() } else { self.replicas.members_by_node() };
-        let away = self.maintenance.nodes_in_maintenance();
+        let loads = if self.has_many_queues() { HashMap::new() } else { self.placer.members_by_node() };
+        let away = self.placer.drained_nodes();
         nodes.sort_by_key(|n| {
             let load = loads.get(&n.id).copied().unwrap_or_default();
             (n.id != home, away.contains(&n.id), n.id != self.me, !self.queue_transport.is_up(n.id), load)

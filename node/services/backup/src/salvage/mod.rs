@@ -65,7 +65,7 @@ impl Node {
         self.actor.require_administrator().map_err(warren_management::Error::from)?;
         let mut sources = Sources::default();
         let progress = &Progress::default();
-        for (file, _) in self.broker.replicas().quarantined().map_err(at(Path::new("quarantine")))? {
+        for (file, _) in self.broker.supervisor().quarantined().map_err(at(Path::new("quarantine")))? {
             sources.add(&file)?;
         }
         let names = self.broker.metadata().queues().iter().map(|queue| named(queue)).collect();

@@ -126,7 +126,7 @@ pub async fn mirror_sync_critical(process: &dyn Process) -> Result<Vec<Affected>
     // the check would never pass.
     let nodes = broker.metadata().nodes();
     let is_redundant = |queue: &warren_metastore::records::Queue| {
-        let mirrors = broker.replicas().wanted_mirrors(queue).filter(|_| queue.kind == QueueKind::Classic);
+        let mirrors = broker.placer().wanted_mirrors(queue).filter(|_| queue.kind == QueueKind::Classic);
         mirrors
             .is_some_and(|mirrors| nodes.iter().filter(|node| mirrors.allows(node.id)).take(mirrors.size()).count() > 2)
     };

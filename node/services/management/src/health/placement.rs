@@ -26,7 +26,7 @@ pub(super) struct WeakPlacement {
 pub(super) fn find(broker: &Broker, queues: &[Arc<QueueTarget>]) -> Vec<WeakPlacement> {
     let mut found = BTreeMap::new();
     for queue in queues {
-        let Some(weakness) = broker.replicas().weakness(&queue.record()) else { continue };
+        let Some(weakness) = broker.placer().weakness(&queue.record()) else { continue };
         let empty = WeakPlacement { weakness, kind: queue.kind, queues: Vec::new() };
         found.entry((weakness, queue.kind.name())).or_insert(empty).queues.push(GroupName::of(queue));
     }

@@ -167,7 +167,7 @@ pub async fn set_disk_limit(broker: &Broker, actor: &Actor, limit: DiskLimit) ->
 
 /// The files in this node's quarantine directory.
 pub fn quarantined(broker: &Broker) -> Result<Vec<QuarantinedFile>> {
-    let files = broker.replicas().quarantined().map_err(|error| Error::new(Code::Unavailable, error.to_string()))?;
+    let files = broker.supervisor().quarantined().map_err(|error| Error::new(Code::Unavailable, error.to_string()))?;
     Ok(files.into_iter().map(|(file, bytes)| QuarantinedFile { file: file.display().to_string(), bytes }).collect())
 }
 

@@ -38,7 +38,7 @@ impl MirrorInfo {
         let record = Some(target.record()).filter(|record| record.kind == QueueKind::Classic)?;
         let state = record.conversion();
         let mirrored = record.is_replicated();
-        let conversion = match broker.replicas().wanted_mirrors(&record) {
+        let conversion = match broker.placer().wanted_mirrors(&record) {
             _ if state.to_quorum => Some("quorum"),
             Some(_) => (!mirrored).then_some("mirrored"),
             None if record.members.is_empty() => return None,
@@ -63,7 +63,7 @@ impl MirrorInfo {
 pub async fn convert_to_quorum(broker: &Broker, actor: &Actor, queue: &QueueTarget, timeout: Duration) -> Result<()> {
     actor.require_administrator()?;
     broker.check_not_standby(&queue.vhost)?;
-    broker.replicas().convert_to_quorum(queue.group, timeout).await.map_err(refusal)
+    broker.mirroring().convert_to_quorum(queue.group, timeout).await.map_err(refusal)
 }
 
 /// Names each argument and connected consumer that would behave differently in a quorum queue. Changes nothing, and
@@ -73,7 +73,7 @@ pub async fn conversion_warnings(broker: &Broker, queue: &QueueTarget) -> Result
     if queue.kind == QueueKind::Quorum {
         return Ok(Vec::new());
     }
-    let differences = broker.replicas().conversion_differences(queue.group).await.map_err(refusal)?;
+    let differences = broker.mirroring().conversion_differences(queue.group).await.map_err(refusal)?;
     let mut warnings: Vec<String> = differences.iter().map(Difference::to_string).collect();
 
     let Ok(stats) = broker.queue_stats(queue, INSPECTION_TIMEOUT).await else {

@@ -116,7 +116,7 @@ impl<'a> Bulk<'a> {
         self.run(|broker, queue| async move {
             for _ in 0..count {
                 let now = broker.metadata().queue_target(&queue.vhost, &queue.name).ok_or(MemberError::NotFound)?;
-                let next = broker.replicas().node_to_grow_on(&now.record());
+                let next = broker.placer().node_to_grow_on(&now.record());
                 let Some(node) = next.filter(|_| now.members().len() < count) else { break };
                 broker.replicas().add_member(&now, &peers::name(&broker, node), role).await?;
             }

@@ -68,7 +68,7 @@ async fn rebalance_here(broker: &Arc<Broker>, selector: &Selector, progress: &Pr
     let mut nodes = peers::running(broker);
     let drained = broker.maintenance().nodes_in_maintenance();
     nodes.retain(|node| !drained.contains(node));
-    let fit: Vec<NodeId> = nodes.iter().copied().filter(|node| !broker.replicas().has_slow_disk(*node)).collect();
+    let fit: Vec<NodeId> = nodes.iter().copied().filter(|node| !broker.placer().has_slow_disk(*node)).collect();
     spread_replicas(broker, &targets, progress).await;
 
     // Move the leaders with the shortest logs first, since their transfers are cheapest.
@@ -132,7 +132,7 @@ async fn spread_replicas(broker: &Arc<Broker>, targets: &[Arc<QueueTarget>], pro
     concurrently(CONCURRENT_MOVES, targets.iter().cloned(), progress, |queue| {
         let broker = Arc::clone(broker);
         async move {
-            if let Err(error) = broker.replicas().spread(&queue).await {
+            if let Err(error) = broker.relocations().spread(&queue).await {
                 tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to spread replicas over zones");
             }
         }

@@ -202,7 +202,7 @@ pub struct Plan {
 #[warren_env::boxed]
 pub async fn plan(broker: &Broker, actor: &Actor, wish: Wish) -> Result<Plan> {
     actor.require_administrator()?;
-    let proposal = broker.replicas().plan_relocation(&wish.into_record()?).await?;
+    let proposal = broker.relocations().plan_relocation(&wish.into_record()?).await?;
     let mut moves: Vec<MoveInfo> = proposal.moves.iter().map(|planned| MoveInfo::of(broker, planned)).collect();
     moves.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     Ok(Plan { moves, warnings: warnings(broker, &proposal) })
@@ -212,7 +212,7 @@ pub async fn plan(broker: &Broker, actor: &Actor, wish: Wish) -> Result<Plan> {
 #[warren_env::boxed]
 pub async fn start(broker: &Broker, actor: &Actor, wish: Wish) -> Result<Status> {
     actor.require_administrator()?;
-    let (record, proposal) = broker.replicas().start_relocation(&wish.into_record()?).await?;
+    let (record, proposal) = broker.relocations().start_relocation(&wish.into_record()?).await?;
     tracing::info!(%actor, node = record.node, moves = record.moves, "relocation requested");
     Ok(Status { warnings: warnings(broker, &proposal), ..Status::of(record) })
 }
@@ -221,17 +221,17 @@ pub async fn start(broker: &Broker, actor: &Actor, wish: Wish) -> Result<Status>
 #[warren_env::boxed]
 pub async fn cancel(broker: &Broker, actor: &Actor) -> Result<bool> {
     actor.require_administrator()?;
-    Ok(broker.replicas().cancel_relocation().await?)
+    Ok(broker.relocations().cancel_relocation().await?)
 }
 
 /// The latest relocation, as far as this node knows.
 pub fn status(broker: &Broker) -> Status {
-    broker.replicas().relocation().map(|stored| Status::of(stored.record)).unwrap_or_default()
+    broker.relocations().relocation().map(|stored| Status::of(stored.record)).unwrap_or_default()
 }
 
 /// The moves that have begun.
 pub fn under_way(broker: &Broker) -> Vec<MoveInfo> {
-    broker.replicas().moves_under_way().iter().map(|begun| MoveInfo::of(broker, begun)).collect()
+    broker.relocations().moves_under_way().iter().map(|begun| MoveInfo::of(broker, begun)).collect()
 }
 
 fn warnings(broker: &Broker, proposal: &Proposal) -> Vec<String> {
