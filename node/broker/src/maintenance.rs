@@ -100,12 +100,18 @@ impl Maintenance {
         self.is_expected_back.load(Ordering::Relaxed)
     }
 
-    /// Running nodes other than this one that may take over what it leads.
+    /// Running nodes other than this one that can take over what it leads. Those that may lead come first, and a slow
+    /// or leaving node is still better than one that is about to stop.
     fn successors(&self) -> Vec<NodeId> {
         let nodes = self.metadata.nodes();
         let away = self.nodes_in_maintenance();
         let others = nodes.iter().map(|n| n.id).filter(|id| *id != self.me);
-        others.filter(|id| self.queue_transport.is_up(*id) && !away.contains(id)).collect()
+        let mut running: Vec<NodeId> =
+            others.filter(|id| self.queue_transport.is_up(*id) && !away.contains(id)).collect();
+
+        let may_lead = self.placer.nodes_that_may_lead();
+        running.sort_by_key(|id| !may_lead.contains(id));
+        running
     }
 
     /// Marks this node as being in maintenance, in the metadata. From then on it gets no new leaders.
@@ -186,13 +192,14 @@ impl Maintenance {
         }
     }
 
-    /// Returns whether another node leads the queue now. The voters with the longest logs are tried first.
+    /// Returns whether another node leads the queue now. Voters that may lead are tried first, longest log first.
     async fn hand_over_queue(&self, target: &QueueTarget) -> bool {
         let successors = self.successors();
         let members = self.queues.members(target.group).await.unwrap_or_default();
         let mut able: Vec<_> =
             members.into_iter().filter(|m| m.role == MemberRole::Voter && successors.contains(&m.node)).collect();
-        able.sort_by_key(|m| std::cmp::Reverse(m.matched));
+        let may_lead = self.placer.nodes_that_may_lead();
+        able.sort_by_key(|m| (!may_lead.contains(&m.node), std::cmp::Reverse(m.matched)));
 
         for member in able {
             let to = Some(member.node);

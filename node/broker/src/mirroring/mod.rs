@@ -270,7 +270,10 @@ impl Mirroring {
             Step::Wait => tokio::time::sleep(CATCH_UP_POLL).await,
             Step::Recover => self.conclude_handover(group, None).await?,
             Step::HandOver(direction) => self.hand_over(&queue, direction, memory.ok_or(StepError::Stopped)?).await?,
-            Step::Add(node) => self.replicas.add_member(&target, &node, InitialRole::Promotable).await?,
+            Step::Add => {
+                let Some(node) = self.placer.next_member(&queue) else { return Ok(()) };
+                self.replicas.add_member(&target, &self.replicas.name_of(node)?, InitialRole::Promotable).await?;
+            }
             Step::Remove(member) => self.replicas.remove_member(&target, member, Safety::KeepMajority).await?,
             Step::BecomeQuorum => self.become_quorum(&queue).await?,
         }

@@ -1,7 +1,5 @@
 //! Decides what a classic queue needs next.
 
-use std::sync::Arc;
-
 use warren_cluster::policy::Mirrors;
 use warren_metastore::records::{Handover, Member, Queue, QueueKind};
 use warren_proto::ids::{MemberUid, NodeId};
@@ -17,8 +15,8 @@ pub(super) enum Step {
     /// Concludes a handover that nobody works on.
     Recover,
     HandOver(Handover),
-    /// A member on the node of this name.
-    Add(Arc<str>),
+    /// A further member. Its node is chosen when the step is taken.
+    Add,
     Remove(MemberUid),
     BecomeQuorum,
     /// A member is catching up, or an old one is being deleted.
@@ -66,9 +64,9 @@ impl Mirroring {
         // which the queue survives no failure.
         let lost = if queue.conversion().to_quorum { &[] } else { lost };
         if kept.iter().filter(|member| !lost.contains(&member.node)).count() < mirrors.size()
-            && let Some(node) = self.node_to_mirror_on(queue)
+            && self.placer.can_grow(queue)
         {
-            return Some(Step::Add(node));
+            return Some(Step::Add);
         }
 
         // Nothing is removed until the members that stay have caught up, and a majority of them votes.
@@ -97,15 +95,5 @@ impl Mirroring {
         }
 
         (wanted.is_none() && group.members.len() == 1).then_some(Step::HandOver(Handover::ToStore))
-    }
-
-    fn node_to_mirror_on(&self, queue: &Queue) -> Option<Arc<str>> {
-        // Return early if every node has a member. Each scan gets here for every queue that is mirrored to all nodes.
-        if self.metadata.nodes().iter().all(|node| queue.members.iter().any(|member| member.node == node.id)) {
-            return None;
-        }
-        // Ignore the nodes' loads, so that repeated calls choose the same node.
-        let node = self.placer.model_group(queue).next_member(&self.placer.model_nodes(&Default::default()))?;
-        self.replicas.name_of(node).ok().map(Arc::from)
     }
 }

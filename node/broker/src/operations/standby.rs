@@ -34,12 +34,8 @@ impl Broker {
     /// Chooses nodes of this cluster for a copy of another cluster's queue. Only the placement fields of the returned
     /// record are meaningful.
     pub fn place_copy(&self, original: &Queue) -> Queue {
-        let drained = self.maintenance.nodes_in_maintenance();
-        let mut nodes = self.metadata.nodes();
-        nodes.retain(|node| self.queue_transport.is_up(node.id) && !drained.contains(&node.id));
         // Choose the home by the group id, which is random. That also spreads queues that are created in one command.
-        let turn = original.group.0.checked_rem(nodes.len() as u64);
-        let home = turn.map_or(self.me, |turn| nodes[turn as usize].id);
+        let home = self.placer.node_by_lot(original.group.0);
 
         // A mirroring policy may name the other cluster's nodes, so mirrors are placed like members of a quorum queue.
         let kind = if original.kind == QueueKind::Stream { QueueKind::Stream } else { QueueKind::Quorum };

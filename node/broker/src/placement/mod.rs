@@ -1,7 +1,9 @@
 //! Where replicas and leaders belong.
 //!
-//! The [`planner`] makes every choice of a node, from the `model` of the cluster.
+//! The [`planner`] makes every choice of a node, from the `model` of the cluster. Declares, mirroring and growth ask it
+//! through the `choices` of the [`Placer`]. A [relocation](crate::relocation) adds a survey of sizes and free space.
 
+mod choices;
 mod mirrors;
 pub(crate) mod model;
 pub mod planner;

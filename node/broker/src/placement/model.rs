@@ -9,15 +9,14 @@ use warren_metastore::records::{Definition, MaintenanceStatus, NodeMaintenance, 
 use warren_proto::ids::{MachineVersion, NodeId};
 use warren_proto::table::{FieldTable, FieldValue};
 
-use super::Placer;
-use super::REDUNDANT;
 use super::planner::{Group, Node, State, Zones};
+use super::{Placer, REDUNDANT};
 use crate::operations::arguments;
 
 /// The queue argument that names the tag of the zones.
 pub(crate) const ZONE_ARGUMENT: &str = "x-member-placement-tag";
 /// The policy key that names it.
-pub(crate) const ZONE_POLICY_KEY: &str = "member-placement-tag";
+const ZONE_POLICY_KEY: &str = "member-placement-tag";
 /// The size that a queue asks for if it wants a replica on every node.
 pub(crate) const ALL_NODES: usize = usize::MAX;
 
@@ -78,9 +77,10 @@ impl Placer {
         marked.map(|m| NodeId::of_name(&m.node)).collect()
     }
 
-    /// The node that is being decommissioned. It gets no new replicas.
-    pub(crate) fn leaving_node(&self) -> Option<NodeId> {
-        Relocation::get(&self.metadata.tree()).ok()??.leaving()
+    /// The nodes that are being decommissioned. They get no new replicas or leaders.
+    pub fn leaving_nodes(&self) -> Vec<NodeId> {
+        let latest = Relocation::get(&self.metadata.tree()).ok().flatten();
+        latest.map(|latest| latest.leaving_nodes()).unwrap_or_default()
     }
 
     /// How many members of replicated queues each node has.
@@ -92,25 +92,30 @@ impl Placer {
         loads
     }
 
-    /// The cluster's nodes, each with unlimited room. Those that `loads` lacks count as empty.
+    /// The snapshot of the nodes from which every choice is made. Nodes that `loads` lacks count as empty, and room is
+    /// unlimited until a survey fills it in.
     pub(crate) fn model_nodes(&self, loads: &HashMap<NodeId, usize>) -> Vec<Node> {
         let drained = self.drained_nodes();
-        let leaving = self.leaving_node();
+        let leaving = self.leaving_nodes();
+        let mut slow = self.queues.disk().outlying_peers();
+        slow.extend(self.queues.disk_is_slow().then_some(self.me));
+
         let node = |id: NodeId| {
             let state = match id {
-                _ if leaving == Some(id) => State::Leaving,
+                _ if leaving.contains(&id) => State::Leaving,
                 _ if !self.queue_transport.is_up(id) => State::Down,
                 _ if drained.contains(&id) => State::Drained,
                 _ => State::Serving,
             };
-            Node { id, state, room: u64::MAX, load: loads.get(&id).copied().unwrap_or_default() }
+            let load = loads.get(&id).copied().unwrap_or_default();
+            Node { id, state, room: u64::MAX, load, has_slow_disk: slow.contains(&id) }
         };
         self.metadata.nodes().iter().map(|known| node(known.id)).collect()
     }
 
-    /// Whether a node would give up a leadership at once, because its disk is much slower than its peers'.
-    pub fn has_slow_disk(&self, node: NodeId) -> bool {
-        if node == self.me { self.queues.disk_is_slow() } else { self.queues.disk().outlying_peers().contains(&node) }
+    /// The nodes that are given leaders: they run, are neither drained nor leaving, and have no slow disk.
+    pub fn nodes_that_may_lead(&self) -> Vec<NodeId> {
+        self.model_nodes(&HashMap::new()).into_iter().filter(Node::may_lead).map(|node| node.id).collect()
     }
 
     /// Describes a queue for the planner, leaving its size in bytes unset.
@@ -135,17 +140,5 @@ impl Placer {
             members,
             ..Group::default()
         }
-    }
-
-    /// The node for a further member that an operator asks for. A drained node is the last resort within a zone.
-    pub fn node_to_grow_on(&self, queue: &Queue) -> Option<NodeId> {
-        let mut nodes = self.model_nodes(&HashMap::new());
-        for node in nodes.iter_mut().filter(|node| node.state == State::Drained) {
-            node.state = State::Serving;
-            node.load = usize::MAX;
-        }
-        // Do not skip a node whose version is too old, so that adding the member fails with an error that tells the
-        // operator why.
-        Group { barred: Vec::new(), ..self.model_group(queue) }.next_member(&nodes)
     }
 }

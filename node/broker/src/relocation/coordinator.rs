@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use warren_env::time::Instant;
@@ -21,15 +20,13 @@ use super::survey::Survey;
 use crate::node::Broker;
 use crate::placement::REDUNDANT;
 use crate::placement::model::hosts;
-use crate::placement::planner::{Leadership, Move, spread_leaders};
-use crate::replicas::{MemberError, Placement};
+use crate::placement::planner::Move;
+use crate::replicas::{LedQueue, MemberError};
 
 /// Moves under way. They share disks and links with the clients.
 const MAX_MOVES: usize = 4;
 /// The most bytes that they have together, unless there is only one.
 const MAX_BYTES: u64 = 32 << 20;
-/// Leadership transfers under way. Each pauses its queue briefly.
-const MAX_TRANSFERS: usize = 8;
 /// Rounds of transfers after which a rebalance leaves the rest to the return of leaders.
 const MAX_LEADER_ROUNDS: u32 = 5;
 /// The interval between rounds in which no move ends, and between two writes of the progress.
@@ -349,45 +346,17 @@ async fn balance_leaders(
     survey: &Survey,
 ) -> bool {
     let mut is_complete = true;
-    let mut groups = Vec::new();
-    let mut leaderships = Vec::new();
-    for queue in relocations.covered_queues(relocation) {
-        let mut members = hosts(&queue);
-        members.retain(|node| !survey.is_non_voter(queue.group, *node));
-        if let Some((leader, _)) = survey.replicas(queue.group).find(|(_, replica)| replica.leads) {
-            groups.push((queue.group, leader));
-            leaderships.push(Leadership { members, leader });
+    let mut led = Vec::new();
+    for record in relocations.covered_queues(relocation) {
+        let Some(queue) = relocations.metadata.queue_target(&record.vhost, &record.name) else { continue };
+        let mut voters = hosts(&record);
+        voters.retain(|node| !survey.is_non_voter(record.group, *node));
+        if let Some((leader, _)) = survey.replicas(record.group).find(|(_, replica)| replica.leads) {
+            voters.retain(|node| !absent.contains(node));
+            led.push(LedQueue { queue, leader, voters });
         } else {
-            is_complete &= members.iter().any(|node| absent.contains(node));
+            is_complete &= voters.iter().any(|node| absent.contains(node));
         }
     }
-
-    let serving: Vec<NodeId> = survey
-        .0
-        .keys()
-        .copied()
-        .filter(|node| !absent.contains(node) && !relocations.placer.has_slow_disk(*node))
-        .collect();
-    let planned = groups.into_iter().zip(spread_leaders(&leaderships, &serving));
-    let transfers = stream::iter(planned).map(|((group, leader), to)| async move {
-        let Some(target) = relocations.metadata.projections().peek().queue_of_group(group).cloned() else {
-            return Ok(());
-        };
-        // Record the preferred leader before the transfer, so that the leadership does not move back. A preferred node
-        // that is absent or has a slow disk stays preferred.
-        if target
-            .record()
-            .preferred_leader()
-            .is_none_or(|node| !absent.contains(&node) && !relocations.placer.has_slow_disk(node))
-        {
-            relocations.replicas.prefer_leader(&target, to, Placement::Chosen).await?;
-        }
-        if to == leader {
-            Ok(())
-        } else {
-            relocations.replicas.transfer_leadership(&target, &relocations.replicas.name_of(to)?).await
-        }
-    });
-    let outcomes: Vec<Result<(), MemberError>> = transfers.buffer_unordered(MAX_TRANSFERS).collect().await;
-    is_complete && outcomes.iter().all(Result::is_ok)
+    relocations.replicas.balance_leaders(led, |_, _| {}).await && is_complete
 }

@@ -175,8 +175,7 @@ impl Relocations {
         member: Member,
         successor: Option<NodeId>,
     ) -> Result<(), MemberError> {
-        if let Some(to) =
-            successor.filter(|node| self.queue_transport.is_up(*node) && !self.placer.has_slow_disk(*node))
+        if let Some(to) = successor.filter(|node| self.placer.nodes_that_may_lead().contains(node))
             && self.replicas.queue_leader(target).await == Some(member.node)
         {
             // If this fails, the removal hands the leadership to any voter.

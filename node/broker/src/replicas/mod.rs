@@ -8,6 +8,7 @@
 //! deleted. So the leader rewrites the record before each addition, and a removal's write fails if the record has
 //! changed since the removal began.
 
+mod leaders;
 pub(crate) mod orders;
 pub mod reconcile;
 pub(crate) mod regrowth;
@@ -35,6 +36,8 @@ use crate::config::NodeConfig;
 use crate::operations::legacy::Legacy;
 use crate::placement::Placer;
 use crate::replicas::orders::{ChangeLocks, Order};
+
+pub use leaders::LedQueue;
 
 /// A member is added within this time, or the change is undone.
 pub const ADD_TIME: Duration = Duration::from_secs(20);

@@ -149,10 +149,8 @@ impl Replicas {
         if size % 2 == 1 && group.candidates(nodes).count() < 2 && queue.owed_size() != Some(size + 1) {
             return Ok(false);
         }
-        let chosen = group.next_member(nodes);
-        let Some(node) = nodes.iter_mut().find(|node| Some(node.id) == chosen) else { return Ok(false) };
-        node.load += 1;
-        self.add_member(target, &self.name_of(node.id)?, InitialRole::Promotable).await.map(|()| true)
+        let Some(node) = group.grow_to(size + 1, nodes).pop() else { return Ok(false) };
+        self.add_member(target, &self.name_of(node)?, InitialRole::Promotable).await.map(|()| true)
     }
 
     /// The size that a queue grows to, or 0.

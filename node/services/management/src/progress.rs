@@ -23,6 +23,17 @@ impl Progress {
         (Progress(Some(sender)), receiver)
     }
 
+    /// A function that takes `(done, total)`, and reports them once in each [`INTERVAL`].
+    pub(crate) fn throttled(&self) -> impl FnMut(usize, usize) + Send {
+        let mut reported = Instant::now();
+        move |done, total| {
+            if reported.elapsed() >= INTERVAL {
+                reported = Instant::now();
+                self.report(done, total);
+            }
+        }
+    }
+
     pub(crate) fn report(&self, done: usize, total: usize) {
         if let Some(sender) = &self.0 {
             sender.send_replace((done, total));
@@ -54,16 +65,13 @@ where
         results.push(None);
     }
     let mut done = 0;
-    let mut reported = Instant::now();
+    let mut report = progress.throttled();
     while let Some(ended) = working.join_next().await {
         done += 1;
         if let Ok((at, result)) = ended {
             results[at] = Some(result);
         }
-        if reported.elapsed() >= INTERVAL {
-            reported = Instant::now();
-            progress.report(done, results.len());
-        }
+        report(done, results.len());
     }
     results
 }

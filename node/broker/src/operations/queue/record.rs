@@ -1,6 +1,5 @@
-//! Chooses the nodes of a new queue, and builds its record.
+//! Builds the record of a new queue, on the nodes that the planner chooses.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use warren_cluster::metadata::now_ms;
@@ -14,10 +13,7 @@ use warren_queues::quorum::{MV4, SUPPORTED};
 use super::QueueSpec;
 use crate::operations::Topology;
 use crate::operations::exchange::bare;
-use crate::placement::planner::{State, Zones};
-
-/// With this many queues or more, new ones are placed at random instead of by counting.
-const MANY_QUEUES: usize = 1000;
+use crate::placement::planner::Zones;
 
 impl Topology {
     /// The record of a new queue, with the nodes that it is to live on.
@@ -32,11 +28,11 @@ impl Topology {
         let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
         let locator = policy::leader_locator(&spec.arguments, &policies).unwrap_or(self.config.queues.leader_locator);
         let home = match locator {
-            LeaderLocator::Balanced if !spec.exclusive => self.node_to_lead(kind),
+            LeaderLocator::Balanced if !spec.exclusive => self.placer.node_to_lead(kind),
             LeaderLocator::ClientLocal
                 if Capabilities::of(kind).replicated && self.placer.drained_nodes().contains(&self.me) =>
             {
-                self.node_to_lead(kind)
+                self.placer.node_to_lead(kind)
             }
             LeaderLocator::Balanced | LeaderLocator::ClientLocal => self.me,
         };
@@ -54,8 +50,8 @@ impl Topology {
     ) -> Queue {
         // Choose another home if this one is being decommissioned. Exclusive and MQTT QoS 0 queues have to stay on
         // their connection's node.
-        let is_leaving = !spec.exclusive && kind != QueueKind::MqttQos0 && self.placer.leaving_node() == Some(home);
-        let home = if is_leaving { self.node_to_lead(kind) } else { home };
+        let is_leaving = !spec.exclusive && kind != QueueKind::MqttQos0 && self.placer.leaving_nodes().contains(&home);
+        let home = if is_leaving { self.placer.node_to_lead(kind) } else { home };
 
         let mut full_size = 0;
         let members = match kind {
@@ -113,62 +109,11 @@ impl Topology {
         (self.version_for(&members) >= MV4.0).then_some(members)
     }
 
-    /// Whether there are so many queues that chance spreads them as well as counting does.
-    fn has_many_queues(&self) -> bool {
-        self.metadata.projections().peek().queue_count() >= MANY_QUEUES
-    }
-
-    /// The node in service that leads the fewest queues of this type. This node wins a tie. With many queues, the
-    /// choice is random.
-    fn node_to_lead(&self, kind: QueueKind) -> NodeId {
-        let nodes = self.placer.model_nodes(&HashMap::new());
-        let mut running: Vec<NodeId> = nodes.iter().filter(|n| n.state == State::Serving).map(|n| n.id).collect();
-        if !running.iter().all(|id| self.placer.has_slow_disk(*id)) {
-            running.retain(|id| !self.placer.has_slow_disk(*id));
-        }
-        if self.has_many_queues() {
-            return running
-                .get((warren_env::random::id() % running.len().max(1) as u64) as usize)
-                .copied()
-                .unwrap_or(self.me);
-        }
-
-        let mut leaders: HashMap<NodeId, usize> = HashMap::new();
-        for target in self.metadata.projections().load().queues().filter(|target| target.kind == kind) {
-            if let Some(leader) = self.hosts.leader_of(target).or_else(|| target.record().leader) {
-                *leaders.entry(leader).or_default() += 1;
-            }
-        }
-        let load = |id: &NodeId| (leaders.get(id).copied().unwrap_or_default(), *id != self.me);
-        running.into_iter().min_by_key(load).unwrap_or(self.me)
-    }
-
-    /// Chooses the members of a new replicated queue. The leader's node comes first, and then the spread over zones
-    /// decides. Within that, it prefers nodes in service, then this node, then running nodes, then those with the
-    /// fewest members.
+    /// The members of a new replicated queue, with the leader's first.
     fn place(&self, home: NodeId, size: usize, zones: &Zones, fits: impl Fn(NodeId) -> bool) -> Vec<Member> {
-        let size = size.max(1);
-        // Exclude a node that is being decommissioned, unless it is the home, which happens only if no other node is in
-        // service.
-        let leaving = self.placer.leaving_node().filter(|node| *node != home);
-        let mut nodes = self.metadata.nodes();
-        nodes.retain(|node| fits(node.id) && Some(node.id) != leaving);
-
-        // Rotate the nodes by a random amount, so that the stable sort below breaks ties at random.
-        let turn = (warren_env::random::id() % nodes.len().max(1) as u64) as usize;
-        nodes.rotate_left(turn);
-
-        let loads = if self.has_many_queues() { HashMap::new() } else { self.placer.members_by_node() };
-        let away = self.placer.drained_nodes();
-        nodes.sort_by_key(|n| {
-            let load = loads.get(&n.id).copied().unwrap_or_default();
-            (n.id != home, away.contains(&n.id), n.id != self.me, !self.queue_transport.is_up(n.id), load)
-        });
-
-        let preferred: Vec<NodeId> = nodes.iter().map(|n| n.id).collect();
-        let available = |id: NodeId| self.queue_transport.is_up(id) && !away.contains(&id);
-        zones
-            .choose(&preferred, size, available)
+        let nodes = self.metadata.nodes();
+        self.placer
+            .founding_nodes(home, size, zones, fits)
             .into_iter()
             .filter_map(|id| nodes.iter().find(|n| n.id == id))
             .map(|n| Member {

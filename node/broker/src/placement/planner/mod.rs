@@ -3,6 +3,7 @@
 //! One rule ranks the nodes for a replica: the zone where its group has the fewest, and then the node with the fewest
 //! replicas. A plan can be dropped after any move and made again, since each move is an improvement by itself.
 
+mod founding;
 mod leaders;
 #[cfg(test)]
 mod tests;
@@ -13,7 +14,8 @@ use std::collections::BTreeSet;
 
 use warren_proto::ids::{GroupId, NodeId};
 
-pub use leaders::{Leadership, spread_leaders};
+pub(crate) use founding::{first_leader, founding_members};
+pub(crate) use leaders::{Leadership, spread_leaders};
 pub use zones::Zones;
 
 /// Only a node that is `Serving` gets replicas.
@@ -34,6 +36,15 @@ pub(crate) struct Node {
     pub room: u64,
     /// Its replicas, with those of groups that the planner is not given.
     pub load: usize,
+    /// Its disk is much slower than its peers', so it would give up a leadership at once.
+    pub has_slow_disk: bool,
+}
+
+impl Node {
+    /// Whether the node is given leaders. Any voter can still win an election.
+    pub fn may_lead(&self) -> bool {
+        self.state == State::Serving && !self.has_slow_disk
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -95,6 +106,21 @@ impl Group {
     /// The node for a further member.
     pub fn next_member(&self, nodes: &[Node]) -> Option<NodeId> {
         self.best_beside(&self.members, nodes)
+    }
+
+    /// The nodes that bring the group up to `size` members, as far as there are any. Their loads rise, so that the next
+    /// group does not choose the same nodes.
+    pub fn grow_to(mut self, size: usize, nodes: &mut [Node]) -> Vec<NodeId> {
+        let before = self.members.len();
+        while self.members.len() < size
+            && let Some(chosen) = self.next_member(nodes)
+        {
+            self.members.push(chosen);
+            for node in nodes.iter_mut().filter(|node| node.id == chosen) {
+                node.load = node.load.saturating_add(1);
+            }
+        }
+        self.members.split_off(before)
     }
 
     fn admits(&self, node: &Node) -> bool {

@@ -7,7 +7,7 @@ use proptest::sample::{select, subsequence};
 use super::*;
 
 fn serving(id: u64) -> Node {
-    Node { id: NodeId(id), state: State::Serving, room: u64::MAX, load: 0 }
+    Node { id: NodeId(id), state: State::Serving, room: u64::MAX, load: 0, has_slow_disk: false }
 }
 
 /// Node `n` is in zone `zones[n]`.
@@ -173,4 +173,28 @@ fn consent_makes_up_for_nodes_and_zones_but_not_for_room_or_the_last_copy() {
     assert_eq!(outcomes(&[0, 1, 2], &[0, 1, 2, 2], 99), [Err(Shortage::Zones), Ok(Some(NodeId(3)))]);
     assert_eq!(outcomes(&[0, 1, 2], &[0, 1, 2, 0], 9), [Err(Shortage::Room); 2]);
     assert_eq!(outcomes(&[0], &[0], 99), [Err(Shortage::Nodes); 2]);
+}
+
+#[test]
+fn a_new_queue_is_led_from_a_slow_disk_only_if_no_other_node_serves() {
+    let nodes = [Node { state: State::Leaving, ..serving(0) }, Node { has_slow_disk: true, ..serving(1) }, serving(2)];
+    assert_eq!(first_leader(&nodes, |id| id), Some(NodeId(2)));
+    assert_eq!(first_leader(&nodes[..2], |id| id), Some(NodeId(1)));
+    assert_eq!(first_leader(&nodes[..1], |id| id), None);
+}
+
+#[test]
+fn a_new_queue_gets_its_home_the_declaring_node_and_the_emptiest_node_that_stays() {
+    let mut nodes: Vec<Node> = (0..5).map(|id| Node { load: id as usize, ..serving(id) }).collect();
+    nodes[0].state = State::Leaving;
+    assert_eq!(founding_members(nodes, NodeId(4), NodeId(3), 3, &Zones::default()), [4, 3, 1].map(NodeId));
+}
+
+#[test]
+fn groups_that_grow_together_even_out_the_nodes() {
+    let mut nodes = [serving(0), Node { load: 4, ..serving(1) }, serving(2)];
+    for id in 0..10 {
+        assert_eq!(group(id, &[0], &[], 0).grow_to(2, &mut nodes).len(), 1);
+    }
+    assert_eq!([nodes[1].load, nodes[2].load], [7, 7]);
 }

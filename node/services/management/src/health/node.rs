@@ -108,6 +108,8 @@ pub struct Node {
     pub(crate) name: String,
     pub(crate) state: NodeState,
     pub(crate) is_drained: bool,
+    /// Whether the planner gives it leaders.
+    pub(crate) may_lead: bool,
     /// The resources that it is short of.
     pub(crate) alarms: Vec<&'static str>,
     /// `None` if it did not reply.
@@ -144,12 +146,12 @@ impl Node {
         self.route_to(peer).is_some_and(<[String]>::is_empty)
     }
 
-    /// Whether the node is a good place for leaders: it is in service, has no alarm or slow disk, needs no relay, and
-    /// reaches the metadata leader.
+    /// Whether the node may lead, and its own report shows no fault either: it has no alarm or slow disk, needs no
+    /// relay, and reaches the metadata leader.
     pub(crate) fn is_fit_to_lead(&self) -> bool {
         let is_well_connected = |facts: &NodeFacts| facts.relays.is_empty() && !facts.signs.lacks_metadata_leader;
         self.state == NodeState::Running
-            && !self.is_drained
+            && self.may_lead
             && self.alarms.is_empty()
             && !self.has_slow_disk()
             && self.facts.as_ref().is_some_and(is_well_connected)

@@ -91,6 +91,7 @@ async fn nodes(process: &dyn Process, broker: &Broker) -> Vec<Node> {
     let mut replies: BTreeMap<NodeId, NodeFacts> = replies.into_iter().collect();
     replies.insert(broker.me(), cluster::local_facts(process).await);
     let drained = broker.maintenance().nodes_in_maintenance();
+    let may_lead = broker.placer().nodes_that_may_lead();
     let alarms = broker.alarms().all();
 
     let node = |id: NodeId| {
@@ -102,7 +103,15 @@ async fn nodes(process: &dyn Process, broker: &Broker) -> Vec<Node> {
             _ => NodeState::Suspected,
         };
         let alarms = alarms.iter().filter(|(node, _)| *node == id).map(|(_, resource)| resource.name()).collect();
-        Node { id, name: peers::name(broker, id), state, is_drained: drained.contains(&id), alarms, facts }
+        Node {
+            id,
+            name: peers::name(broker, id),
+            state,
+            is_drained: drained.contains(&id),
+            may_lead: may_lead.contains(&id),
+            alarms,
+            facts,
+        }
     };
     peers::all(broker).into_iter().map(node).collect()
 }

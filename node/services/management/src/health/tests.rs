@@ -19,6 +19,7 @@ fn nodes(count: u64, cut: &[(u64, u64)]) -> Vec<Node> {
             name: format!("n{id}"),
             state: NodeState::Running,
             is_drained: false,
+            may_lead: true,
             alarms: Vec::new(),
             facts: Some(facts),
         }
@@ -196,7 +197,7 @@ fn disks_that_are_all_slow_are_named_and_fail_no_check() {
 #[test]
 fn no_leader_returns_to_a_node_with_a_fault() {
     let faults: [fn(&mut Node); 4] = [
-        |node| node.is_drained = true,
+        |node| node.may_lead = false,
         |node| node.alarms.push("disk"),
         |node| node.state = NodeState::Unresponsive,
         |node| node.facts.as_mut().unwrap().signs.slow_disk = true,

@@ -20,7 +20,7 @@ use warren_raft::machine::Role;
 use warren_raft::transport::PeerEvent;
 
 use crate::health::{Health, Node};
-use crate::{Process, Progress, Result, peers, queues, rebalance};
+use crate::{Process, Result, peers, queues};
 
 /// Bounds of the interval between rounds, which is a third of the delay.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -116,11 +116,11 @@ fn preferred(queue: &QueueTarget) -> Option<NodeId> {
 
 /// Makes this node the preferred leader of queues without one. Before 0.4, an operator may have put them here.
 async fn adopt(broker: &Arc<Broker>, mut unplaced: Vec<Arc<QueueTarget>>) {
-    let drained = broker.maintenance().nodes_in_maintenance();
-    unplaced
-        .retain(|queue| queues::hosts(queue).iter().all(|node| peers::is_up(broker, *node) && !drained.contains(node)));
+    // While another replica may not lead, this node may only be standing in for it.
+    let may_lead = broker.placer().nodes_that_may_lead();
+    unplaced.retain(|queue| queues::hosts(queue).iter().all(|node| may_lead.contains(node)));
     let placements = unplaced.into_iter().map(|queue| (queue, broker.me())).collect();
-    rebalance::record(broker, placements, Placement::IfUnplaced).await;
+    broker.replicas().prefer_leaders(placements, Placement::IfUnplaced).await;
 }
 
 async fn give_back(process: &dyn Process, batch: &[Displaced]) -> Result<()> {
@@ -142,7 +142,7 @@ async fn give_back(process: &dyn Process, batch: &[Displaced]) -> Result<()> {
 
     if !moves.is_empty() {
         tracing::info!(queues = moves.len(), "returning leaders to their nodes");
-        rebalance::transfer(broker, moves, &Progress::default()).await;
+        broker.replicas().transfer_leaders(moves, |_, _| {}).await;
     }
     Ok(())
 }

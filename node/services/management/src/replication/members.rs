@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Serialize, Serializer};
 use warren_broker::Broker;
 pub use warren_broker::replicas::Safety;
-use warren_broker::replicas::{InitialRole, MemberError, Placement};
+use warren_broker::replicas::{InitialRole, Placement};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 
@@ -113,14 +113,19 @@ impl<'a> Bulk<'a> {
     pub async fn grow_to_count(mut self, count: usize, strategy: Strategy, role: InitialRole) -> Vec<QueueOutcome> {
         let count = count.min(peers::running(self.broker).len());
         self.queues.retain(|queue| queue.members().len() < count && strategy.includes(queue));
-        self.run(|broker, queue| async move {
-            for _ in 0..count {
-                let now = broker.metadata().queue_target(&queue.vhost, &queue.name).ok_or(MemberError::NotFound)?;
-                let next = broker.placer().node_to_grow_on(&now.record());
-                let Some(node) = next.filter(|_| now.members().len() < count) else { break };
-                broker.replicas().add_member(&now, &peers::name(&broker, node), role).await?;
+
+        let plan = self.broker.placer().plan_growth(&self.queues, count);
+        self.run(|broker, queue| {
+            let nodes = plan.get(&queue.group).cloned().unwrap_or_default();
+            async move {
+                for node in nodes {
+                    // The queue may have grown by other means since the plan was made.
+                    if queue.members().len() < count {
+                        broker.replicas().add_member(&queue, &peers::name(&broker, node), role).await?;
+                    }
+                }
+                Ok(())
             }
-            Ok(())
         })
         .await
     }
