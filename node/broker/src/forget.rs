@@ -33,6 +33,7 @@ use warren_raft::transport::Transport;
 
 use crate::config::NodeConfig;
 use crate::operations::Topology;
+use crate::placement::model::hosts;
 
 /// The call that succeeds only on a node that votes for its own removal.
 pub(crate) const VOTING: Method<(), bool> = Method::new("cluster.voting", Codec::EMPTY, Codec::JSON);
@@ -278,20 +279,27 @@ impl NodeRemoval {
         Ok(deleted + self.delete_queues_alone_on(node).await?)
     }
 
-    /// The last step of a decommission, on the metadata's leader. The node may be running, and has no queues but
+    /// The last step of a decommission, on the metadata's leader. The nodes may be running, and have no queues but
     /// `remaining`, which are deleted.
-    pub(crate) async fn remove_emptied(&self, name: &str, remaining: &[Arc<Stored<Queue>>]) -> Result<(), ForgetError> {
-        let node = NodeId::of_name(name);
+    pub(crate) async fn remove_emptied(
+        &self,
+        names: &[&str],
+        remaining: &[Arc<Stored<Queue>>],
+    ) -> Result<(), ForgetError> {
         self.delete_with_node(remaining).await?;
-        self.leave_metadata_group(node).await?;
-        self.unlist(node).await?;
-        if self.metadata.has_node(node) {
-            return Err(ForgetError::Unfinished("the node has just restarted".to_owned()));
-        }
+        for name in names {
+            let node = NodeId::of_name(name);
+            self.leave_metadata_group(node).await?;
+            self.unlist(node).await?;
+            if self.metadata.has_node(node) {
+                return Err(ForgetError::Unfinished("the node has just restarted".to_owned()));
+            }
 
-        // End the node's maintenance mode only after its removal, or it would open its listeners again.
-        self.metadata.write(NodeMaintenance::delete(name)).await.map_err(unfinished)?;
-        tracing::info!(node = name, queues = remaining.len(), "node removed from the cluster");
+            // End the node's maintenance mode only after its removal, or it would open its listeners again.
+            self.metadata.write(NodeMaintenance::delete(name)).await.map_err(unfinished)?;
+            let queues = remaining.iter().filter(|queue| hosts(queue).contains(&node)).count();
+            tracing::info!(node = *name, queues, "node removed from the cluster");
+        }
         Ok(())
     }
 

@@ -4,10 +4,12 @@ use serde_json::json;
 use warren_broker::Broker;
 use warren_management::Result;
 use warren_management::relocation::{self, Wish};
+use warren_management::wire::Request;
 
 use super::dispatch::Call;
 use super::response::{CommandResult, reply, rows_with_warnings, value};
-use super::{OPERATOR, cluster, invalid, queues};
+use super::{OPERATOR, invalid, queues};
+use crate::config::settings::NodeName;
 
 pub async fn start(call: Call<'_>) -> CommandResult {
     reply(relocation::start(call.broker()?, OPERATOR, wish(call)?).await)
@@ -41,9 +43,17 @@ fn wish(Call { state, request, .. }: Call<'_>) -> Result<Wish> {
         Some("all" | "classic" | "quorum" | "stream") => Ok(Wish::Rebalance(queues::selector(request)?)),
         Some(other) => Err(invalid(format!("type must be `all`, `classic`, `quorum` or `stream`, not `{other}`"))),
         None => Ok(Wish::Decommission {
-            nodes: vec![cluster::member(state, request)?.to_string()],
+            nodes: leaving_nodes(request, state.configuration.node.host())?,
             allows_fewer: request.flag("allow-fewer-replicas"),
             accepts_loss: request.flag("i-accept-data-loss"),
         }),
     }
+}
+
+/// The full names of the nodes to decommission. A name without a host gets `own_host`.
+fn leaving_nodes(request: &Request, own_host: &str) -> Result<Vec<String>> {
+    let mut names = request.list("more-members");
+    names.push(request.text("member")?.to_owned());
+    let parsed = names.iter().map(|name| NodeName::parse(name, own_host));
+    parsed.map(|name| name.map(|name| name.to_string()).map_err(|error| invalid(error.to_string()))).collect()
 }

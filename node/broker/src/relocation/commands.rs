@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use warren_cluster::feature_flags::catalogue::{KHEPRI_DB, WARREN_0_6};
+use warren_cluster::feature_flags::catalogue::{KHEPRI_DB, WARREN_0_6, WARREN_0_7};
 use warren_cluster::metadata::WriteError;
 use warren_env::time::Instant;
 use warren_metastore::records::{Relocation, RelocationState, Stored};
@@ -26,6 +26,10 @@ const MAX_NAMED: usize = 100;
 pub enum RelocationError {
     #[error("moving replicas needs the feature flag '{0}'")]
     Flag(&'static str),
+    #[error("decommissioning several nodes at once needs the feature flag '{}'", WARREN_0_7)]
+    SeveralNodes,
+    #[error("not_a_cluster_node: node {0} is not in the cluster")]
+    NotMember(String),
     #[error("another rebalance or decommission is running: see list_moves, and cancel_moves to end it")]
     Busy,
     #[error("too few of the other nodes run for the metadata store to have a majority without this one")]
@@ -42,10 +46,17 @@ pub enum RelocationError {
 
 /// Whether two relocations have the same aim, whatever they consent to.
 fn is_repetition(a: &Relocation, b: &Relocation) -> bool {
-    a.node == b.node
+    a.nodes().eq(b.nodes())
         && a.queue_type == b.queue_type
         && a.vhost_pattern == b.vhost_pattern
         && a.queue_pattern == b.queue_pattern
+}
+
+/// Records for which of the leaving nodes the loss of their queues is accepted.
+fn accept_losses(relocation: &mut Relocation, is_accepted: impl Fn(NodeId) -> bool) {
+    let (lost, spared): (Vec<_>, Vec<_>) = relocation.nodes().map(NodeId::of_name).partition(|node| is_accepted(*node));
+    relocation.accepts_loss = !lost.is_empty();
+    relocation.spared = if lost.is_empty() { Vec::new() } else { spared.iter().map(|node| node.0).collect() };
 }
 
 impl Relocations {
@@ -102,23 +113,26 @@ impl Relocations {
     /// relocation, and can turn on its `allows_fewer` and `accepts_loss`.
     #[warren_env::boxed]
     pub async fn start_relocation(&self, wish: &Relocation) -> Result<(Relocation, Proposal), RelocationError> {
-        let mut wish = wish.clone();
-        // Honour `accepts_loss` only if the leaving node is down now. Otherwise a mere restart of that node during the
-        // decommission could cost it its queues.
-        wish.accepts_loss &= wish.leaving().is_some_and(|node| !self.queue_transport.is_up(node));
+        // Honour `accepts_loss` only for the leaving nodes that are down now. Otherwise a mere restart of a node during
+        // the decommission could cost it its queues.
+        let leaving = wish.leaving_nodes();
+        let lost: Vec<NodeId> =
+            leaving.iter().copied().filter(|node| wish.accepts_loss && !self.queue_transport.is_up(*node)).collect();
 
         let started = Instant::now();
         loop {
-            let latest = self.await_turn(&wish).await?;
-            let is_gone = wish.leaving().is_some_and(|node| !self.metadata.has_node(node));
+            let latest = self.await_turn(wish).await?;
+            let is_gone = !leaving.is_empty() && leaving.iter().all(|node| !self.metadata.has_node(*node));
             let joined = latest.as_ref().filter(|latest| {
-                is_repetition(latest, &wish)
+                is_repetition(latest, wish)
                     && (latest.is_active() || (is_gone && latest.state() == RelocationState::Done))
             });
 
             let mut relocation = joined.map_or_else(|| wish.clone(), |joined| joined.record.clone());
             relocation.allows_fewer |= wish.allows_fewer;
-            relocation.accepts_loss |= wish.accepts_loss;
+            accept_losses(&mut relocation, |node| {
+                lost.contains(&node) || joined.is_some_and(|joined| joined.accepts_loss_of(node))
+            });
             if !relocation.is_active() || joined.is_some_and(|joined| joined.record == relocation) {
                 return Ok((relocation, Proposal::default()));
             }
@@ -154,7 +168,8 @@ impl Relocations {
             };
             // It is too late to cancel once the node is being removed, unless that node leads the metadata. Then no
             // removal is under way, and it may be the only node that a forced recovery has left.
-            if latest.state() == RelocationState::Removing && latest.leaving() != self.metadata.leader() {
+            let leads = self.metadata.leader().is_some_and(|leader| latest.leaving_nodes().contains(&leader));
+            if latest.state() == RelocationState::Removing && !leads {
                 return Err(RelocationError::TooLate);
             }
 
@@ -172,6 +187,9 @@ impl Relocations {
     async fn await_turn(&self, wish: &Relocation) -> Result<Option<Stored<Relocation>>, RelocationError> {
         if !self.router.flags.has_warren_0_6() {
             return Err(RelocationError::Flag(WARREN_0_6));
+        }
+        if !wish.further_nodes.is_empty() && !self.router.flags.has_warren_0_7() {
+            return Err(RelocationError::SeveralNodes);
         }
         if self.metadata.is_legacy() {
             return Err(RelocationError::Flag(KHEPRI_DB));
@@ -194,11 +212,11 @@ impl Relocations {
     }
 
     async fn checked_proposal(&self, wish: &Relocation) -> Result<Proposal, RelocationError> {
-        if let Some(node) = wish.leaving() {
-            if !self.metadata.has_node(node) {
-                return Err(ForgetError::NotMember.into());
-            }
-            self.check_majority_without(node)?;
+        match wish.nodes().find(|name| !self.metadata.has_node(NodeId::of_name(name))) {
+            Some(_) if wish.further_nodes.is_empty() => return Err(ForgetError::NotMember.into()),
+            Some(name) => return Err(RelocationError::NotMember(name.to_owned())),
+            None if wish.node.is_some() => self.check_majority_without(&wish.leaving_nodes())?,
+            None => {}
         }
 
         let survey = self.survey().await;
@@ -206,13 +224,32 @@ impl Relocations {
         proposal.describe_obstacles(MAX_NAMED).map_or(Ok(proposal), |text| Err(RelocationError::Obstacles(text)))
     }
 
-    /// Fails early where the metadata's leader would refuse to remove the node.
-    pub(super) fn check_majority_without(&self, node: NodeId) -> Result<(), RelocationError> {
+    /// Fails early where the metadata's leader would refuse to remove the nodes.
+    pub(super) fn check_majority_without(&self, nodes: &[NodeId]) -> Result<(), RelocationError> {
         let status = self.metadata.host().and_then(|host| host.status(GroupId::METADATA));
-        let voters = status.iter().flat_map(|status| status.membership.voters()).filter(|voter| voter.node != node);
+        let voters =
+            status.iter().flat_map(|status| status.membership.voters()).filter(|voter| !nodes.contains(&voter.node));
         let fitness = |id| if self.queue_transport.is_up(id) { Fitness::Fit } else { Fitness::Unreachable };
         majority::check(voters.map(|voter| (voter.node, fitness(voter.node))), Fitness::Fit).map_err(|shortfall| {
             shortfall.nearest.map_or(ForgetError::LastVoter.into(), |_| RelocationError::NoMajority)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_accepted_loss_of_one_node_does_not_cover_another_that_leaves_with_it() {
+        let nodes = ["dead@host", "running@host"].map(NodeId::of_name);
+        let mut relocation = Relocation::default();
+        accept_losses(&mut relocation, |_| true);
+        assert!(!relocation.accepts_loss, "a rebalance loses nothing");
+
+        relocation.node = Some("dead@host".to_owned());
+        relocation.further_nodes.push("running@host".to_owned());
+        accept_losses(&mut relocation, |node| node == nodes[0]);
+        assert_eq!(nodes.map(|node| relocation.accepts_loss_of(node)), [true, false]);
     }
 }

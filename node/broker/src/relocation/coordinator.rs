@@ -228,34 +228,37 @@ impl Coordinator {
         }
 
         self.waiting = None;
-        if let Some(name) = &relocation.node {
-            return self.dismiss(broker, name, relocation.state(), &proposal, &survey).await;
+        if relocation.node.is_some() {
+            return self.dismiss(broker, relocation, &proposal, &survey).await;
         }
         self.leader_rounds += 1;
         let is_even = balance_leaders(relocations, relocation, &proposal.absent, &survey).await;
         Ok(if is_even || self.leader_rounds >= MAX_LEADER_ROUNDS { RelocationState::Done } else { relocation.state() })
     }
 
-    /// The steps of a decommission once its node is empty. The node drains itself, and gives up the metadata's lead.
+    /// The steps of a decommission once its nodes are empty. Each drains itself, and gives up the metadata's lead.
     async fn dismiss(
         &mut self,
         broker: &Broker,
-        name: &str,
-        state: RelocationState,
+        relocation: &Relocation,
         proposal: &Proposal,
         survey: &Survey,
     ) -> Result<RelocationState, RelocationError> {
-        let node = NodeId::of_name(name);
-        if state == RelocationState::Removing {
-            broker.node_removal.remove_emptied(name, &proposal.deleted).await?;
+        if relocation.state() == RelocationState::Removing {
+            // Nodes that are down go first, since the metadata may need the others for its majority until then.
+            let mut names: Vec<&str> = relocation.nodes().collect();
+            names.sort_by_key(|name| broker.queue_transport.is_up(NodeId::of_name(name)));
+            broker.node_removal.remove_emptied(&names, &proposal.deleted).await?;
             return Ok(RelocationState::Done);
         }
-        broker.relocations.check_majority_without(node)?;
+        let nodes = relocation.leaving_nodes();
+        broker.relocations.check_majority_without(&nodes)?;
 
         let since = *self.draining_since.get_or_insert_with(Instant::now);
-        let is_marked = broker.maintenance.nodes_in_maintenance().contains(&node);
-        let is_drained = survey.0.get(&node).is_none_or(|report| is_marked && report.connections == 0);
-        let may_go = node != broker.me && (is_drained || since.elapsed() >= DRAIN_TIMEOUT);
+        let marked = broker.maintenance.nodes_in_maintenance();
+        let is_drained =
+            |node: &NodeId| survey.0.get(node).is_none_or(|report| marked.contains(node) && report.connections == 0);
+        let may_go = !nodes.contains(&broker.me) && (nodes.iter().all(is_drained) || since.elapsed() >= DRAIN_TIMEOUT);
         Ok(if may_go { RelocationState::Removing } else { RelocationState::Draining })
     }
 

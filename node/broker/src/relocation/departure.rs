@@ -23,7 +23,7 @@ impl Departure {
     #[warren_env::boxed]
     pub async fn follow(&mut self, broker: &Broker, relocation: &Relocation) {
         let maintenance = &broker.maintenance;
-        if relocation.leaving() != Some(broker.me) || relocation.state() == RelocationState::Moving {
+        if !relocation.leaving_nodes().contains(&broker.me) || relocation.state() == RelocationState::Moving {
             self.has_drained = self.has_drained && maintenance.end_maintenance().await.is_err();
             return;
         }

@@ -125,7 +125,7 @@ impl Relocations {
 
     pub(super) fn propose(&self, relocation: &Relocation, survey: &Survey, earlier: &[planner::Move]) -> Proposal {
         let queues = self.covered_queues(relocation);
-        let leaving = relocation.leaving();
+        let leaving = relocation.leaving_nodes();
         let nodes = self.surveyed_nodes(&queues, relocation, survey);
         let is_absent = |node: &&Node| matches!(node.state, State::Down | State::Drained);
         let absent: Vec<NodeId> = nodes.iter().filter(is_absent).map(|node| node.id).collect();
@@ -134,38 +134,30 @@ impl Relocations {
 
         // While a participating node is absent, plan no rebalance and let no queue shrink. That node may only be
         // restarting.
-        let goal = match leaving {
+        let goal = match relocation.node {
             Some(_) => Goal::Evacuate { allows_fewer: relocation.allows_fewer && awaited.is_none() },
             None if awaited.is_some() => return proposal,
             None => Goal::Balance,
         };
 
+        let is_rebalance = goal == Goal::Balance;
         let mut groups = Vec::new();
-        for queue in queues.iter().filter(|queue| leaving.is_none_or(|node| hosts(queue).contains(&node))) {
-            match self.obstacle(queue, survey) {
+        for queue in
+            queues.iter().filter(|queue| is_rebalance || hosts(queue).iter().any(|node| leaving.contains(node)))
+        {
+            match self.obstacle(queue, &leaving, survey) {
                 _ if is_ephemeral(queue) => proposal.deleted.push(Arc::clone(queue)),
-                Some(_) if leaving.is_none() => {}
-                Some(Obstacle::OnlyCopy) if relocation.accepts_loss => proposal.deleted.push(Arc::clone(queue)),
+                Some(_) if is_rebalance => {}
+                Some(Obstacle::OnlyCopy) if hosts(queue).iter().all(|node| relocation.accepts_loss_of(*node)) => {
+                    proposal.deleted.push(Arc::clone(queue));
+                }
                 Some(obstacle) => proposal.obstruct(obstacle, queue),
                 None => {
                     proposal.has_moves_under_way |= queue.replica_move().is_some();
-                    let members = eventual_hosts(queue, relocation);
-                    if leaving.is_none() && self.is_resized_by_policy(queue, members.len()) {
-                        continue;
+                    let group = self.surveyed_group(queue, relocation, survey);
+                    if !is_rebalance || !self.is_resized_by_policy(queue, group.members.len()) {
+                        groups.push(group);
                     }
-
-                    // An unreplicated classic queue needs its size twice during a move, when it is in both a Raft log
-                    // and a classic store.
-                    let bytes = survey.bytes(queue.group);
-                    let scratch = if queue.is_replicated() { 0 } else { bytes };
-                    let group = self.placer.model_group(queue);
-                    groups.push(Group {
-                        bytes,
-                        scratch,
-                        min_size: group.min_size.min(members.len()),
-                        members,
-                        ..group
-                    });
                 }
             }
         }
@@ -196,6 +188,20 @@ impl Relocations {
             && self.placer.lasting_mirrors(queue).is_none_or(|mirrors| mirrors.size() != size)
     }
 
+    /// A queue as it will be after its move, if one is under way.
+    fn surveyed_group(&self, queue: &Queue, relocation: &Relocation, survey: &Survey) -> Group {
+        // Members that are down leave first, since the removal of a running one could cost the group its majority.
+        let mut members = eventual_hosts(queue, relocation);
+        members.sort_by_key(|node| survey.0.contains_key(node));
+
+        // An unreplicated classic queue needs its size twice during a move, when it is in both a Raft log and a classic
+        // store.
+        let bytes = survey.bytes(queue.group);
+        let scratch = if queue.is_replicated() { 0 } else { bytes };
+        let group = self.placer.model_group(queue);
+        Group { bytes, scratch, min_size: group.min_size.min(members.len()), members, ..group }
+    }
+
     /// The nodes as they will be after the moves that are under way.
     fn surveyed_nodes(&self, queues: &[Arc<Stored<Queue>>], relocation: &Relocation, survey: &Survey) -> Vec<Node> {
         let mut loads = HashMap::new();
@@ -211,7 +217,7 @@ impl Relocations {
             let arriving =
                 under_way.iter().filter(|change| change.to == Some(node.id.0)).map(|change| change.bytes).sum();
             match survey.0.get(&node.id) {
-                _ if relocation.leaving() == Some(node.id) => node.state = State::Leaving,
+                _ if relocation.leaving_nodes().contains(&node.id) => node.state = State::Leaving,
                 Some(report) => node.room = report.room.saturating_sub(arriving),
                 None => node.state = State::Down,
             }
@@ -220,14 +226,12 @@ impl Relocations {
     }
 
     /// What keeps a queue where it is, whatever the other nodes have to offer.
-    fn obstacle(&self, queue: &Queue, survey: &Survey) -> Option<Obstacle> {
+    fn obstacle(&self, queue: &Stored<Queue>, leaving: &[NodeId], survey: &Survey) -> Option<Obstacle> {
         let mut nodes = hosts(queue);
         if !queue.is_replicated() && self.metadata.is_standby_vhost(&queue.vhost) {
             return Some(Obstacle::StandbyCopy);
         }
-        if let [only] = nodes[..]
-            && !self.queue_transport.is_up(only)
-        {
+        if nodes.iter().all(|node| leaving.contains(node) && !self.queue_transport.is_up(*node)) {
             return Some(self.metadata.protecting_policy(queue).map_or(Obstacle::OnlyCopy, |_| Obstacle::Protected));
         }
 

@@ -172,11 +172,9 @@ pub async fn watch(member: Arc<LocalMember>) {
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;
         // Ignore calls from a decommissioned node, which runs on for a moment with its old list of nodes.
-        let dismissed = Relocation::get(&metadata.tree()).ok().flatten().and_then(|latest| latest.record.node);
-        callers
-            .heard
-            .lock()
-            .retain(|name, _| !metadata.has_node(NodeId::of_name(name)) && dismissed.as_ref() != Some(name));
+        let latest = Relocation::get(&metadata.tree()).ok().flatten();
+        let is_dismissed = |name: &str| latest.as_ref().is_some_and(|latest| latest.nodes().any(|node| node == name));
+        callers.heard.lock().retain(|name, _| !metadata.has_node(NodeId::of_name(name)) && !is_dismissed(name));
         if metadata.nodes().len() > 1 || callers.heard.lock().is_empty() {
             continue;
         }

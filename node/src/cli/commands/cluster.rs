@@ -52,15 +52,15 @@ pub const COMMANDS: &[Command] = &[
     command("reset", &[], "Resetting node {node} ...", Kind::Own(Own::Restart))
         .about("Leaves the cluster and deletes the node's data; needs stop_app first")
         .runs_anytime(&async |c| cluster::reset(c.state, c.request).await),
-    command("decommission", &["member"], "Decommissioning node {member} ...", Kind::Done(""))
+    command("decommission", &["member", "more-members*"], "Decommissioning node {member} ...", Kind::Done(""))
         .flow(Flow::Decommission)
         .dry_run(DryRun::Own)
         .options(&["allow-fewer-replicas", "i-accept-data-loss", "no-wait"])
-        .about("Moves a node's queues and replicas to the others, and removes it from the cluster")
+        .about("Moves the queues and replicas of one or more nodes to the others, and removes those nodes")
         .example("w5@host5")
         .meanings(&[
             ("allow-fewer-replicas", "Accepts fewer replicas, or fewer zones, where no node can take one over"),
-            ("i-accept-data-loss", "Deletes the queues that only this node has, if it is down"),
+            ("i-accept-data-loss", "Deletes the queues that only a leaving node has, if it is down"),
             ("no-wait", "Returns once the decommission has begun"),
         ])
         .runs(&async |c| relocation::start(c).await),

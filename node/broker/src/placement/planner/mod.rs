@@ -136,7 +136,8 @@ impl Group {
         // time.
         let lot = |node: &Node| (self.id.0 ^ node.id.0).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let rank = |node: &&Node| (self.zones.occupancy(node.id, staying), node.load, lot(node));
-        self.candidates(nodes).filter(|node| self.fits(node)).min_by_key(rank).map(|node| node.id)
+        let free = self.candidates(nodes).filter(|node| self.fits(node) && !staying.contains(&node.id));
+        free.min_by_key(rank).map(|node| node.id)
     }
 
     fn without(&self, node: NodeId) -> Vec<NodeId> {
@@ -149,17 +150,22 @@ impl Group {
         self.zones.occupancy(to, &staying).cmp(&self.zones.occupancy(from, &staying))
     }
 
-    /// Where the member on a leaving node goes. `None` if the group does without it.
-    fn replacement(&self, from: NodeId, nodes: &[Node], allows_fewer: bool) -> Result<Option<NodeId>, Shortage> {
-        let mut after = self.without(from);
-        let to = self.best_beside(&after, nodes);
-        after.extend(to);
+    /// The moves that take the members on the `leaving` nodes away, in that order. The group is judged by where it ends
+    /// up, so no replica goes to a node that it would have to leave again.
+    fn evacuation(&self, leaving: &[NodeId], nodes: &[Node], allows_fewer: bool) -> Result<Vec<Move>, Shortage> {
+        let mut after: Vec<NodeId> = self.members.iter().copied().filter(|node| !leaving.contains(node)).collect();
+        let staying = after.len();
+        for _ in leaving {
+            let next = self.best_beside(&after, nodes);
+            after.extend(next);
+        }
+        let shrinks = after.len() < self.members.len();
         let is_weaker = self.zones.survives_loss(&self.members) && !self.zones.survives_loss(&after);
 
         // If a suitable node only lacks disk space, report that instead of leaving the group with fewer members or
         // zones. The operator can free space.
-        let would_help = |node: &Node| to.is_none() || (is_weaker && self.crowding(from, node.id).is_le());
-        if self.candidates(nodes).any(would_help) {
+        let keeps_spread = |node: &Node| leaving.iter().any(|from| self.crowding(*from, node.id).is_le());
+        if self.candidates(nodes).any(|node| !self.fits(node) && (shrinks || (is_weaker && keeps_spread(node)))) {
             return Err(Shortage::Room);
         }
         if after.is_empty() || (after.len() < self.min_size && !allows_fewer) {
@@ -168,8 +174,19 @@ impl Group {
 
         // Allow a group to shrink if it stays in as many zones. A group that is on all nodes has to pass through four
         // members on its way from five to three, although four may not survive the loss of a zone.
-        let is_passing = to.is_none() && self.zones.count(&after) == self.zones.count(&self.members);
-        if is_weaker && !is_passing && !allows_fewer { Err(Shortage::Zones) } else { Ok(to) }
+        let is_passing = shrinks && self.zones.count(&after) == self.zones.count(&self.members);
+        if is_weaker && !is_passing && !allows_fewer {
+            return Err(Shortage::Zones);
+        }
+
+        // A replica stays in its zone where it can, so that the group keeps its spread between the moves.
+        let mut targets = after.split_off(staying);
+        let moves = leaving.iter().map(|&from| {
+            let in_zone = targets.iter().position(|to| self.zones.of(*to) == self.zones.of(from));
+            let to = (!targets.is_empty()).then(|| targets.remove(in_zone.unwrap_or_default()));
+            Move { group: self.id, from, to }
+        });
+        Ok(moves.collect())
     }
 }
 
@@ -231,10 +248,13 @@ impl Planner {
         self.groups.sort_by_key(|group| Reverse(group.bytes));
         for at in 0..self.groups.len() {
             let group = &self.groups[at];
-            let leaves = |node: &&Node| node.state == State::Leaving && group.members.contains(&node.id);
-            let Some(from) = self.nodes.iter().find(leaves).map(|node| node.id) else { continue };
-            match group.replacement(from, &self.nodes, allows_fewer) {
-                Ok(to) => self.push(at, from, to),
+            let leaves = |id: &NodeId| self.nodes.iter().any(|node| node.id == *id && node.state == State::Leaving);
+            let leaving: Vec<NodeId> = group.members.iter().copied().filter(leaves).collect();
+            if leaving.is_empty() {
+                continue;
+            }
+            match group.evacuation(&leaving, &self.nodes, allows_fewer) {
+                Ok(moves) => moves.into_iter().for_each(|step| self.push(at, step.from, step.to)),
                 Err(shortage) => self.plan.shortages.push((group.id, shortage)),
             }
         }

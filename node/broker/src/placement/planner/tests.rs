@@ -167,7 +167,9 @@ fn a_replica_in_a_crowded_zone_moves_to_an_empty_one() {
 fn consent_makes_up_for_nodes_and_zones_but_not_for_room_or_the_last_copy() {
     let outcomes = |members: &[u64], zones: &[u8], room| {
         let nodes: Vec<Node> = (0..zones.len() as u64).map(|id| Node { room, ..serving(id) }).collect();
-        [false, true].map(|allows_fewer| group(0, members, zones, 10).replacement(NodeId(0), &nodes, allows_fewer))
+        [false, true].map(|allows_fewer| {
+            group(0, members, zones, 10).evacuation(&[NodeId(0)], &nodes, allows_fewer).map(|moves| moves[0].to)
+        })
     };
     assert_eq!(outcomes(&[0, 1, 2], &[0, 1, 2], 99), [Err(Shortage::Nodes), Ok(None)]);
     assert_eq!(outcomes(&[0, 1, 2], &[0, 1, 2, 2], 99), [Err(Shortage::Zones), Ok(Some(NodeId(3)))]);
@@ -197,4 +199,24 @@ fn groups_that_grow_together_even_out_the_nodes() {
         assert_eq!(group(id, &[0], &[], 0).grow_to(2, &mut nodes).len(), 1);
     }
     assert_eq!([nodes[1].load, nodes[2].load], [7, 7]);
+}
+
+#[test]
+fn replicas_of_nodes_that_leave_together_move_once_and_stay_in_their_zones() {
+    let groups = (0..8).map(|id| group(id, &[0, 1, 2], &[0, 1, 2, 1, 0], 1)).collect();
+    let mut cluster = Cluster { nodes: (0..5).map(serving).collect(), groups };
+    cluster.nodes[..2].iter_mut().for_each(|node| node.state = State::Leaving);
+
+    let moves = cluster.plan(Goal::Evacuate { allows_fewer: false }).moves;
+    assert_eq!(moves.len(), 16);
+    moves.into_iter().for_each(|step| cluster.apply(step));
+    assert_eq!([0, 1, 2, 3, 4].map(|node| cluster.load(NodeId(node))), [0, 0, 8, 8, 8]);
+}
+
+#[test]
+fn a_group_with_one_node_for_two_leaving_members_shrinks_last_and_only_with_consent() {
+    let nodes: Vec<Node> = (0..4).map(serving).collect();
+    let moves = |allows_fewer| group(0, &[0, 1, 2], &[], 1).evacuation(&[NodeId(0), NodeId(1)], &nodes, allows_fewer);
+    assert_eq!(moves(false), Err(Shortage::Nodes));
+    assert_eq!(moves(true).unwrap().iter().map(|step| step.to).collect::<Vec<_>>(), [Some(NodeId(3)), None]);
 }

@@ -213,7 +213,7 @@ pub async fn plan(broker: &Broker, actor: &Actor, wish: Wish) -> Result<Plan> {
 pub async fn start(broker: &Broker, actor: &Actor, wish: Wish) -> Result<Status> {
     actor.require_administrator()?;
     let (record, proposal) = broker.relocations().start_relocation(&wish.into_record()?).await?;
-    tracing::info!(%actor, node = record.node, moves = record.moves, "relocation requested");
+    tracing::info!(%actor, nodes = ?record.nodes().collect::<Vec<_>>(), moves = record.moves, "relocation requested");
     Ok(Status { warnings: warnings(broker, &proposal), ..Status::of(record) })
 }
 
