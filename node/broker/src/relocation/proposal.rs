@@ -235,7 +235,7 @@ impl Relocations {
             return Some(self.metadata.protecting_policy(queue).map_or(Obstacle::OnlyCopy, |_| Obstacle::Protected));
         }
 
-        nodes.retain(|node| !survey.is_non_voter(queue.group, *node));
+        nodes.retain(|node| survey.votes(queue.group, *node));
         if 2 * nodes.iter().filter(|node| survey.0.contains_key(node)).count() <= nodes.len() {
             return Some(Obstacle::NoMajority);
         }

@@ -1,6 +1,7 @@
 //! Asks the nodes for what the metadata does not tell: their room, and the sizes and leaders of their replicas.
 
 use super::Relocations;
+use crate::placement::model::hosts;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use warren_raft::machine::Role;
 const REPORT: Method<(), Report> = Method::new("placement/report", Codec::EMPTY, Codec::JSON);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Replicas in one reply, which keeps it below the transport's limit.
-const PAGE: usize = 4_000;
+const PAGE: usize = 2_000;
 /// Free bytes above a node's limit that moves leave to its clients.
 const MARGIN: u64 = 64 << 20;
 
@@ -38,6 +39,10 @@ pub(super) struct Replica {
     pub has_dead_letters: bool,
     /// The nodes of the group's members that never vote.
     pub non_voters: Vec<u64>,
+    /// The nodes that the queue's record lists and its group lacks, as after a forced recovery. Only a leader reports
+    /// them, from release 0.7 on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outsiders: Vec<u64>,
 }
 
 /// The reports of the nodes that have replied.
@@ -51,6 +56,11 @@ impl Survey {
 
     pub fn bytes(&self, group: GroupId) -> u64 {
         self.replicas(group).map(|(_, replica)| replica.bytes).max().unwrap_or_default()
+    }
+
+    /// Whether a node that the queue's record lists counts towards its group's majority.
+    pub fn votes(&self, group: GroupId, node: NodeId) -> bool {
+        !self.is_non_voter(group, node) && !self.replicas(group).any(|(_, replica)| replica.outsiders.contains(&node.0))
     }
 
     pub fn is_non_voter(&self, group: GroupId, node: NodeId) -> bool {
@@ -108,11 +118,16 @@ impl Relocations {
                 };
                 let segments = self.router.streams().local_status(group).and_then(|stream| stream.extent);
                 let non_voters = status.membership.members.iter().filter(|member| member.role == MemberRole::NonVoter);
+                let record = self.metadata.queue_of_group(group).filter(|_| status.role != Role::Follower);
+                let listed = record.map(|record| hosts(&record)).unwrap_or_default();
+                let outsiders = listed.into_iter().filter(|node| status.membership.on_node(*node).is_none());
+
                 let replica = Replica {
                     bytes: segments.map_or(live, |extent| extent.bytes),
                     leads: status.role != Role::Follower,
                     has_dead_letters: false,
                     non_voters: non_voters.map(|member| member.node.0).collect(),
+                    outsiders: outsiders.map(|node| node.0).collect(),
                 };
                 replicas.insert(group.0, replica);
             }
