@@ -4,10 +4,10 @@
 //! primary. Everything else is the cluster's own, and replication from the primary does not change it.
 
 use prost::Message;
-use warren_proto::ids::Reference;
+use warren_proto::ids::{GroupId, NodeId, Reference};
 
-use super::layout;
 use super::stored::{self, Invalid, Record, Stored, Unknown};
+use super::{Queue, layout};
 use crate::machine::Write;
 use crate::tree::{AbortCode, Comparison, Component, Condition, Guard, Node, Op, Path, Payload, Tree};
 
@@ -159,6 +159,25 @@ impl Standby {
     pub fn vhosts(tree: &Tree) -> Vec<String> {
         let claims = tree.node(&layout::standby_claim(&layout::vhosts())).into_iter().flat_map(Node::children);
         claims.filter_map(|(name, _)| String::from_utf8(name.as_name()?.to_vec()).ok()).collect()
+    }
+
+    /// Whether a queue stands for an unreplicated queue of the primary. Only its definition is copied, so it is empty.
+    pub fn is_placeholder(tree: &Tree, queue: &Stored<Queue>) -> bool {
+        // A queue from before the claim is this cluster's own, and may hold messages.
+        queue.members.is_empty()
+            && Claim::Vhost(&queue.vhost).revision(tree).is_some_and(|claimed| claimed < queue.create_revision)
+            && Self::active(tree).is_some_and(|standby| standby.role() == StandbyRole::Following)
+    }
+
+    /// Gives a [placeholder](Self::is_placeholder) another node, and keeps its bindings. It also gets a new `group`, so
+    /// that nothing on its old node belongs to it. Aborts with `InUse` after a promotion, when it may have messages.
+    pub fn rehome(queue: &Stored<Queue>, home: NodeId, group: GroupId) -> Write {
+        let mut record = Queue { home, group, ..queue.record.clone() };
+        record.set_preferred_leader(home);
+
+        let claim = layout::standby_claim(&layout::vhost(&queue.vhost));
+        let update = record.update(queue.mod_revision).ops().to_vec();
+        Op::If(Guard::Exists(claim.into()), update, vec![Op::Abort(AbortCode::InUse)]).into()
     }
 
     /// Whether a write would change what is claimed. During a promotion it may delete, which removes a queue that is

@@ -16,13 +16,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use warren_cluster::events::{Attributed, UNKNOWN_USER};
 use warren_cluster::membership::formation::{self, NoHello, Peer};
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_cluster::peer_calls::{Codec, Method};
+use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{Node, NodeMaintenance, Queue, Stored};
+use warren_metastore::records::{Node, NodeMaintenance, Queue, Standby, Stored};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::queue::group::GroupRequest;
 use warren_queue_host::queue::machine::GroupMachine;
@@ -34,6 +36,8 @@ use warren_raft::transport::Transport;
 use crate::config::NodeConfig;
 use crate::operations::Topology;
 use crate::placement::model::hosts;
+use crate::placement::new_group;
+use crate::replicas::AT_ONCE;
 
 /// The call that succeeds only on a node that votes for its own removal.
 pub(crate) const VOTING: Method<(), bool> = Method::new("cluster.voting", Codec::EMPTY, Codec::JSON);
@@ -234,7 +238,7 @@ impl NodeRemoval {
     pub fn durable_queues_only_on(&self, node: NodeId) -> Vec<Arc<Stored<Queue>>> {
         let replicated = self.queues_with_member(node).into_iter().map(|target| target.record());
         let sole = replicated.filter(|queue| queue.members.len() == 1).chain(self.queues_alone_on(node));
-        sole.filter(|queue| queue.durable).collect()
+        sole.filter(|queue| queue.durable && !self.is_placeholder(queue)).collect()
     }
 
     /// Fails if a node has the only copy of a durable queue that is protected from deletion.
@@ -304,13 +308,51 @@ impl NodeRemoval {
     }
 
     async fn delete_queues_alone_on(&self, node: NodeId) -> Result<usize, ForgetError> {
-        self.delete_with_node(&self.queues_alone_on(node)).await
+        let (placeholders, lost): (Vec<_>, Vec<_>) =
+            self.queues_alone_on(node).into_iter().partition(|queue| self.is_placeholder(queue));
+
+        // A standby's placeholders lose nothing with their node, and a promotion needs them.
+        let placer = &self.topology.placer;
+        let moves: Vec<Write> = placeholders
+            .iter()
+            .map(|queue| Standby::rehome(queue, placer.node_by_lot(queue.group.0), new_group()))
+            .collect();
+        self.write_on_standby(moves).await?;
+        self.delete_with_node(&lost).await
+    }
+
+    fn is_placeholder(&self, queue: &Stored<Queue>) -> bool {
+        Standby::is_placeholder(&self.metadata.tree(), queue)
+    }
+
+    /// Changes queues of followed virtual hosts. A standby refuses such writes in a user's name, so they run in a task
+    /// of their own, which has no acting user.
+    async fn write_on_standby(&self, writes: Vec<Write>) -> Result<(), ForgetError> {
+        for batch in writes.chunks(AT_ONCE) {
+            let mut tasks = JoinSet::new();
+            for write in batch {
+                let metadata = self.metadata.clone();
+                let write = write.clone();
+                tasks.spawn(async move { metadata.write(write).await });
+            }
+            for outcome in tasks.join_all().await {
+                outcome.map_err(unfinished)?;
+            }
+        }
+        Ok(())
     }
 
     async fn delete_with_node(&self, queues: &[Arc<Stored<Queue>>]) -> Result<usize, ForgetError> {
+        // A standby copies a deleted queue again if its primary still has it.
+        let (copies, own): (Vec<_>, Vec<_>) =
+            queues.iter().cloned().partition(|queue| self.metadata.is_standby_vhost(&queue.vhost));
+        let deletions: Vec<Write> =
+            copies.iter().map(|queue| Queue::delete(&queue.vhost, &queue.name, queue.create_revision)).collect();
+        self.write_on_standby(deletions).await?;
+
         // Attribute the deletions to an unknown user, so that they are not logged as expiries. An operator asked for
         // them, perhaps through another node.
-        let deleted = self.topology.delete_queues(queues).by(UNKNOWN_USER).await;
+        let deleted = self.topology.delete_queues(&own).by(UNKNOWN_USER).await;
         deleted.map_err(|error| ForgetError::Unfinished(error.to_string()))?;
         queues.iter().filter(|queue| queue.durable).for_each(|queue| Self::log_lost_queue(queue));
         Ok(queues.len())

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
-use warren_proto::ids::NodeId;
+use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::queue_transport::QueueTransport;
@@ -22,7 +22,7 @@ use warren_raft::runtime::Host;
 use crate::config::NodeConfig;
 
 pub(crate) use mirrors::is_moving;
-pub(crate) use model::{ZONE_ARGUMENT, ZONE_POLICY_KEY};
+pub(crate) use model::ZONE_ARGUMENT;
 pub use weakness::Weakness;
 
 /// The fewest voters that survive the loss of one.
@@ -47,6 +47,16 @@ impl Placer {
             queues: hosts.quorum.clone(),
             config: Arc::clone(config),
             flags: Arc::clone(flags),
+        }
+    }
+}
+
+/// A random id for a queue.
+pub(crate) fn new_group() -> GroupId {
+    loop {
+        let group = GroupId(warren_env::random::id());
+        if group != GroupId::METADATA {
+            return group;
         }
     }
 }

@@ -61,6 +61,12 @@ impl Observer for Changes {
         if let Some(queue) = delta.removed().filter(|queue| !queue.members.is_empty()) {
             let _ = self.0.send(QueueChange::Deleted(Box::new(queue.record.clone())));
         }
+        // A standby's placeholder gets a new group when it moves, which its new node has to start.
+        if let (Some(old), Some(new)) = (&delta.old, delta.changed())
+            && old.group != new.group
+        {
+            let _ = self.0.send(QueueChange::Changed(new.group));
+        }
         send(QueueChange::Changed, delta.changed());
         send(QueueChange::Created, delta.created());
     }

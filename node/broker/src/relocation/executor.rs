@@ -12,12 +12,13 @@ use tokio::time::sleep;
 use warren_cluster::metadata::WriteError;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{Member, MoveStage, Queue, QueueKind, ReplicaMove, Stored};
+use warren_metastore::records::{Member, MoveStage, Queue, QueueKind, ReplicaMove, Standby, Stored};
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 
 use super::Relocations;
 use super::proposal::PlannedMove;
 use crate::placement::model::hosts;
+use crate::placement::new_group;
 use crate::placement::planner::{self, Goal};
 use crate::replicas::orders::Order;
 use crate::replicas::{ADD_TIME, InitialRole, MemberError, Safety, TRANSFER_TIME};
@@ -43,6 +44,12 @@ impl Relocations {
     pub(super) async fn begin_move(&self, planned: &PlannedMove) -> Result<(), MemberError> {
         let Some(queue) = self.metadata.queue_of_group(planned.queue.group) else { return Ok(()) };
         if queue.replica_move().is_some() || hosts(&queue) != hosts(&planned.queue) {
+            return Ok(());
+        }
+
+        // A standby's placeholder has nothing to copy, so one write moves it.
+        if let Some(to) = planned.change.to.filter(|_| Standby::is_placeholder(&self.metadata.tree(), &queue)) {
+            self.metadata.write(Standby::rehome(&queue, NodeId(to), new_group())).await?;
             return Ok(());
         }
         self.write_move(&queue, Some(planned.change)).await

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use warren_metastore::projections::ResourcePattern;
-use warren_metastore::records::{MoveStage, Queue, QueueKind, Relocation, ReplicaMove, Stored};
+use warren_metastore::records::{MoveStage, Queue, QueueKind, Relocation, ReplicaMove, Standby, Stored};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queues::quorum::MV4;
 
@@ -33,8 +33,8 @@ pub enum Obstacle {
     OnlyCopy,
     #[error("the node has the only copy and is down, and a policy protects them from deletion")]
     Protected,
-    #[error("a standby's classic queues cannot move; stop the node and use forget_cluster_node")]
-    StandbyCopy,
+    #[error("the cluster is becoming a standby or a primary; wait until `warren standby status` shows the end of that")]
+    ChangingRole,
 }
 
 /// A move with its queue.
@@ -229,7 +229,7 @@ impl Relocations {
     fn obstacle(&self, queue: &Stored<Queue>, leaving: &[NodeId], survey: &Survey) -> Option<Obstacle> {
         let mut nodes = hosts(queue);
         if !queue.is_replicated() && self.metadata.is_standby_vhost(&queue.vhost) {
-            return Some(Obstacle::StandbyCopy);
+            return (!Standby::is_placeholder(&self.metadata.tree(), queue)).then_some(Obstacle::ChangingRole);
         }
         if nodes.iter().all(|node| leaving.contains(node) && !self.queue_transport.is_up(*node)) {
             return Some(self.metadata.protecting_policy(queue).map_or(Obstacle::OnlyCopy, |_| Obstacle::Protected));

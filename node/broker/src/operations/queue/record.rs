@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_cluster::metadata::now_ms;
 use warren_cluster::policy::{self, LeaderLocator};
 use warren_metastore::records::{Member, Queue, QueueKind, SessionOwner};
-use warren_proto::ids::{GroupId, Incarnation, MemberUid, NodeId};
+use warren_proto::ids::{Incarnation, MemberUid, NodeId};
 use warren_proto::table::FieldTable;
 use warren_queue_host::capabilities::Capabilities;
 use warren_queues::quorum::{MV4, SUPPORTED};
@@ -13,6 +13,7 @@ use warren_queues::quorum::{MV4, SUPPORTED};
 use super::QueueSpec;
 use crate::operations::Topology;
 use crate::operations::exchange::bare;
+use crate::placement::new_group;
 use crate::placement::planner::Zones;
 
 impl Topology {
@@ -131,14 +132,5 @@ impl Topology {
         let supported = |node| nodes.iter().find(|n| n.id == node).map_or(0, |n| n.machine_version);
         let newest = members.iter().map(|m| supported(m.node)).min().unwrap_or_default();
         newest.clamp(SUPPORTED.start().0, self.config.queues.machine_version.0)
-    }
-}
-
-fn new_group() -> GroupId {
-    loop {
-        let group = GroupId(warren_env::random::id());
-        if group != GroupId::METADATA {
-            return group;
-        }
     }
 }
