@@ -108,7 +108,7 @@ impl Mirroring {
         if self.placer.wanted_mirrors(&queue).is_some() != (direction == Handover::ToLog) {
             return Err(StepError::Superseded);
         }
-        if self.alarms.own().is_empty() { Ok(()) } else { Err(StepError::Alarm) }
+        self.check_headroom(&queue)
     }
 
     /// The queue's only Raft member. `None` if it has none, or the member was lost with this node's data directory.

@@ -8,6 +8,7 @@
 mod copy;
 mod differences;
 mod handover;
+mod headroom;
 mod member;
 mod memory;
 mod plan;
@@ -99,6 +100,8 @@ enum StepError {
     Superseded,
     #[error("the node has a memory or disk alarm")]
     Alarm,
+    #[error("the node has nearly run out of memory or disk space")]
+    Exhausted,
     #[error("the queue has outgrown the memory that other conversions leave")]
     Memory,
     #[error("another conversion waits for memory")]

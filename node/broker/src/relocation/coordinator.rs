@@ -198,6 +198,7 @@ impl Coordinator {
             return Ok(relocation.state());
         }
         let mut proposal = warren_env::blocking::in_place(|| relocations.propose(relocation, &survey, &self.plan));
+        relocations.undo_exhausted_moves(&proposal).await;
         self.planned_at = Some(Instant::now());
         if !proposal.plan.is_empty() {
             self.plan = std::mem::take(&mut proposal.plan);
@@ -323,7 +324,11 @@ fn held_by_dead_letters(relocations: &Relocations, moves: &Moves, survey: &Surve
 
 /// Why one of the moves under way does not get on, if that is known.
 fn hindrance(relocations: &Relocations, moves: &Moves) -> Option<String> {
-    let alarms = relocations.alarms.all();
+    // A leaving node ignores its alarms, unless it may run a release before 0.7.
+    let leaving = relocations.placer.leaving_nodes();
+    let mut alarms = relocations.alarms.all();
+    alarms.retain(|(node, _)| !leaving.contains(node) || !relocations.router.flags.has_warren_0_7());
+
     moves.running.iter().find_map(|(group, change)| {
         let queue = relocations.metadata.queue_of_group(*group)?;
         let alarm = alarms.iter().find(|(node, _)| node.0 == change.from || Some(node.0) == change.to);

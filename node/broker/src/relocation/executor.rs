@@ -16,7 +16,7 @@ use warren_metastore::records::{Member, MoveStage, Queue, QueueKind, ReplicaMove
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 
 use super::Relocations;
-use super::proposal::PlannedMove;
+use super::proposal::{Obstacle, PlannedMove, Proposal};
 use crate::placement::model::hosts;
 use crate::placement::new_group;
 use crate::placement::planner::{self, Goal};
@@ -53,6 +53,22 @@ impl Relocations {
             return Ok(());
         }
         self.write_move(&queue, Some(planned.change)).await
+    }
+
+    /// Undoes the moves whose source has run out of disk space or memory. They would hold up the other moves, which may
+    /// free some. A later plan has them again.
+    pub(super) async fn undo_exhausted_moves(&self, proposal: &Proposal) {
+        for obstacle in [Obstacle::NoRoomToCopy, Obstacle::NoMemoryToCopy] {
+            let Some(queues) = proposal.obstacles.get(&obstacle) else { continue };
+            for queue in queues {
+                if let Some(change) = queue.replica_move().filter(|change| change.stage() == MoveStage::Copying)
+                    && let Err(error) = self.write_move(queue, Some(change.at(MoveStage::Undoing))).await
+                {
+                    tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to undo move, will retry");
+                    return;
+                }
+            }
+        }
     }
 
     /// Works on a queue's move until it has ended, or this node no longer leads the metadata.

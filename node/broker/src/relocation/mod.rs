@@ -27,6 +27,7 @@ use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_raft::runtime::Host;
 use warren_raft::transport::Transport;
 
+use crate::mirroring::Mirroring;
 use crate::placement::Placer;
 use crate::replicas::Replicas;
 
@@ -45,6 +46,7 @@ pub struct Relocations {
     alarms: Arc<Alarms>,
     placer: Arc<Placer>,
     replicas: Arc<Replicas>,
+    mirroring: Arc<Mirroring>,
     /// This node has learnt from its peers that its decommission is done.
     is_decommissioned: AtomicBool,
 }
@@ -57,6 +59,7 @@ impl Relocations {
         alarms: &Arc<Alarms>,
         placer: &Arc<Placer>,
         replicas: &Arc<Replicas>,
+        mirroring: &Arc<Mirroring>,
     ) -> Self {
         Relocations {
             me: hosts.me,
@@ -69,6 +72,7 @@ impl Relocations {
             alarms: Arc::clone(alarms),
             placer: Arc::clone(placer),
             replicas: Arc::clone(replicas),
+            mirroring: Arc::clone(mirroring),
             is_decommissioned: Default::default(),
         }
     }

@@ -23,8 +23,13 @@ pub enum Obstacle {
     TooFewZones,
     #[error("the other nodes have too little room on their disks")]
     NoRoom,
-    #[error("the node has too little room on its disk for the copy that a classic queue needs to move")]
+    #[error(
+        "the node has too little room on its disk for the copy that a classic queue needs to move; it needs the queue's \
+         size and 64 MiB, so free some space or consume the backlog"
+    )]
     NoRoomToCopy,
+    #[error("the node has too little memory left to copy a classic queue; drain it, or consume its backlogs")]
+    NoMemoryToCopy,
     #[error("no node in service may take the only copy; check mirroring policies and machine versions")]
     NoDestination,
     #[error("too few of their replicas run; start those, use force_shrink, or delete the queues")]
@@ -239,13 +244,18 @@ impl Relocations {
         if 2 * nodes.iter().filter(|node| survey.0.contains_key(node)).count() <= nodes.len() {
             return Some(Obstacle::NoMajority);
         }
-        if queue.is_replicated() || queue.replica_move().is_some() {
+        // During a handover the node itself watches its disk and memory.
+        if !queue.members.is_empty() {
             return None;
         }
 
         if self.metadata.nodes().iter().any(|node| !self.placer.knows_version(node.id, MV4)) {
             return Some(Obstacle::NoDestination);
         }
-        (survey.0.get(&queue.home)?.room <= survey.bytes(queue.group)).then_some(Obstacle::NoRoomToCopy)
+        let home = survey.0.get(&queue.home)?;
+        if home.lacks_memory {
+            return Some(Obstacle::NoMemoryToCopy);
+        }
+        (home.room_to_leave.unwrap_or(home.room) <= survey.bytes(queue.group)).then_some(Obstacle::NoRoomToCopy)
     }
 }

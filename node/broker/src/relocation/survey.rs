@@ -1,8 +1,5 @@
 //! Asks the nodes for what the metadata does not tell: their room, and the sizes and leaders of their replicas.
 
-use super::Relocations;
-use crate::placement::model::hosts;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +10,9 @@ use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
+
+use super::Relocations;
+use crate::placement::model::hosts;
 
 /// The peer call that is answered with the pages of a [`Report`]. Needs `warren_0.6.0`.
 const REPORT: Method<(), Report> = Method::new("placement/report", Codec::EMPTY, Codec::JSON);
@@ -26,6 +26,11 @@ const MARGIN: u64 = 64 << 20;
 pub(super) struct Report {
     /// Bytes that the node can take.
     pub room: u64,
+    /// Bytes that it may write in order to leave. Releases before 0.7 do not report them, and keep to `room`.
+    pub room_to_leave: Option<u64>,
+    /// Its memory is nearly exhausted.
+    #[serde(default)]
+    pub lacks_memory: bool,
     pub connections: usize,
     /// Its running replicas and classic queues, by group.
     replicas: BTreeMap<u64, Replica>,
@@ -140,6 +145,12 @@ impl Relocations {
 
         let disk = self.alarms.stats();
         let room = disk.disk_free.map_or(u64::MAX, |free| free.saturating_sub(disk.disk_limit).saturating_sub(MARGIN));
-        Report { room, connections: self.router.sessions().connection_count(), replicas }
+        Report {
+            room,
+            room_to_leave: Some(self.mirroring.room_to_leave()),
+            lacks_memory: self.mirroring.lacks_memory(),
+            connections: self.router.sessions().connection_count(),
+            replicas,
+        }
     }
 }

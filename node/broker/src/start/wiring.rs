@@ -136,7 +136,7 @@ impl Shared {
         let replicas = Arc::new(Replicas::new(hosts, config, transport, router, &placer, &legacy));
         let supervisor = Arc::new(QueueSupervisor::new(hosts, config, alarms, &quarantine, &replicas));
         let mirroring = Arc::new(Mirroring::new(hosts, config, router, alarms, &quarantine, &placer, &replicas));
-        let relocations = Arc::new(Relocations::new(hosts, transport, router, alarms, &placer, &replicas));
+        let relocations = Arc::new(Relocations::new(hosts, transport, router, alarms, &placer, &replicas, &mirroring));
         let topology = self.topology(&access, &accounts, &placer);
 
         Broker {
