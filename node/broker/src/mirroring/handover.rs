@@ -22,10 +22,9 @@ use warren_queue_host::queue::group::HandoverStep;
 use warren_queue_host::reservations::Reservation;
 use warren_queues::quorum::{MV4, MV5, MV8};
 
-use super::Mirroring;
-use super::StepError;
 use super::copy::{Copier, blocking, sync_store};
 use super::member::SoleMember;
+use super::{Mirroring, StepError};
 
 /// The copy has caught up when at most this many chunks are left. They are copied in the last freeze.
 const FINAL_CHUNKS: u64 = 2;
@@ -129,7 +128,8 @@ impl Mirroring {
         let member = self.sole_member(queue).ok_or(StepError::Stopped)?;
         let group = queue.group;
         while !member.leads() && started.elapsed() < ELECTION_TIMEOUT && self.metadata.has_queue(group) {
-            sleep(POLL).await;
+            // Many handovers may be waiting, so each polls less often the longer it takes.
+            sleep((started.elapsed() / 4).clamp(POLL, RETRY)).await;
         }
 
         if direction == Handover::ToStore {

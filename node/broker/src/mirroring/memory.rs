@@ -11,12 +11,16 @@ use warren_queue_host::queue::group::QuorumMachine;
 use warren_queue_host::reservations::Reservation;
 use warren_queues::quorum::Deduplication;
 
-use super::Mirroring;
-use super::StepError;
 use super::member::SoleMember;
+use super::{Mirroring, StepError};
 
 /// A chunk as it is read, encoded and written, with the records of its messages.
 const BUFFER_BYTES: u64 = 3 << 20;
+/// A queue that fills no chunk needs less: this much, and [`BUFFER_COPIES`] times its messages with their headers.
+const MIN_BUFFER_BYTES: u64 = 64 << 10;
+const BUFFER_COPIES: u64 = 6;
+/// An allowance for the headers and the record of a message, which a queue's count of bytes leaves out.
+const HEADER_BYTES: u64 = 1 << 10;
 /// A message above the size of a chunk is in memory in each of those forms.
 const COPIES_OF_LARGEST: u64 = 3;
 /// Bytes for each copied message. The peak is reached while the successor is built: up to 24 in the table of copies, 8
@@ -83,7 +87,8 @@ impl Extent {
             + self.delivered * BYTES_PER_DELIVERED
             + self.keys * BYTES_PER_KEY
             + store_index;
-        usize::try_from(BUFFER_BYTES + self.largest * COPIES_OF_LARGEST + indexes).unwrap_or(usize::MAX)
+        let buffers = BUFFER_BYTES.min(MIN_BUFFER_BYTES + BUFFER_COPIES * (self.bytes + self.messages * HEADER_BYTES));
+        usize::try_from(buffers + self.largest * COPIES_OF_LARGEST + indexes).unwrap_or(usize::MAX)
     }
 }
 

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use warren_cluster::alarms::Alarms;
 use warren_cluster::feature_flags::FeatureFlags;
@@ -110,8 +111,13 @@ enum StepError {
     DeadLetters,
 }
 
-/// Notifies of an operator's request for a quorum queue, and of the start and end of a move.
-pub(crate) struct Requests(pub Arc<Notify>);
+/// The queues that need a step before the next scan: an operator has asked for a quorum queue, or a move has begun or
+/// ended.
+#[derive(Default)]
+pub(crate) struct Requests {
+    groups: Mutex<BTreeSet<GroupId>>,
+    added: Notify,
+}
 
 impl Observer for Requests {
     fn queue_changed(&self, delta: &Delta<Queue>) {
@@ -119,17 +125,19 @@ impl Observer for Requests {
             && new.kind == QueueKind::Classic
             && ((new.conversion().to_quorum && !old.conversion().to_quorum) || is_moving(new) != is_moving(old))
         {
-            self.0.notify_one();
+            self.groups.lock().insert(new.group);
+            self.added.notify_one();
         }
     }
 }
 
 /// Runs until the broker is gone.
-pub(crate) async fn run(mirroring: Weak<Mirroring>, requests: Arc<Notify>) {
+pub(crate) async fn run(mirroring: Weak<Mirroring>, requests: Arc<Requests>) {
     let Some(mut policies) = mirroring.upgrade().map(|mirroring| mirroring.metadata.policies_changed()) else { return };
     let mut due = VecDeque::new();
     let mut running = FuturesUnordered::new();
-    let mut busy = BTreeSet::new();
+    let mut busy = BTreeSet::<GroupId>::new();
+    let mut slots = BTreeSet::new();
     let mut resting = BTreeMap::<GroupId, Instant>::new();
     let mut down_since = BTreeMap::new();
     let mut scan_at = Instant::now();
@@ -139,17 +147,28 @@ pub(crate) async fn run(mirroring: Weak<Mirroring>, requests: Arc<Notify>) {
         let now = Instant::now();
         let lost = mirroring.lost_nodes(&mut down_since);
 
+        let mut found = Vec::from_iter(std::mem::take(&mut *requests.groups.lock()));
+        resting.retain(|_, until| *until > now);
         if now >= scan_at {
             scan_at = now + SCAN_INTERVAL;
-            resting.retain(|_, until| *until > now);
-            due = mirroring.due_queues(&lost);
-            due.retain(|group| !busy.contains(group) && !resting.contains_key(group));
+            due.clear();
+            found = mirroring.due_queues(&lost);
         }
+        found.retain(|group| !busy.contains(group) && !resting.contains_key(group));
 
-        while running.len() < AT_ONCE
+        // Queues that are being moved need no slot, since the relocation limits their number and their bytes.
+        let (mut starting, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|group| mirroring.has_move(*group));
+        busy.extend(starting.iter().copied());
+        due.extend(others);
+        while slots.len() < AT_ONCE
             && let Some(group) = due.pop_front()
         {
-            busy.insert(group);
+            if busy.insert(group) {
+                slots.insert(group);
+                starting.push(group);
+            }
+        }
+        for group in starting {
             let mirroring = Arc::clone(&mirroring);
             let lost = lost.clone();
             running.push(async move { (group, mirroring.take_steps(group, &lost).await) });
@@ -159,11 +178,12 @@ pub(crate) async fn run(mirroring: Weak<Mirroring>, requests: Arc<Notify>) {
         tokio::select! {
             Some((group, rest_until)) = running.next() => {
                 busy.remove(&group);
+                slots.remove(&group);
                 resting.extend(rest_until.map(|until| (group, until)));
                 scan_at = scan_at.min(rest_until.unwrap_or(scan_at));
             }
             Ok(()) = policies.changed() => scan_at = now,
-            () = requests.notified() => scan_at = now,
+            () = requests.added.notified() => {}
             () = tokio::time::sleep_until(scan_at) => {}
         }
     }
@@ -219,8 +239,12 @@ impl Mirroring {
         down_since.iter().filter(|(_, since)| since.elapsed() >= REPLACE_AFTER).map(|(id, _)| *id).collect()
     }
 
+    fn has_move(&self, group: GroupId) -> bool {
+        self.metadata.queue_of_group(group).is_some_and(|queue| queue.replica_move().is_some())
+    }
+
     /// Interrupted handovers come first: after a restart their queues do not serve.
-    fn due_queues(&self, lost: &[NodeId]) -> VecDeque<GroupId> {
+    fn due_queues(&self, lost: &[NodeId]) -> Vec<GroupId> {
         let view = self.metadata.projections().load();
         let classic = view.queues().filter(|queue| queue.kind == QueueKind::Classic);
         let due = classic.filter_map(|queue| Some((self.next_step(&queue.record(), lost)?, queue.group)));

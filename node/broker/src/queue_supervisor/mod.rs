@@ -6,9 +6,11 @@
 mod quarantine;
 mod rejoin;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tracing::field::display;
 use warren_cluster::alarms::Alarms;
@@ -27,6 +29,9 @@ use crate::replicas::reconcile::SeenDifferences;
 
 /// How often everything is compared.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
+
+/// Members that are started or removed together, so that they share a sync of the disk.
+const MAX_BATCH: usize = 128;
 
 /// The time within which a group usually elects a new leader.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -78,13 +83,17 @@ pub async fn run(supervisor: std::sync::Weak<QueueSupervisor>, changes: &mut mps
     let mut compare = tokio::time::interval(COMPARE_EVERY);
     let mut repair: Option<tokio::task::JoinHandle<SeenDifferences>> = None;
     compare.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut next = None;
     loop {
-        let change = tokio::select! {
-            change = changes.recv() => match change {
-                Some(change) => change,
-                None => return,
+        let change = match next.take() {
+            Some(change) => change,
+            None => tokio::select! {
+                change = changes.recv() => match change {
+                    Some(change) => change,
+                    None => return,
+                },
+                _ = compare.tick() => QueueChange::Compare,
             },
-            _ = compare.tick() => QueueChange::Compare,
         };
         let Some(supervisor) = supervisor.upgrade() else { return };
 
@@ -96,7 +105,11 @@ pub async fn run(supervisor: std::sync::Weak<QueueSupervisor>, changes: &mut mps
                 supervisor.follow_members(group).await;
                 supervisor.replicas.may_grow().notify_one();
             }
-            QueueChange::Changed(group) => supervisor.follow_members(group).await,
+            QueueChange::Changed(group) => {
+                let mut groups = BTreeSet::from([group]);
+                next = take_changed(changes, &mut groups);
+                join_all(groups.into_iter().map(|group| supervisor.follow_members(group))).await;
+            }
             QueueChange::Deleted(queue) if !supervisor.exists(queue.group) => {
                 supervisor.hosts.report_deleted_member(&queue).await;
                 supervisor.hosts.retire_member(&queue).await;
@@ -135,6 +148,21 @@ pub async fn run(supervisor: std::sync::Weak<QueueSupervisor>, changes: &mut mps
             }));
         }
     }
+}
+
+/// Adds the queues of the `Changed` events at the head of `changes` to `groups`. Returns the first other event, if it
+/// has taken one.
+fn take_changed(
+    changes: &mut mpsc::UnboundedReceiver<QueueChange>,
+    groups: &mut BTreeSet<GroupId>,
+) -> Option<QueueChange> {
+    while groups.len() < MAX_BATCH {
+        match changes.try_recv().ok()? {
+            QueueChange::Changed(group) => groups.insert(group),
+            other => return Some(other),
+        };
+    }
+    None
 }
 
 /// Starts, stops and quarantines this node's replicas.

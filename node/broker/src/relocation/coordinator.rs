@@ -23,9 +23,12 @@ use crate::placement::model::hosts;
 use crate::placement::planner::Move;
 use crate::replicas::{LedQueue, MemberError};
 
-/// Moves under way. They share disks and links with the clients.
-const MAX_MOVES: usize = 4;
-/// The most bytes that they have together, unless there is only one.
+/// Moves under way. A small move mostly waits for writes to the metadata and the log, which many can share.
+const MAX_MOVES: usize = 128;
+/// Those of them that copy more than [`SMALL_BYTES`]. They share disks and links with the clients.
+const MAX_LARGE_MOVES: usize = 4;
+const SMALL_BYTES: u64 = 256 << 10;
+/// The most bytes that all moves have together, unless there is only one.
 const MAX_BYTES: u64 = 32 << 20;
 /// Rounds of transfers after which a rebalance leaves the rest to the return of leaders.
 const MAX_LEADER_ROUNDS: u32 = 5;
@@ -129,11 +132,17 @@ impl Moves {
         self.failed.retain(|group, _| self.running.contains_key(group));
     }
 
-    /// The number and the bytes of a relocation's moves. Those of an earlier one are only being wound up.
-    fn load(&self, relocation: u64) -> (usize, u64) {
-        let own = || self.running.values().filter(|change| change.relocation == relocation);
-        (own().count(), own().map(|change| change.bytes).sum())
+    /// The bytes of each of a relocation's moves. Those of an earlier one are only being wound up.
+    fn sizes(&self, relocation: u64) -> Vec<u64> {
+        self.running.values().filter(|change| change.relocation == relocation).map(|change| change.bytes).collect()
     }
+}
+
+/// Whether a move of `bytes` may start beside moves of the `running` sizes.
+fn may_join(running: &[u64], bytes: u64) -> bool {
+    let all = || running.iter().copied().chain([bytes]);
+    let large = all().filter(|size| *size > SMALL_BYTES).count();
+    running.is_empty() || (running.len() < MAX_MOVES && large <= MAX_LARGE_MOVES && all().sum::<u64>() <= MAX_BYTES)
 }
 
 /// The work on one relocation, in one term as the leader.
@@ -159,9 +168,9 @@ impl Coordinator {
     #[warren_env::boxed]
     async fn round(&mut self, broker: &Broker, relocation: &Stored<Relocation>, moves: &mut Moves) {
         let relocations = &broker.relocations;
-        let is_idle = self.backlog.is_empty() && moves.load(relocation.id).0 == 0;
+        let is_idle = self.backlog.is_empty() && moves.sizes(relocation.id).is_empty();
         let replans = relocation.is_active() && (is_idle || is_due(self.planned_at, PLAN_LIFETIME));
-        if replans || !moves.failed.is_empty() || is_due(self.scanned_at, SCAN_INTERVAL) {
+        if replans || is_due(self.scanned_at, if moves.failed.is_empty() { SCAN_INTERVAL } else { TICK }) {
             self.scanned_at = Some(Instant::now());
             moves.adopt(relocations);
         }
@@ -224,7 +233,8 @@ impl Coordinator {
         self.waiting = absence
             .or_else(|| proposal.describe_obstacles(MAX_NAMED))
             .or_else(|| held_by_dead_letters(relocations, moves, &survey));
-        if is_held || proposal.has_moves_under_way || !self.backlog.is_empty() || moves.load(relocation.id).0 > 0 {
+        if is_held || proposal.has_moves_under_way || !self.backlog.is_empty() || !moves.sizes(relocation.id).is_empty()
+        {
             return Ok(relocation.state());
         }
 
@@ -265,8 +275,7 @@ impl Coordinator {
 
     fn dispatch(&mut self, relocations: &Arc<Relocations>, moves: &mut Moves) {
         while let Some(next) = self.backlog.pop_front() {
-            let (count, bytes) = moves.load(self.relocation);
-            if count >= MAX_MOVES || (count > 0 && bytes + next.change.bytes > MAX_BYTES) {
+            if !may_join(&moves.sizes(self.relocation), next.change.bytes) {
                 self.backlog.push_front(next);
                 break;
             }
@@ -289,10 +298,11 @@ impl Coordinator {
         relocation.set_state(state);
 
         if let Some(obstructed) = self.obstructed {
-            let (count, bytes) = moves.load(self.relocation);
+            let running = moves.sizes(self.relocation);
             let planned = || self.backlog.iter().chain(&self.deferred);
-            relocation.moves_left = (count + obstructed + planned().count()) as u64;
-            relocation.bytes_left = bytes + planned().map(|planned| planned.change.bytes).sum::<u64>();
+            relocation.moves_left = (running.len() + obstructed + planned().count()) as u64;
+            relocation.bytes_left =
+                running.iter().sum::<u64>() + planned().map(|planned| planned.change.bytes).sum::<u64>();
             relocation.moves = relocation.moves.max(relocation.moves_left);
         }
         let waiting = relocations
@@ -367,4 +377,17 @@ async fn balance_leaders(
         }
     }
     relocations.replicas.balance_leaders(led, |_, _| {}).await && is_complete
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_moves_run_in_bulk_and_a_huge_one_runs_alone() {
+        let at_once = |bytes: u64| (0..1000).take_while(|count| may_join(&vec![bytes; *count], bytes)).count();
+        assert_eq!([0, 256 << 10, 1 << 20, 16 << 20, 1 << 30].map(at_once), [128, 128, 4, 2, 1]);
+        assert!(may_join(&[1 << 20; 4], 0));
+        assert!(!may_join(&[1 << 30], 0));
+    }
 }

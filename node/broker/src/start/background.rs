@@ -79,8 +79,8 @@ pub(super) fn spawn(
     tasks.spawn("evictions", Arc::downgrade(broker), crate::eviction::run);
     tasks.spawn("membership reconciliation", Arc::downgrade(&broker.replicas), regrowth::run);
     tasks.spawn("relocation", Arc::downgrade(broker), coordinator::run);
-    let requests = Arc::default();
-    broker.metadata.observe(Arc::new(mirroring::Requests(Arc::clone(&requests))));
+    let requests = Arc::new(mirroring::Requests::default());
+    broker.metadata.observe(requests.clone());
     tasks.spawn("mirroring", (Arc::downgrade(&broker.mirroring), requests), |(mirroring, requests)| {
         mirroring::run(mirroring, requests)
     });
