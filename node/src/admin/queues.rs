@@ -218,7 +218,11 @@ fn outcomes(request: &Request, outcomes: Vec<QueueOutcome>) -> CommandResult {
     let failed = outcomes.iter().filter(|outcome| outcome.result.is_err()).count();
     let warning =
         (failed > 0).then(|| format!("failed for {failed} of {} queues: see the column `result`", outcomes.len()));
+    let incomplete = outcomes.iter().filter(|outcome| matches!(outcome.result, Ok(Some(_)))).count();
+    let loss = (incomplete > 0)
+        .then(|| format!("{incomplete} queues were reduced to an incomplete copy: see the column `result`"));
 
-    let shown = outcomes.into_iter().filter(|outcome| outcome.result.is_err() || !request.flag("errors-only"));
-    rows_with_warnings(shown, warning.into_iter().collect())
+    let shown =
+        outcomes.into_iter().filter(|outcome| !matches!(outcome.result, Ok(None)) || !request.flag("errors-only"));
+    rows_with_warnings(shown, warning.into_iter().chain(loss).collect())
 }

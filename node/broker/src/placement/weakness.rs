@@ -3,9 +3,8 @@
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::NodeId;
 
-use super::Placer;
-use super::REDUNDANT;
 use super::model::hosts;
+use super::{Placer, REDUNDANT};
 
 /// Why a queue stops with one node or zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,13 +20,16 @@ pub enum Weakness {
 }
 
 impl Placer {
-    /// Judges a replicated queue by its record. One that is being moved has a replica more for a moment, and passes.
+    /// Judges a replicated queue by its record and the nodes that stay. One that is being moved, or is about to be,
+    /// passes.
     pub fn weakness(&self, queue: &Queue) -> Option<Weakness> {
-        if queue.replica_move().is_some() {
+        let members = hosts(queue);
+        let leaving = self.leaving_nodes();
+        if queue.replica_move().is_some() || members.iter().any(|node| leaving.contains(node)) {
             return None;
         }
-        let members = hosts(queue);
-        let nodes: Vec<NodeId> = self.metadata.nodes().iter().map(|node| node.id).collect();
+        let nodes: Vec<NodeId> =
+            self.metadata.nodes().iter().map(|node| node.id).filter(|id| !leaving.contains(id)).collect();
         let (arguments, policies) = self.settings_of(queue);
 
         if members.len() < REDUNDANT {

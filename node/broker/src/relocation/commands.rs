@@ -6,7 +6,7 @@ use std::time::Duration;
 use warren_cluster::feature_flags::catalogue::{KHEPRI_DB, WARREN_0_6, WARREN_0_7};
 use warren_cluster::metadata::WriteError;
 use warren_env::time::Instant;
-use warren_metastore::records::{Relocation, RelocationState, Stored};
+use warren_metastore::records::{MoveStage, Relocation, RelocationState, Stored};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::majority::{self, Fitness};
 
@@ -90,10 +90,13 @@ impl Relocations {
             let [first, second] = queue.members[..] else { return None };
             let ends = [NodeId(change.from), NodeId(change.to?)];
             let down = ends.into_iter().find(|node| !self.queue_transport.is_up(*node))?;
+            let is_complete = down != ends[0] || change.stage() == MoveStage::Retiring;
+            let loss =
+                if is_complete { "" } else { ", which loses the messages that were not copied yet, perhaps all" };
             (ends.contains(&first.node) && ends.contains(&second.node)).then(|| {
                 format!(
                     "{} may be unavailable until node {} is back, even after a cancellation; if that node is lost, use \
-                     force_shrink on the other node of the move",
+                     force_shrink on the other node of the move{loss}",
                     describe(&queue),
                     self.queue_transport.name_of(down)
                 )

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use warren_cluster::policy::Mirrors;
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{MoveStage, Queue, QueueKind, Relocation, ReplicaMove, Standby, Stored};
 use warren_proto::ids::{GroupId, NodeId};
@@ -21,6 +22,8 @@ pub enum Obstacle {
     TooFewNodes,
     #[error("the loss of one zone would then stop them; add a node in this zone, or pass --allow-fewer-replicas")]
     TooFewZones,
+    #[error("a policy with ha-mode: nodes ties them to their nodes; name another node in service in its ha-params")]
+    Pinned,
     #[error("the other nodes have too little room on their disks")]
     NoRoom,
     #[error(
@@ -176,6 +179,7 @@ impl Relocations {
         }
         for (group, shortage) in plan.shortages {
             let obstacle = match shortage {
+                Shortage::Nodes | Shortage::Zones if self.is_pinned(by_group[&group]) => Obstacle::Pinned,
                 Shortage::Nodes if by_group[&group].members.len() <= 1 => Obstacle::NoDestination,
                 Shortage::Nodes => Obstacle::TooFewNodes,
                 Shortage::Zones => Obstacle::TooFewZones,
@@ -184,6 +188,13 @@ impl Relocations {
             proposal.obstruct(obstacle, by_group[&group]);
         }
         Proposal { full: plan.full.into_iter().collect(), plan: plan.moves, ..proposal }
+    }
+
+    /// Whether a policy names the queue's nodes, so that adding a node to the cluster does not help.
+    fn is_pinned(&self, queue: &Queue) -> bool {
+        queue.kind == QueueKind::Classic
+            && !self.metadata.is_standby_vhost(&queue.vhost)
+            && matches!(self.placer.lasting_mirrors(queue), Some(Mirrors::Nodes(_)))
     }
 
     /// Whether mirroring is about to change a queue's members, or would undo a move.

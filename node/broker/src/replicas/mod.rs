@@ -166,6 +166,15 @@ pub enum Safety {
     Force,
 }
 
+/// The replica that a forced shrink has kept was still being copied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct IncompleteCopy {
+    /// The messages that the queue has now.
+    pub messages: u64,
+    /// The size of the queue when its move was planned, if it was being moved.
+    pub original_bytes: Option<u64>,
+}
+
 /// When a queue's preferred leader is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placement {
@@ -392,7 +401,7 @@ impl Replicas {
     /// Makes this node's member the only one of a queue that has lost its majority for good. What this member does not
     /// have is lost; the other members' data is deleted as soon as their nodes see the queue's new record.
     #[warren_env::boxed]
-    pub async fn force_shrink(&self, target: &QueueTarget) -> Result<(), MemberError> {
+    pub async fn force_shrink(&self, target: &QueueTarget) -> Result<Option<IncompleteCopy>, MemberError> {
         let stored = self.stored(target)?;
         let own = stored.members.iter().find(|m| m.node == self.me).ok_or(MemberError::NoMemberHere)?;
         let status = self.queues.status(target.group).filter(|s| s.me == own.uid).ok_or(MemberError::NoMemberHere)?;
@@ -417,7 +426,17 @@ impl Replicas {
             record.members.retain(|m| m.uid == own.uid);
             record.leader = Some(self.me);
         })
-        .await
+        .await?;
+
+        let role = status.membership.member(own.uid).map(|member| member.role);
+        let lacks_segments = self.router.streams().local_status(target.group).is_some_and(|own| own.missing_bytes > 0);
+        if matches!(role, Some(MemberRole::Voter | MemberRole::NonVoter)) && !lacks_segments {
+            return Ok(None);
+        }
+        let counts = self.queues.inspect(&[target.group], |machine| machine.stats().messages()).await;
+        let messages = counts.first().map_or(0, |(_, messages)| *messages);
+        tracing::warn!(queue = %target.name, vhost = %target.vhost, messages, "queue reduced to an incomplete replica");
+        Ok(Some(IncompleteCopy { messages, original_bytes: stored.replica_move().map(|change| change.bytes) }))
     }
 
     /// Hands a queue's leadership to its member on a node.

@@ -83,7 +83,8 @@ impl GroupMachine {
         forward!(self.applied_index())
     }
 
-    pub(super) fn stats(&self) -> QueueStats {
+    /// The queue's counts, as this member has them.
+    pub fn stats(&self) -> QueueStats {
         forward!(self.stats())
     }
 

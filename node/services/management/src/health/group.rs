@@ -91,6 +91,9 @@ pub struct Group {
     /// The highest index that any member had applied when the survey began. A member must reach it to be up to date.
     #[serde(skip)]
     pub(super) target: u64,
+    /// One of its replicas is being moved, so its number of members is temporary.
+    #[serde(skip)]
+    pub(super) is_moving: bool,
 }
 
 impl Group {
@@ -107,7 +110,8 @@ impl Group {
 
         let leader = members.iter().find(|member| member.state == RaftState::Leader).map(|member| member.node.clone());
         let max_lag = members.iter().filter_map(|member| member.lag).max().unwrap_or_default();
-        let mut group = Group { id, leader, health: Condition::Healthy, max_lag, members, group, target };
+        let mut group =
+            Group { id, leader, health: Condition::Healthy, max_lag, members, group, target, is_moving: false };
         if group.leader.is_none() || !group.has_majority_online() {
             group.health = Condition::Unavailable;
         } else if !group.members.iter().all(|member| member.up_to_date) {

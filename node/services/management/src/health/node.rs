@@ -108,6 +108,8 @@ pub struct Node {
     pub(crate) name: String,
     pub(crate) state: NodeState,
     pub(crate) is_drained: bool,
+    /// Whether it is being decommissioned.
+    pub(crate) is_leaving: bool,
     /// Whether the planner gives it leaders.
     pub(crate) may_lead: bool,
     /// The resources that it is short of.

@@ -231,6 +231,10 @@ impl<'a> Rules<'a> {
             let reason = format!("Node {name} is connected, but is booting, stopping or too busy to reply.");
             let command = format!("warren diagnostics -n {name} check_running");
             self.add(Problem::NodeUnresponsive, &[node], &[], reason, "If this lasts, ask what it waits for:", command);
+        } else if node.is_drained && node.is_leaving {
+            let reason = format!("Node {name} is being decommissioned, and serves no clients.");
+            let remedy = "It leaves the cluster once it is empty. See what is left to move:";
+            self.add(Problem::Maintenance, &[node], &[], reason, remedy, "warren queues list_moves".to_owned());
         } else if node.is_drained {
             let reason = format!("Node {name} is in maintenance mode, and serves no clients.");
             let command = format!("warren upgrade -n {name} revive");
@@ -542,9 +546,10 @@ impl<'a> Rules<'a> {
 
         // Find quorum queues and streams with two replicas, as the removal of a node leaves them. Mirrored queues are
         // skipped, because their policy sets their size.
+        let staying = health.nodes.iter().filter(|node| !node.is_leaving).count();
         let has_shrunk = |group: &Group| {
             let can_grow = matches!(group.id.queue_kind, Some(QueueKind::Quorum | QueueKind::Stream));
-            can_grow && group.members.len() == 2 && health.nodes.len() >= REDUNDANT
+            can_grow && group.members.len() == 2 && !group.is_moving && staying >= REDUNDANT
         };
         for (kind, tool) in [(QueueKind::Quorum, "queues"), (QueueKind::Stream, "streams")] {
             let is_affected =
@@ -553,13 +558,13 @@ impl<'a> Rules<'a> {
             let Some(first) = health.groups.iter().find(|group| !shrunk.is_empty() && is_affected(group)) else {
                 continue;
             };
-            let free = health.running().find(|node| first.member(node.id).is_none());
+            let free = health.running().find(|node| !node.is_leaving && first.member(node.id).is_none());
             let command = format!("warren {tool} grow {} even", free.map_or("NODE", |node| node.name.as_str()));
             let reason = "These are one failure from stopping: they have two replicas, and need both.";
             self.add(Problem::AtRisk, &[], &shrunk, reason.to_owned(), "Give them a third:", command);
         }
 
-        let small = self.groups(|group| is_small(group) && !has_shrunk(group) && is_fragile(group));
+        let small = self.groups(|group| is_small(group) && !group.is_moving && !has_shrunk(group) && is_fragile(group));
         if !small.is_empty() {
             let reason = "These have fewer than three replicas, so they stop with any of their nodes.";
             let remedy = "If that is not intended, have three nodes, and change the mirroring policy or grow them:";

@@ -91,6 +91,7 @@ async fn nodes(process: &dyn Process, broker: &Broker) -> Vec<Node> {
     let mut replies: BTreeMap<NodeId, NodeFacts> = replies.into_iter().collect();
     replies.insert(broker.me(), cluster::local_facts(process).await);
     let drained = broker.maintenance().nodes_in_maintenance();
+    let leaving = broker.placer().leaving_nodes();
     let may_lead = broker.placer().nodes_that_may_lead();
     let alarms = broker.alarms().all();
 
@@ -108,6 +109,7 @@ async fn nodes(process: &dyn Process, broker: &Broker) -> Vec<Node> {
             name: peers::name(broker, id),
             state,
             is_drained: drained.contains(&id),
+            is_leaving: leaving.contains(&id),
             may_lead: may_lead.contains(&id),
             alarms,
             facts,
@@ -153,7 +155,8 @@ fn group(broker: &Broker, nodes: &[Node], replicas: &Replicas, group: GroupId, t
             report,
         }
     };
-    Some(Group::new(group, name, hosts.into_iter().map(member).collect(), target))
+    let is_moving = broker.metadata().queue_of_group(group).is_some_and(|queue| queue.replica_move().is_some());
+    Some(Group { is_moving, ..Group::new(group, name, hosts.into_iter().map(member).collect(), target) })
 }
 
 /// Whether the group is worth polling again: a member is behind or still missing from its node's reply, or a majority

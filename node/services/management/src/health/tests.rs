@@ -19,6 +19,7 @@ fn nodes(count: u64, cut: &[(u64, u64)]) -> Vec<Node> {
             name: format!("n{id}"),
             state: NodeState::Running,
             is_drained: false,
+            is_leaving: false,
             may_lead: true,
             alarms: Vec::new(),
             facts: Some(facts),
@@ -275,4 +276,20 @@ fn a_drill_is_reported_and_fails_no_check() {
     let health = Health { drill_lag_seconds: Some(3600.0), ..Health::new(nodes(1, &[]), Vec::new(), Vec::new()) };
     assert!(health.findings().iter().any(|found| found.problem == Problem::StandbyDrill));
     assert_eq!(Problem::StandbyDrill.severity(), Problem::Standby.severity());
+}
+
+#[test]
+fn no_advice_works_against_a_decommission() {
+    let commands = |count: u64, is_moving: bool| -> Vec<String> {
+        let mut nodes = nodes(count, &[]);
+        nodes[2].is_leaving = true;
+        nodes[2].is_drained = true;
+        let health = Health::new(nodes, vec![Group { is_moving, ..queue(&[100, 100]) }], Vec::new());
+        let mut commands: Vec<String> = health.findings().into_iter().map(|finding| finding.command).collect();
+        commands.sort();
+        commands
+    };
+    assert_eq!(commands(4, false), ["warren queues grow n4 even", "warren queues list_moves"]);
+    assert_eq!(commands(3, false), ["warren queues grow NODE all", "warren queues list_moves"]);
+    assert_eq!(commands(4, true), ["warren queues list_moves"]);
 }

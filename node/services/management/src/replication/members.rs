@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use futures_util::TryFutureExt as _;
 use serde::{Serialize, Serializer};
 use warren_broker::Broker;
 pub use warren_broker::replicas::Safety;
-use warren_broker::replicas::{InitialRole, Placement};
+use warren_broker::replicas::{IncompleteCopy, InitialRole, Placement};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 
+use crate::disk::readable;
 use crate::progress::{CONCURRENT_QUEUES, concurrently};
 use crate::queues::{self, Selector};
 use crate::wire::{LOCAL_CHECKPOINT, Request};
@@ -41,13 +43,23 @@ pub struct QueueOutcome {
     pub name: String,
     /// Its number of members afterwards.
     pub size: usize,
-    /// Serialised as `ok` or the error message.
+    /// A forced shrink can succeed with a known loss. Serialised as `ok`, the loss or the error message.
     #[serde(serialize_with = "ok_or_message")]
-    pub result: Result<()>,
+    pub result: Result<Option<IncompleteCopy>>,
 }
 
-fn ok_or_message<S: Serializer>(result: &Result<()>, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(result.as_ref().err().map_or("ok", |error| &error.message))
+fn ok_or_message<S: Serializer>(result: &Result<Option<IncompleteCopy>>, serializer: S) -> Result<S::Ok, S::Error> {
+    match result {
+        Ok(None) => serializer.serialize_str("ok"),
+        Ok(Some(IncompleteCopy { messages, original_bytes })) => {
+            let size = original_bytes.map(|bytes| format!(" (the queue had {} before its move)", readable(bytes)));
+            serializer.serialize_str(&format!(
+                "incomplete copy: kept {messages} messages; all that were not copied yet are lost{}",
+                size.unwrap_or_default()
+            ))
+        }
+        Err(error) => serializer.serialize_str(&error.message),
+    }
 }
 
 /// Adds a replica on a node.
@@ -143,7 +155,7 @@ impl<'a> Bulk<'a> {
     /// Makes this node's replica the only member of queues without a quorum. Messages that only others had are lost.
     pub async fn force_shrink(mut self) -> Vec<QueueOutcome> {
         self.queues.retain(|queue| has_member(queue, self.broker.me()) && queue.members().len() > 1);
-        self.run(|broker, queue| async move { Ok(broker.replicas().force_shrink(&queue).await?) }).await
+        self.run_lossy(|broker, queue| async move { Ok(broker.replicas().force_shrink(&queue).await?) }).await
     }
 
     /// Makes every replica take a snapshot.
@@ -154,6 +166,13 @@ impl<'a> Bulk<'a> {
     async fn run<F>(self, change: impl Fn(Arc<Broker>, Arc<QueueTarget>) -> F) -> Vec<QueueOutcome>
     where
         F: Future<Output = Result<()>> + Send + 'static,
+    {
+        self.run_lossy(move |broker, queue| change(broker, queue).map_ok(|()| None)).await
+    }
+
+    async fn run_lossy<F>(self, change: impl Fn(Arc<Broker>, Arc<QueueTarget>) -> F) -> Vec<QueueOutcome>
+    where
+        F: Future<Output = Result<Option<IncompleteCopy>>> + Send + 'static,
     {
         let Bulk { broker, queues, progress } = self;
         let results = concurrently(CONCURRENT_QUEUES, queues.iter().cloned(), progress, |queue| {
