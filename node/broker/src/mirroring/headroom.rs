@@ -26,7 +26,10 @@ impl Mirroring {
 
     pub(super) fn check_headroom(&self, queue: &Queue) -> Result<(), StepError> {
         if queue.replica_move().is_some() && self.placer.leaving_nodes().contains(&self.me) {
-            return if self.room_to_leave() == 0 || self.lacks_memory() { Err(StepError::Exhausted) } else { Ok(()) };
+            // An empty queue needs no copy, so it writes no more than the removal of any replica does.
+            let is_empty = self.classic.overview(queue.group).is_some_and(|counts| counts.messages == 0);
+            let lacks_room = !is_empty && self.room_to_leave() == 0;
+            return if lacks_room || self.lacks_memory() { Err(StepError::Exhausted) } else { Ok(()) };
         }
         if self.alarms.own().is_empty() { Ok(()) } else { Err(StepError::Alarm) }
     }

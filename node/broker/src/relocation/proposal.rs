@@ -267,6 +267,7 @@ impl Relocations {
         if home.lacks_memory {
             return Some(Obstacle::NoMemoryToCopy);
         }
-        (home.room_to_leave.unwrap_or(home.room) <= survey.bytes(queue.group)).then_some(Obstacle::NoRoomToCopy)
+        let bytes = survey.bytes(queue.group);
+        home.room_to_leave.map_or(home.room <= bytes, |room| room < bytes).then_some(Obstacle::NoRoomToCopy)
     }
 }

@@ -139,7 +139,9 @@ impl Relocations {
             for (group, stats) in self.classic.stats(None) {
                 let replica = replicas.entry(group.0).or_default();
                 replica.has_dead_letters = stats.dead_bytes > 0;
-                replica.bytes = stats.ready_bytes + stats.unacknowledged_bytes + stats.dead_bytes;
+                // Messages without a body need a copy too, so only an empty queue reports no bytes.
+                replica.bytes =
+                    (stats.ready_bytes + stats.unacknowledged_bytes + stats.dead_bytes).max(stats.messages());
             }
         });
 
