@@ -118,6 +118,8 @@ pub enum Script {
     ForcedRecovery,
     /// A rebalance and two decommissions go on through cancellations and faults, and keep all voters and messages
     FiveToThree,
+    /// The same with one decommission of both nodes
+    FiveToThreeAtOnce,
     /// A paused node's QoS 0 subscriber holds up no other, and loses nothing
     Qos0ToSilentNode,
     /// A message for many classic queues on another node crosses the network once
@@ -142,7 +144,7 @@ pub enum Script {
 
 impl Script {
     pub fn nodes(self) -> usize {
-        if matches!(self, Script::ChainOfRelays | Script::FiveToThree) { 5 } else { 3 }
+        if matches!(self, Script::ChainOfRelays | Script::FiveToThree | Script::FiveToThreeAtOnce) { 5 } else { 3 }
     }
 
     pub async fn run(self, world: Rc<World>) {
@@ -188,7 +190,8 @@ impl Script {
             Script::RemovalKeepsMajority => careless::scripts::removal_keeps_majority(&world).await,
             Script::AdditionAmidRemoval => careless::scripts::addition_amid_removal(&world).await,
             Script::ForcedRecovery => careless::recovery::run(&world).await,
-            Script::FiveToThree => careless::relocation::five_to_three(&world).await,
+            Script::FiveToThree => careless::relocation::five_to_three(&world, 1).await,
+            Script::FiveToThreeAtOnce => careless::relocation::five_to_three(&world, 2).await,
             Script::Qos0ToSilentNode => absence::qos_0_to_silent_node(&world).await,
             Script::OneMessage => crate::one_message::run(&world).await,
             Script::FanOut => crate::costs::fan_out(&world).await,

@@ -167,6 +167,11 @@ fn two_of_five_nodes_are_decommissioned_amid_faults() {
 }
 
 #[test]
+fn two_of_five_nodes_are_decommissioned_together_amid_faults() {
+    passes("run 1 --script five-to-three-at-once");
+}
+
+#[test]
 fn an_addition_amid_a_removal_leaves_the_group_and_its_record_alike() {
     passes("run 1 --script addition-amid-removal");
 }

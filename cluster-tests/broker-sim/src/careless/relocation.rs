@@ -84,7 +84,8 @@ pub async fn await_end(world: &World) {
     }
 }
 
-pub async fn five_to_three(world: &World) -> Attempt {
+/// Each decommission names `at_once` of the first two nodes.
+pub async fn five_to_three(world: &World, at_once: usize) -> Attempt {
     for (queue, kind, size) in QUEUES {
         Queue::new(queue, kind, size).declare_at(0).await?;
     }
@@ -92,15 +93,11 @@ pub async fn five_to_three(world: &World) -> Attempt {
     let is_done = Cell::new(false);
     let operator = async {
         relocate(world, Wish::Rebalance(Selector::default()), 0).await?;
-        for node in [0, 1] {
-            world.nodes[node].borrow_mut().is_given_up = true;
-            relocate(
-                world,
-                Wish::Decommission { nodes: vec![name(node)], allows_fewer: false, accepts_loss: false },
-                node,
-            )
-            .await?;
-            while world.nodes[node].borrow().status() != Status::Down {
+        for leaving in [0, 1].chunks(at_once) {
+            leaving.iter().for_each(|node: &usize| world.nodes[*node].borrow_mut().is_given_up = true);
+            let nodes = leaving.iter().map(|node| name(*node)).collect();
+            relocate(world, Wish::Decommission { nodes, allows_fewer: false, accepts_loss: false }, leaving[0]).await?;
+            while leaving.iter().any(|node| world.nodes[*node].borrow().status() != Status::Down) {
                 sleep(Duration::from_millis(100)).await;
             }
         }
