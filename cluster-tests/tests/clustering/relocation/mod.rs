@@ -1,5 +1,6 @@
 //! A cluster grows and shrinks with `rebalance --replicas` and `decommission`, and queues get their size back.
 
+mod departures;
 mod traffic;
 
 use std::io::{Read, Write};
