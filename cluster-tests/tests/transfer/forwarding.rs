@@ -107,6 +107,62 @@ fn a_move_changes_no_message_and_harms_no_source() {
 }
 
 #[test]
+fn a_service_tries_the_target_and_goes_back() {
+    let (_peer, nodes, _ports) = start_with_all_protocols("peer", 100_000);
+    move_from(nodes, "trials");
+}
+
+#[test]
+fn an_orderly_restart_endangers_only_the_transient_messages_of_a_link() {
+    let mut home = start("home", 1);
+    let peer = start("peer", 1);
+    let addresses = |cluster: &Cluster| {
+        let api = format!("http://guest:guest@127.0.0.1:{}", cluster.http_port(0));
+        json!({"api": api, "amqp": format!("amqp://guest:guest@127.0.0.1:{}", cluster[0].amqp_port())})
+    };
+    let plan = home.directory().join("plan.json");
+    std::fs::write(&plan, json!({"source": addresses(&peer), "target": addresses(&home)}).to_string()).unwrap();
+    let cutover = || {
+        let options = ["--until", "federation", "--vhost", "/", "--on-conflict", "skip", "--wait", "60"];
+        let output =
+            Command::new(warren_binary()).args(["migrate", "cutover"]).arg(&plan).args(options).output().unwrap();
+        (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    };
+    let ports = [peer[0].amqp_port(), home[0].amqp_port()];
+    let run = |script: &str| {
+        Program::paste(&format!(
+            "import pika, time
+old, new = [pika.BlockingConnection(pika.ConnectionParameters('127.0.0.1', port)).channel() for port in {ports:?}]
+{script}"
+        ));
+    };
+
+    run("old.confirm_delivery()
+for name, modes in [('unmoved', [1, 1, 1]), ('persistent', [2, 2, 2]), ('mixed', [2, 1, 1])]:
+    old.queue_declare(name, durable=True)
+    for mode in modes:
+        old.basic_publish('', name, 'x', pika.BasicProperties(delivery_mode=mode))");
+    let (status, said) = cutover();
+    assert_eq!(status, Some(0), "{said}");
+    run("got = []
+for _ in range(3):
+    assert old.basic_get('unmoved', auto_ack=True)[0]
+for name in ['persistent', 'mixed']:
+    new.basic_consume(name, lambda *delivery: got.append(delivery), auto_ack=name == 'persistent')
+deadline = time.monotonic() + 60
+while len(got) < 6:
+    assert time.monotonic() < deadline, got
+    new.connection.sleep(0.05)");
+
+    assert!(home[0].stop(Stop::Terminate).success());
+    home[0].start();
+    home[0].wait_ready(TIMEOUT);
+    let (status, said) = cutover();
+    assert_eq!((status, said.matches("may have dropped").count()), (Some(75), 1), "{said}");
+    assert!(said.contains("dropped 2 messages of a link: queue \"mixed\""), "{said}");
+}
+
+#[test]
 fn a_tool_that_succeeds_has_accounted_for_every_message() {
     suite(&start("home", 1), describe(&start("peer", 1)), "accounting");
 }
@@ -408,4 +464,20 @@ fn rabbitmq_4_2_is_moved_field_by_field() {
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_4_2_is_accounted_for() {
     move_from(RabbitMq::start("4.2.5", "rabbit1").describe(), "remains,sources");
+}
+
+#[test]
+#[ignore = "installs and runs RabbitMQ: part of make test-full"]
+fn rabbitmq_3_13_is_left_one_service_at_a_time() {
+    let rabbitmq = RabbitMq::start("3.13.7", "rabbit1");
+    move_from(rabbitmq.describe(), "trials");
+    suite(&start("home", 3), rabbitmq.describe(), "trials:polls,ring");
+}
+
+#[test]
+#[ignore = "installs and runs RabbitMQ: part of make test-full"]
+fn rabbitmq_4_2_is_left_one_service_at_a_time() {
+    let rabbitmq = RabbitMq::start("4.2.5", "rabbit1");
+    move_from(rabbitmq.describe(), "trials");
+    suite(&start("home", 3), rabbitmq.describe(), "trials:polls,ring");
 }
