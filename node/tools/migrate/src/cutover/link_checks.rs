@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::checks::by_name;
 use super::{Cutover, Step};
 use crate::error::Result;
-use crate::transfer::{self, Queue, Transfer, pause, show};
+use crate::transfer::{self, Queue, Transfer, least, pause, show};
 
 impl Cutover<'_, '_> {
     /// Describes each target queue that could lose the messages from its link. Problems that the operator has already
@@ -50,12 +50,37 @@ impl Cutover<'_, '_> {
             let problem =
                 findings.entry(key).or_insert_with(|| transfer.link_problem(&name, &queue, &mut self.target.amqp));
             lines.extend(problem.iter().map(|problem| format!("queue {}: {problem}", show(&name))));
+            if let Some(limit) = lower_limit(&source, target).filter(|_| self.choices.is_two_way) {
+                let queue = show(&name);
+                lines.insert(format!(
+                    "queue {queue}: its {limit} is lower in the source, which could drop returned messages"
+                ));
+            }
         }
         self.target.amqp.disconnect();
         Ok(&lines - &self.state.accepted_links)
     }
 }
 
+/// A limit that is lower in the source. A link cannot read the source's limits, and goes by those of its own queue.
+fn lower_limit(source: &Value, target: &Value) -> Option<&'static str> {
+    let limit = |queue: &Value, key: &str| least(queue, key).unwrap_or(u64::MAX);
+    ["max-length", "max-length-bytes", "message-ttl"].into_iter().find(|key| limit(source, key) < limit(target, key))
+}
+
 fn settings(queue: &Value) -> [&Value; 3] {
     [&queue["type"], &queue["arguments"], &queue["effective_policy_definition"]]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lower_limit_of_the_source_endangers_returned_messages() {
+        let limited = json!({"effective_policy_definition": {"max-length": 5}});
+        assert_eq!(lower_limit(&limited, &json!({})), Some("max-length"));
+        assert_eq!(lower_limit(&limited, &json!({"arguments": {"x-max-length": 5}})), None);
+        assert_eq!(lower_limit(&json!({}), &limited), None);
+    }
 }

@@ -51,7 +51,7 @@ use options::Format;
 pub use options::{Options, Pace, TransferCommand};
 use report::Round;
 pub use report::show;
-pub use snapshot::{Queue, Skip, depth, setting};
+pub use snapshot::{Queue, Skip, depth, least, setting};
 use snapshot::{Snapshot, shovel_name};
 pub use target::create as create_queue;
 pub use upstreams::SAVED;
