@@ -92,7 +92,7 @@ def test_no_confirmed_message_is_lost(home: Site, peer: Site) -> None:
         with running(application.publish, peer):
             with running(application.consume, peer):
                 application.await_traffic()
-                cutover("--until federation")
+                cutover("--until federation --two-way")
                 assert 'queue "live"' in cutover("--until consumers", status=75)
             assert not home.parameters("shovel")
             assert home.api("GET", f"queues/{home.v}/live")["effective_policy_definition"]["max-length"] == 1_000_000
@@ -110,6 +110,8 @@ def test_no_confirmed_message_is_lost(home: Site, peer: Site) -> None:
         assert not home.parameters("federation-upstream")
         home.shovel_status(state="running")
 
+        cutover("--undo consumers")
+        assert "s" in peer.parameters("shovel") and not home.parameters("shovel")
         cutover("--undo definitions")
         peer.use(peer.node)
         back = peer.take("backlog", application.confirmed)
