@@ -161,10 +161,11 @@ impl Cutover<'_, '_> {
         }
         self.source.amqp.disconnect();
         self.target.amqp.disconnect();
-        // One connection for the links of each node, and one for this command.
+        // One connection for the links of each node and direction, and one for this command.
         let api = &self.source.api;
         let user = &self.source.amqp.uri.user;
-        let needed = self.target.api.list("nodes")?.len() + 1;
+        let directions = if self.choices.is_two_way { 2 } else { 1 };
+        let needed = self.target.api.list("nodes")?.len() * directions + 1;
         problems.extend(tight_limits(api, "vhost", |_| true, needed)?);
         problems.extend(tight_limits(&api.unscoped(), "user", |name| name == user, needed * self.state.vhosts.len())?);
         for warning in
