@@ -218,3 +218,15 @@ def test_an_undo_raises_stream_offsets(home: Site, peer: Site, begin: Command, c
     stored_offset(home, 7)
     cutover("--undo", "federation")
     assert messages[stored_offset(peer)]["body"] == b"7"
+
+
+def test_the_preflight_warns_of_direct_replies(peer: Site, begin: Command) -> None:
+    peer.queue("q")
+    peer.channel.basic_consume("q", lambda *_: None)
+    requester = login(peer, "requester")
+    requester.basic_consume("amq.rabbitmq.reply-to", lambda *_: None, auto_ack=True)
+    is_warren = "warren" in peer.node
+    until(lambda: not is_warren or sum(channel["consumer_count"] for channel in peer.api("GET", f"vhosts/{peer.v}/channels")) == 2)
+
+    [warning] = [line for line in begin().splitlines() if "direct reply-to" in line]
+    assert ('user "requester"' if is_warren else "does not tell") in warning and "guest" not in warning, warning

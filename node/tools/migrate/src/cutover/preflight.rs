@@ -1,6 +1,6 @@
 //! Names what will not get across, or will behave differently, before any client moves.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use warren_proto::amqp091::FieldValue;
@@ -106,18 +106,38 @@ fn version_3_warnings(queues: &[Value], target_version: &str) -> Vec<String> {
     unlimited.into_iter().chain(celery).collect()
 }
 
-/// Warns of direct reply-to, and names the connections that the source lists as its consumers.
-fn direct_reply_warning(consumers: &[Value]) -> String {
-    let requesters =
-        consumers.iter().filter(|found| text(&found["queue"], "name").starts_with("amq.rabbitmq.reply-to"));
-    let connections: BTreeSet<String> =
-        requesters.map(|consumer| consumer["channel_details"]["connection_name"].to_string()).collect();
-    let clients = some_of(&Vec::from_iter(connections));
-    format!(
-        "direct replies do not cross between the clusters, so move a client that uses direct reply-to together with the \
-         services that answer it: {}",
-        clients.as_deref().unwrap_or("the source does not tell whether any client does")
-    )
+/// The connections that wait for direct replies in a Warren. Their channels count a consumer that no queue lists.
+fn direct_reply_clients(api: &Api) -> Result<Vec<String>> {
+    let listed = || -> Result<BTreeMap<String, u64>> {
+        let mut counts = BTreeMap::new();
+        for consumer in api.list("consumers")? {
+            *counts.entry(text(&consumer["channel_details"], "name").to_owned()).or_insert(0) += 1;
+        }
+        Ok(counts)
+    };
+
+    // List the consumers twice, so that one that comes or goes meanwhile is not taken for unlisted.
+    let before = listed()?;
+    let channels = api.list("channels")?;
+    let after = listed()?;
+    let mut clients = BTreeSet::new();
+    for channel in &channels {
+        let name = text(channel, "name");
+        let known = before.get(name).max(after.get(name)).copied().unwrap_or(0);
+        if channel["consumer_count"].as_u64() > Some(known) {
+            clients.insert(format!("user {} on {}", channel["user"], channel["connection_details"]["name"]));
+        }
+    }
+    Ok(Vec::from_iter(clients))
+}
+
+fn direct_reply_warning(api: &Api, from_rabbitmq: bool) -> Result<Option<String>> {
+    let clients = match from_rabbitmq {
+        true => Some("the source does not tell whether any client does".to_owned()),
+        false => some_of(&direct_reply_clients(api)?),
+    };
+    let advice = "so move a client that uses direct reply-to together with the services that answer it";
+    Ok(clients.map(|clients| format!("direct replies do not cross between the clusters, {advice}: {clients}")))
 }
 
 /// The limits on connections that leave fewer than `needed` free. `scope` is `vhost` or `user`.
@@ -205,7 +225,7 @@ impl Cutover<'_, '_> {
             warnings.extend(version_3_warnings(&queues, target_version));
         }
         warnings.extend(self.addressed_links()?);
-        warnings.push(direct_reply_warning(&self.source.api.list("consumers")?));
+        warnings.extend(direct_reply_warning(&self.source.api, from_rabbitmq)?);
         warnings.extend(about(
             &self.source.api.list("exchanges")?,
             |exchange| exchange["type"] == "x-delayed-message",
@@ -335,13 +355,6 @@ mod tests {
             "{warnings:?}"
         );
         assert_eq!(version_3_warnings(&queues[..1], "3.13.7"), [""; 0]);
-    }
-
-    #[test]
-    fn the_listed_users_of_direct_reply_to_are_named() {
-        let consumer = |queue: &str| json!({"queue": {"name": queue}, "channel_details": {"connection_name": "till"}});
-        assert!(direct_reply_warning(&[consumer("amq.rabbitmq.reply-to.a")]).ends_with(r#": "till""#));
-        assert!(direct_reply_warning(&[consumer("orders")]).contains("does not tell"));
     }
 
     #[test]
