@@ -7,7 +7,7 @@ use warren_proto::ids::{NodeId, SessionRef};
 use crate::effects::{Carries, Effects};
 use crate::enqueuer::{Admission, Enqueuer, FIRST_SEQ, Origin};
 
-/// One session: known while it has published, or has a consumer.
+/// One session: known while it has published or committed, or has a consumer.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Session {
     pub enqueuer: Option<Enqueuer>,
@@ -15,6 +15,8 @@ pub(crate) struct Session {
     pub suspected: bool,
     /// How many consumers it has.
     pub consumers: u32,
+    /// The number of its last atomic commit that was applied; 0 if there was none.
+    pub last_commit: u64,
 }
 
 #[derive(Debug, Default)]
@@ -95,6 +97,10 @@ impl Sessions {
         (self.enqueuers, self.blocked) == (all, blocked)
     }
 
+    pub fn last_commit(&self, session: SessionRef) -> u64 {
+        self.all.get(&session).map_or(0, |state| state.last_commit)
+    }
+
     pub fn get_mut(&mut self, session: SessionRef) -> Option<&mut Session> {
         self.all.get_mut(&session)
     }
@@ -133,14 +139,20 @@ impl Sessions {
     }
 
     fn forget_unused<E: Carries>(&mut self, session: SessionRef, fx: &mut Effects<E>) {
-        if self.all.get(&session).is_some_and(|state| state.consumers == 0 && state.enqueuer.is_none()) {
+        if self
+            .all
+            .get(&session)
+            .is_some_and(|state| state.consumers == 0 && state.enqueuer.is_none() && state.last_commit == 0)
+        {
             self.all.remove(&session);
             fx.push(E::demonitor(session));
         }
     }
 
+    /// Forgets what an ended session has published and committed.
     pub fn drop_enqueuer<E: Carries>(&mut self, session: SessionRef, fx: &mut Effects<E>) {
         if let Some(state) = self.all.get_mut(&session) {
+            state.last_commit = 0;
             if let Some(enqueuer) = state.enqueuer.take() {
                 self.enqueuers -= 1;
                 self.blocked -= usize::from(enqueuer.blocked);

@@ -1,5 +1,5 @@
 //! The messages that a queue still has to send to other queues: its dead letters, or the messages that an exchange's
-//! internal queue releases.
+//! internal queue releases. A quorum queue has a second outbox for the results of its atomic commits.
 //!
 //! The *source* queue keeps each such message as a [`Letter`] in its [`Outbox`]. A worker outside the machine takes it
 //! through three [`Step`]s, of which the first and the last change the source's state:
@@ -24,7 +24,7 @@ pub use letter::{Address, Envelope, Letter, SourceName};
 pub(crate) use receipts::Receipts;
 pub use settled::SettledEnvelopes;
 pub use stamp::{Epoch, Stamp};
-pub use state::{Outbox, Step};
+pub use state::{Outbox, OutboxKind, Step};
 
 #[cfg(test)]
 mod tests;

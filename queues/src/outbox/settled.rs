@@ -13,8 +13,11 @@ use warren_proto::ids::GroupId;
 use super::letter::{Envelope, Letter};
 use super::snapshot::{letter, put_letter};
 use super::stamp::Epoch;
-use super::state::{Outbox, Routed, Slot, Step, TargetBacklog};
+use super::state::{Outbox, OutboxKind, Routed, Slot, Step, TargetBacklog};
 use crate::wire::{DecodeError, Reader, put_varint};
+
+/// Added to the encoded number of a result's envelope. No number is that large.
+const IS_RESULT: u64 = 1 << 63;
 
 /// Envelopes that have left an outbox, oldest first. The content of their letters must stay readable.
 #[derive(Debug, Default)]
@@ -22,6 +25,7 @@ pub struct SettledEnvelopes(VecDeque<Settled>);
 
 #[derive(Debug)]
 struct Settled {
+    kind: OutboxKind,
     at_ms: u64,
     target: GroupId,
     envelope: Envelope,
@@ -30,12 +34,17 @@ struct Settled {
 impl SettledEnvelopes {
     /// Keeps what `steps` are about to settle in `outbox`. `at_ms` does not decrease from call to call.
     pub fn keep(&mut self, outbox: &Outbox, steps: &[Step], at_ms: u64) {
+        self.keep_from(OutboxKind::Letters, outbox, steps, at_ms);
+    }
+
+    /// [`keep`](Self::keep) for an outbox of either kind.
+    pub fn keep_from(&mut self, kind: OutboxKind, outbox: &Outbox, steps: &[Step], at_ms: u64) {
         for step in steps {
             let Step::Settle { target, seqs } = step else { continue };
             for run in seqs.runs() {
                 let envelopes =
                     outbox.envelopes(*target, run.start).take_while(|next| next.seq - run.start < run.count);
-                self.0.extend(envelopes.map(|envelope| Settled { at_ms, target: *target, envelope }));
+                self.0.extend(envelopes.map(|envelope| Settled { kind, at_ms, target: *target, envelope }));
             }
         }
     }
@@ -48,6 +57,12 @@ impl SettledEnvelopes {
             self.0.shrink_to_fit();
         }
         bytes
+    }
+
+    /// Separates the envelopes of the two outboxes: first the letters, then the results.
+    pub(crate) fn split(self) -> (Self, Self) {
+        let (letters, results) = self.0.into_iter().partition(|settled| settled.kind == OutboxKind::Letters);
+        (SettledEnvelopes(letters), SettledEnvelopes(results))
     }
 
     /// When the oldest was kept.
@@ -63,10 +78,10 @@ impl SettledEnvelopes {
     /// The form for a snapshot.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        for Settled { at_ms, target, envelope } in &self.0 {
+        for Settled { kind, at_ms, target, envelope } in &self.0 {
             put_varint(&mut out, *at_ms);
             out.put_u64_le(target.0);
-            put_varint(&mut out, envelope.seq);
+            put_varint(&mut out, envelope.seq | if *kind == OutboxKind::Results { IS_RESULT } else { 0 });
             out.put_u64_le(envelope.epoch.0);
             put_letter(&mut out, &envelope.letter);
         }
@@ -80,8 +95,11 @@ impl SettledEnvelopes {
         while r.remaining() > 0 {
             let at_ms = r.varint()?;
             let target = GroupId(r.u64_le()?);
-            let envelope = Envelope { seq: r.varint()?, epoch: Epoch(r.u64_le()?), letter: letter(&mut r, bytes)? };
-            all.push_back(Settled { at_ms, target, envelope });
+            let flagged = r.varint()?;
+            let kind = if flagged & IS_RESULT == 0 { OutboxKind::Letters } else { OutboxKind::Results };
+            let envelope =
+                Envelope { seq: flagged & !IS_RESULT, epoch: Epoch(r.u64_le()?), letter: letter(&mut r, bytes)? };
+            all.push_back(Settled { kind, at_ms, target, envelope });
         }
         Ok(SettledEnvelopes(all))
     }

@@ -16,6 +16,16 @@ const LONG_RUN: u64 = 32;
 /// How many of its past targets an outbox remembers.
 const MAX_RECIPIENTS: usize = 16;
 
+/// Names one of a quorum queue's outboxes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OutboxKind {
+    /// Dead letters, or the messages that an exchange's queue releases. A classic queue has only this outbox.
+    Letters,
+    /// The messages that atomic commits have published.
+    Results,
+}
+
 /// A change to an outbox. Ids and numbers are never used twice, so a step that is repeated or late changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -130,6 +140,15 @@ impl Outbox {
         self.bytes += u64::from(letter.size);
         self.unrouted.insert(self.next_id, letter);
         self.next_id += 1;
+    }
+
+    /// Adds a letter whose targets are already known. Without any, it is left to the worker to route.
+    pub(crate) fn push_routed(&mut self, letter: Letter, epoch: Epoch, targets: &[GroupId]) {
+        let id = self.next_id;
+        self.push(letter);
+        if !targets.is_empty() {
+            self.route(epoch, &id.into(), targets, &mut Vec::new());
+        }
     }
 
     /// Applies steps in order. Returns the letters whose content is no longer needed.

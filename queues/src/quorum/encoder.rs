@@ -1,20 +1,22 @@
 //! Encodes requests as log commands on the leader, in the machine version that the group has.
 
 use warren_proto::batch::{BatchBuilder, MAX_COMMANDS, UnsupportedVersion};
-use warren_proto::ids::MachineVersion;
+use warren_proto::ids::{GroupId, MachineVersion};
 
 use super::codec::{
     MAX_ANNOTATIONS, PUT, Source, put_cancel_scheduled, put_delete, put_enqueue, put_features, put_handling,
     put_mirroring, put_options, put_pause, put_publish, put_schedule,
 };
 use super::command::{Attributes, Command, Request};
+use super::commit::Commit;
+use super::commit::codec::{RESULT_STEPS, put_stage};
 use super::handling::{Handling, Operation};
 use super::options::{Scheduled, Via};
-use super::outbox::codec::{is_too_long, put_close, put_stamp, put_steps};
-use super::version::{MV1, MV2, MV4, MV5, MV6, MV7};
+use super::outbox::codec::{STEPS, is_too_long, put_close, put_stamp, put_steps};
+use super::version::{MV1, MV2, MV4, MV5, MV6, MV7, MV8};
 use crate::enqueuer::Origin;
 use crate::msg_ids::MsgIds;
-use crate::outbox::Stamp;
+use crate::outbox::{Stamp, Step};
 use crate::put::Put;
 
 /// Writes requests as commands of the version that a group has at the end of its log. What the version cannot say is
@@ -112,13 +114,15 @@ impl Encoder {
                     put_enqueue(bytes, source, &publish.enqueue);
                 })?)
             }
-            Operation::Outbox(steps) => {
-                self.check_version(MV5, out)?;
-                if steps.iter().any(is_too_long) {
-                    return Err(EncodeError::TooLong);
-                }
-                Ok(out.push(MV5, |bytes| put_steps(bytes, steps))?)
+            Operation::Outbox(steps) => self.encode_steps(MV5, STEPS, steps, out),
+            Operation::Results(steps) => self.encode_steps(MV8, RESULT_STEPS, steps, out),
+            Operation::Stage(stage) => {
+                self.check_version(MV8, out)?;
+                Ok(out.push(MV8, |bytes| {
+                    put_stage(bytes, &stage.targets, &stage.message.meta(), &stage.message.body())
+                })?)
             }
+            Operation::Commit(commit) => self.encode_commit(std::iter::empty(), commit, out),
             Operation::Close(name) => {
                 self.check_version(MV5, out)?;
                 Ok(out.push(MV5, |bytes| put_close(bytes, name))?)
@@ -140,8 +144,8 @@ impl Encoder {
                 Ok(out.push(MV4, |bytes| put_features(bytes, features))?)
             }
             Operation::SetOptions(options) => {
-                self.check_version(MV6, out)?;
-                Ok(out.push(MV6, |bytes| put_options(bytes, options))?)
+                self.check_version(options.min_version(), out)?;
+                Ok(out.push(options.min_version(), |bytes| put_options(bytes, options))?)
             }
             Operation::Scheduled(publish) => self.encode_scheduled(publish, out),
             Operation::CancelScheduled { id, call } => {
@@ -149,6 +153,42 @@ impl Encoder {
                 Ok(out.push(MV6, |bytes| put_cancel_scheduled(bytes, id, *call))?)
             }
         }
+    }
+
+    fn encode_steps(
+        &self,
+        since: MachineVersion,
+        tag: u8,
+        steps: &[Step],
+        out: &mut BatchBuilder,
+    ) -> Result<u16, EncodeError> {
+        self.check_version(since, out)?;
+        if steps.iter().any(is_too_long) {
+            return Err(EncodeError::TooLong);
+        }
+        Ok(out.push(since, |bytes| put_steps(bytes, tag, steps))?)
+    }
+
+    /// Appends a commit behind its stages, or appends nothing. A stage is given as its targets, and its message's meta
+    /// and body. Returns the position of the commit. From version 8.
+    pub fn encode_commit<'a>(
+        &self,
+        stages: impl ExactSizeIterator<Item = (&'a [GroupId], [&'a [u8]; 2])>,
+        commit: &Commit,
+        out: &mut BatchBuilder,
+    ) -> Result<u16, EncodeError> {
+        self.check_version(MV8, out)?;
+        if commit.is_too_long() {
+            return Err(EncodeError::TooLong);
+        }
+        if out.len() + stages.len() >= MAX_COMMANDS {
+            return Err(EncodeError::BatchFull);
+        }
+
+        for (targets, [meta, body]) in stages {
+            out.push(MV8, |bytes| put_stage(bytes, targets, meta, body))?;
+        }
+        Ok(out.push(MV8, |bytes| commit.encode(self.version, bytes))?)
     }
 
     fn encode_scheduled(&self, publish: &Scheduled, out: &mut BatchBuilder) -> Result<u16, EncodeError> {

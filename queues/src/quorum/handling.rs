@@ -1,4 +1,4 @@
-//! The operations that versions 4 to 6 add to the log. They are separate from [`Command`], because users of this crate
+//! The operations that versions 4 to 8 add to the log. They are separate from [`Command`], because users of this crate
 //! match its variants and fields exhaustively.
 
 use bytes::BufMut;
@@ -50,6 +50,12 @@ pub enum Operation {
         /// Chosen at random by the caller. A repeat drops nothing, and gets the first reply.
         call: u64,
     },
+    /// A result of the commit that follows in the same entry. From version 8.
+    Stage(Box<super::Stage>),
+    /// Settles deliveries and accepts the staged results, or does neither. From version 8.
+    Commit(Box<super::Commit>),
+    /// Changes the outbox of the queue's [results](super::Queue::results). From version 8.
+    Results(Vec<Step>),
 }
 
 /// The digest of a deduplication key.

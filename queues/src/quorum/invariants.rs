@@ -73,6 +73,7 @@ impl Queue {
         self.check_gates()?;
         self.check_options()?;
         same("consistent outbox", self.outbox.is_consistent(), true)?;
+        same("consistent results", self.results().is_consistent(), true)?;
         self.check_consumers()?;
         self.check_single_active()?;
         self.check_sessions()
@@ -139,7 +140,7 @@ impl Queue {
 
     /// The references of the dead letters that the queue keeps.
     pub fn dead_references(&self) -> impl Iterator<Item = Reference> {
-        self.dlx.iter().map(|(_, m)| m.reference).chain(self.outbox_messages().map(|(reference, _)| reference))
+        self.dlx.iter().map(|(_, m)| m.reference).chain(self.outbox.stored().map(|letter| Reference(letter.position)))
     }
 
     /// Messages and bytes equal the sums over the containers.
@@ -319,7 +320,7 @@ impl Queue {
 
         for (session, state) in self.sessions.iter() {
             same("consumers of a session", state.consumers, consumers.remove(session).unwrap_or(0))?;
-            if state.consumers == 0 && state.enqueuer.is_none() {
+            if state.consumers == 0 && state.enqueuer.is_none() && state.last_commit == 0 {
                 return Err(Violation::UnusedSession(*session));
             }
         }

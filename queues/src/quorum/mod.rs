@@ -13,13 +13,14 @@
 //! | [`MV5`] | Dead letters of either strategy, and forwarded messages, wait in the [outbox](crate::outbox), which outlasts a change of the configuration and the queue's deletion. A [`Stamped`] publish is taken once. A mirrored classic queue deduplicates. A message can be [put](crate::Put). When it becomes a quorum queue, its backlog is served first, and earlier failures do not count for the delivery limit. A message expires while its group blocks it. The queue knows its [last move](Queue::last_move). The queue counts its [drops](crate::Drops). |
 //! | [`MV6`] | [`Options`] let groups take turns without an order, limit the rate of deliveries, and dead-letter the publishes that a full queue refuses. A publish with a [`Schedule`] replaces or cancels a delayed message. A mirrored queue can [withhold](Mirroring::Withhold) deliveries. |
 //! | [`MV7`] | A fair queue that exceeds its limit in bytes drops from the group with the most bytes. A [retried](crate::Put::Retried) publish that is refused is not dead-lettered. |
-//! | [`MV8`] | After a change of leader, a mirrored queue does not mark its backlog as redelivered for a consumer with the [`EXACT_MARKS_ARGUMENT`]. |
+//! | [`MV8`] | After a change of leader, a mirrored queue does not mark its backlog as redelivered for a consumer with the [`EXACT_MARKS_ARGUMENT`]. A [`Commit`] settles deliveries and accepts their results in one entry. The [results](Queue::results) wait in a second outbox, which prevents expiry, and stops deliveries when it is full. |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 
 mod backlog;
 mod codec;
 mod command;
+mod commit;
 mod config;
 mod consumer;
 mod conversion;
@@ -58,6 +59,7 @@ mod withhold;
 
 pub use codec::{Decoder, stored_due_time, stored_message};
 pub use command::{Attach, Attributes, Command, Enqueue, Mode, Modify, Request, Traits};
+pub use commit::{Commit, MAX_WAITING_RESULT_BYTES, MAX_WAITING_RESULTS, Stage};
 pub use config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};
 pub use effects::{CreditReply, DeadReason, Delivered, Effect, Effects, TimerKey};
 pub use encoder::{EncodeError, Encoder};

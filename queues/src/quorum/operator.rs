@@ -12,7 +12,7 @@ impl Queue {
     #[inline]
     pub(super) fn deliverable(&self) -> u64 {
         let is_stopped = self.messages.gates().is_some_and(|gates| !gates.allows_delivery());
-        if is_stopped { 0 } else { self.messages.ready() }
+        if is_stopped || self.has_too_many_results() { 0 } else { self.messages.ready() }
     }
 
     /// How many messages wait, ready or not, and an id above those of all messages so far.

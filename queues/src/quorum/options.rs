@@ -3,9 +3,11 @@
 use std::num::NonZeroU32;
 
 use bytes::BufMut;
+use warren_proto::ids::MachineVersion;
 
 use super::command::Enqueue;
 use super::handling::{Handling, Key};
+use super::version::{MV6, MV8};
 use crate::outbox::Stamp;
 use crate::put::Put;
 use crate::wire::{DecodeError, Reader, put_varint};
@@ -97,6 +99,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The first machine version that has all of these options.
+    pub fn min_version(&self) -> MachineVersion {
+        if self.atomic_commit { MV8 } else { MV6 }
+    }
+
     /// Whether groups take turns without an order.
     pub fn is_fair(&self) -> bool {
         self.group_concurrency != 1

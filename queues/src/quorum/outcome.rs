@@ -38,6 +38,21 @@ impl Queue {
         })
     }
 
+    /// Applies a [`Return`](super::Command::Return).
+    pub(super) fn give_back(
+        &mut self,
+        meta: &Meta,
+        consumer: &ConsumerRef,
+        ids: &MsgIds,
+        failed: bool,
+        fx: &mut Effects,
+    ) -> Reply {
+        // Version 1 counts a rejected message as merely returned.
+        let rule = self.return_rule(meta, failed && meta.version >= MV2);
+        let rule = ReturnRule { to_back: failed && self.options().requeues_to_back, ..rule };
+        self.requeue(meta, consumer, ids, &rule, &[], fx)
+    }
+
     pub(super) fn requeue(
         &mut self,
         meta: &Meta,

@@ -29,6 +29,9 @@
 //! Format 20 is that of a queue that uses what machine version 6 added: its options, the last slot of its delivery rate,
 //! its fair groups and its schedule ids. It stands after the prefix of format 7, and before that of format 6.
 //!
+//! Format 21 is that of a queue that has opted in to atomic commits: the outbox of its results, and the number of each
+//! session's last commit. It stands after the prefix of format 20, and before that of format 6.
+//!
 //! Format 5 is that of a queue that is or was mirrored: its rules, custody, base of consumer keys, exclusive consumer,
 //! whether it has had a consumer, and rejected publishes, followed by a whole state of another format. A message
 //! outside the bands has its priority above the 32 bits of its size.
@@ -39,6 +42,7 @@ use bytes::{BufMut, Bytes};
 use warren_proto::ids::Reference;
 
 use super::codec;
+use super::commit::codec::CommitsPrefix;
 use super::config::PriorityMode;
 use super::consumer::{Consumer, Kind, Lifecycle};
 use super::dlx::{Dead, Dlx, Worker};
@@ -104,6 +108,7 @@ impl Queue {
             out.put_u8(FORMAT_OPTIONS);
             optional.encode(&mut out);
         }
+        CommitsPrefix::encode(self, &mut out);
         SnapshotPrefix::encode(self, &mut out);
 
         // The lowest format that holds the state, so that older members can read it.
@@ -199,6 +204,7 @@ impl Queue {
             Some(&FORMAT_OPTIONS) => Some(r.u8().and_then(|_| OptionalState::decode(&mut r, &bytes))?),
             _ => None,
         };
+        let commits = CommitsPrefix::decode(&mut r, state)?;
         let SnapshotPrefix { outbox, receipts, closed } = SnapshotPrefix::decode(&mut r, state)?;
         let (mirror, format) = match r.u8()? {
             FORMAT_MIRRORED => (Some(Box::new(Mirror::decode(&mut r)?)), r.u8()?),
@@ -222,6 +228,7 @@ impl Queue {
             }
             sessions.restore(session, state);
         }
+        let commits = commits.restore(&mut sessions)?;
 
         let mut bands = Bands::default();
         bands.max_priority = mirror.as_ref().and_then(|mirror| mirror.rules).map(|rules| rules.max_priority);
@@ -305,6 +312,7 @@ impl Queue {
             consumers,
             dlx,
             outbox,
+            commits,
             receipts,
             closed,
             expired,
@@ -352,7 +360,12 @@ fn known_session(r: &mut Reader<'_>) -> Result<Session, DecodeError> {
     if flags > 3 || (blocked && next_seq == 0) {
         return Err(DecodeError::Value("session flags"));
     }
-    Ok(Session { suspected, consumers, enqueuer: (next_seq > 0).then_some(Enqueuer { next_seq, blocked }) })
+    Ok(Session {
+        suspected,
+        consumers,
+        last_commit: 0,
+        enqueuer: (next_seq > 0).then_some(Enqueuer { next_seq, blocked }),
+    })
 }
 
 /// Writes the bands, except for the blocks that it leaves to `visit`.

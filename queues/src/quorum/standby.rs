@@ -17,7 +17,9 @@ impl Queue {
     pub fn promote(&mut self, meta: &Meta, settled: SettledEnvelopes, moved: MovedMessages, shift_ms: i64) {
         // End the outbox's leases, which belong to backups of the primary cluster.
         drop(self.outbox.end_leases());
-        self.outbox.reinstate(settled);
+        let (letters, results) = settled.split();
+        self.outbox.reinstate(letters);
+        self.commits.results.reinstate(results);
 
         // Rebuild the state to shift its times, which are keys of ordered collections and cannot change in place.
         // Rebuilding also clears tombstones, which would hide the moved messages that are requeued below.
@@ -83,5 +85,6 @@ impl Queue {
             self.arm_expiry(&mut fx);
         }
         self.outbox.await_routes();
+        self.commits.results.await_routes();
     }
 }

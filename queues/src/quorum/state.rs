@@ -6,6 +6,7 @@ use warren_proto::ids::{MachineVersion, Reference};
 use super::Reply;
 use super::codec::Decoder;
 use super::command::Command;
+use super::commit::Commits;
 use super::config::{Config, PriorityMode};
 use super::consumer::Consumer;
 use super::dispatch::MAX_WORK;
@@ -17,11 +18,11 @@ use super::mirror::Mirror;
 use super::moved::Moves;
 use super::options::Options;
 use super::put::Puts;
-use super::version::{MV1, MV2, MV3, MV4, MV5, MV6};
+use super::version::{MV1, MV2, MV3, MV4, MV5, MV6, MV8};
 use crate::consumer::ConsumerKey;
 use crate::consumers::Consumers;
 use crate::drops::Drops;
-use crate::outbox::{Outbox, Receipts, SourceName};
+use crate::outbox::{Outbox, OutboxKind, Receipts, SourceName};
 use crate::purges::RecentPurges;
 use crate::sessions::Sessions;
 
@@ -69,6 +70,7 @@ pub struct Queue {
     pub(super) consumers: Consumers<Consumer>,
     pub(super) dlx: Dlx,
     pub(super) outbox: Outbox,
+    pub(super) commits: Commits,
     pub(super) receipts: Receipts,
     /// Set once the queue is deleted, and only drains its outbox.
     pub(super) closed: Option<Box<SourceName>>,
@@ -101,6 +103,7 @@ impl Queue {
             consumers: Consumers::default(),
             dlx: Dlx::default(),
             outbox: Outbox::default(),
+            commits: Commits::default(),
             receipts: Receipts::default(),
             closed: None,
             expired: false,
@@ -170,10 +173,7 @@ impl Queue {
             }
             Command::Return { consumer, ids, failed } => {
                 self.messages.reclaimed(OUTCOME_BYTES);
-                // Version 1 counts a rejected message as merely returned.
-                let rule = self.return_rule(meta, failed && meta.version >= MV2);
-                let rule = ReturnRule { to_back: failed && self.options().requeues_to_back, ..rule };
-                self.requeue(meta, &consumer, &ids, &rule, &[], fx)
+                self.give_back(meta, &consumer, &ids, failed, fx)
             }
             Command::Discard { consumer, ids } => {
                 self.messages.reclaimed(OUTCOME_BYTES);
@@ -296,7 +296,7 @@ impl Queue {
             // Check the length limits after the steps: at-least-once dead letters count towards them, so settling some
             // may unblock publishers.
             Operation::Outbox(steps) if self.config.at_least_once() => {
-                self.apply_mv4(meta, fx, |queue, _| queue.apply_steps(&steps))
+                self.apply_mv4(meta, fx, |queue, _| queue.apply_steps(OutboxKind::Letters, &steps))
             }
             // This skips `finish`, so nothing expires: a queue that is frozen for a handover drains its outbox, and
             // must not fill it again.
@@ -305,7 +305,7 @@ impl Queue {
                     return Reply::AlreadyApplied;
                 }
                 self.arm_expiry(fx);
-                self.apply_steps(&steps)
+                self.apply_steps(OutboxKind::Letters, &steps)
             }
             Operation::Delete(selection) => self.apply_mv4(meta, fx, |queue, _| {
                 queue.messages.reclaimed(OUTCOME_BYTES);
@@ -332,9 +332,11 @@ impl Queue {
             {
                 Reply::Unsupported
             }
+            Operation::SetOptions(options) if meta.version < options.min_version() => Reply::Unsupported,
             Operation::SetOptions(options) => self.apply_mv4(meta, fx, |queue, _| {
                 queue.messages.reclaimed(OTHER_BYTES);
                 queue.messages.set_options(meta, options);
+                queue.commits.is_used |= options.atomic_commit;
                 Reply::Ok
             }),
             Operation::Scheduled(publish) => {
@@ -344,6 +346,14 @@ impl Queue {
                 queue.messages.reclaimed(OTHER_BYTES);
                 Reply::Purged { count: queue.messages.cancel_scheduled_once(meta, &id, call).into() }
             }),
+            Operation::Stage(_) | Operation::Commit(_) | Operation::Results(_) if meta.version < MV8 => {
+                Reply::Unsupported
+            }
+            Operation::Stage(stage) => self.apply_mv4(meta, fx, |queue, _| queue.stage(meta, *stage)),
+            Operation::Commit(commit) => self.apply_mv4(meta, fx, |queue, fx| queue.commit(meta, &commit, fx)),
+            Operation::Results(steps) => {
+                self.apply_mv4(meta, fx, |queue, _| queue.apply_steps(OutboxKind::Results, &steps))
+            }
         }
     }
 
@@ -470,7 +480,7 @@ impl Queue {
     /// Bytes of memory that the references to ready, delayed, unacknowledged and owed messages take. Members may
     /// differ.
     pub fn memory_bytes(&self) -> u64 {
-        self.messages.memory() as u64 + self.outbox.len() * Outbox::LETTER_BYTES
+        self.messages.memory() as u64 + (self.outbox.len() + self.results().len()) * Outbox::LETTER_BYTES
     }
 
     /// The part of [`memory_bytes`](Self::memory_bytes) that delayed messages, their ids and message groups take.

@@ -76,7 +76,7 @@ impl Queue {
     pub fn throttled_until(&self) -> Option<u64> {
         let at_ms = self.messages.optional()?.next_delivery_at()?;
         let has_demand = self.messages.ready() > 0 && !self.consumers.service().is_empty();
-        (has_demand && !self.features().pause.is_paused()).then_some(at_ms)
+        (has_demand && !self.features().pause.is_paused() && !self.has_too_many_results()).then_some(at_ms)
     }
 
     /// Sets the timer of expiry, if it has to go off earlier than it is set to. One that goes off too early is set
@@ -165,12 +165,12 @@ impl Queue {
     }
 
     /// When the queue expires for lack of use, in ms. Any reachable consumer prevents that, including a cancelled one
-    /// or a dequeue that still holds a message. In a mirrored queue, any attached consumer does.
+    /// or a dequeue that still holds a message. In a mirrored queue, any attached consumer does. So do waiting results.
     pub fn expires_at(&self) -> Option<u64> {
         let expires = self.config.expires_ms?;
         let is_classic = self.classic_rules().is_some();
         let used = self.consumers.iter().any(|c| if is_classic { c.attached() } else { c.suspected.is_none() });
-        (!used).then(|| self.last_active_ms.saturating_add(expires))
+        (!used && self.results().is_empty()).then(|| self.last_active_ms.saturating_add(expires))
     }
 }
 

@@ -38,9 +38,12 @@
 //! | 61 | Stamped enqueue; from version 5 | epoch, number, its distance from the floor, then a whole enqueue with or without handling, with its tag |
 //! | 62 | Close; from version 5 | virtual host, name |
 //! | 70 | Put; from version 5 | how it meets the limits, then a whole enqueue with handling, with its tag |
-//! | 80 | SetOptions; from version 6 | flags (1 = rate, 2 = schedule ids, 4 = dead-letters rejected publishes), group concurrency, [messages, period] |
+//! | 80 | SetOptions; from version 6 | flags (1 = rate, 2 = schedule ids, 4 = dead-letters rejected publishes, 8 = requeues to the back, 16 = from version 8: atomic commits), group concurrency, [messages, period] |
 //! | 81 | Scheduled; from version 6 | 0 = replace, 1 = keep, 2 = cancel or 3 = invalid; the id, 16 bytes; then a whole command 32, 61 or 70 |
 //! | 82 | CancelScheduled; from version 6 | the id, 16 bytes; the call, 8 bytes |
+//! | 90 | Stage; from version 8 | count, targets (8 bytes each), meta size, container to the end |
+//! | 91 | Commit; from version 8 | session, number, epoch (8 bytes), count of stages, count of settlements, then each as its length and a whole command 6 to 9 or 20 |
+//! | 92 | Steps of the outbox of results; from version 8 | as for 60 |
 //!
 //! An enqueue with the flag *follows* omits its origin. It has the session of the previous enqueue with an origin in
 //! the same log entry, and the next sequence number. Most publishes of an entry qualify, and each saves some twenty

@@ -14,13 +14,15 @@ use crate::outbox::Stamp;
 use crate::pause::PauseEpoch;
 use crate::put::Put;
 use crate::quorum::command::{Attributes, Command, Enqueue};
+use crate::quorum::commit::Commit;
+use crate::quorum::commit::codec::{COMMIT, RESULT_STEPS, STAGE, stage};
 use crate::quorum::effects::TimerKey;
 use crate::quorum::handling::{Features, Handling, Operation};
 use crate::quorum::mirror::Mirroring;
 use crate::quorum::options::{Options, Schedule, Scheduled, Via};
 use crate::quorum::outbox::Stamped;
 use crate::quorum::outbox::codec::{self as outbox, CLOSE, STAMPED, STEPS};
-use crate::quorum::version::{MV2, MV3, MV4, MV5, MV6, MV7};
+use crate::quorum::version::{MV2, MV3, MV4, MV5, MV6, MV7, MV8};
 use crate::selection::Selection;
 use crate::session::SessionLoss;
 use crate::wire::{DecodeError, Reader, option};
@@ -91,6 +93,9 @@ impl Decoder {
             Some(SET_OPTIONS) => {
                 let mut r = Reader::new(&bytes[1..]);
                 let options = Options::decode(&mut r)?;
+                if self.version < options.min_version() {
+                    return Err(DecodeError::NotInVersion { tag: SET_OPTIONS, version: self.version });
+                }
                 r.end().map(|()| Operation::SetOptions(options))
             }
             Some(SCHEDULED) => self.scheduled(&bytes).inspect_err(|_| self.last = None),
@@ -99,6 +104,12 @@ impl Decoder {
                 let operation = Operation::CancelScheduled { id: r.array()?, call: r.u64_le()? };
                 r.end().map(|()| operation)
             }
+            Some(tag @ (STAGE | COMMIT | RESULT_STEPS)) if self.version < MV8 => {
+                Err(DecodeError::NotInVersion { tag, version: self.version })
+            }
+            Some(STAGE) => Ok(Operation::Stage(Box::new(stage(&bytes)?))),
+            Some(COMMIT) => Ok(Operation::Commit(Box::new(Commit::decode(self.version, &bytes)?))),
+            Some(RESULT_STEPS) => outbox::operation(&bytes),
             _ => self.decode(bytes).map(Operation::Command),
         }
     }
@@ -253,8 +264,8 @@ fn decode(version: MachineVersion, bytes: Bytes) -> Result<Command, DecodeError>
     Ok(command)
 }
 
-/// The message inside an encoded enqueue, sharing its buffer: how bodies are read back from the log. `None` if the
-/// command is another one.
+/// The message inside an encoded enqueue or stage, sharing its buffer: how bodies are read back from the log. `None` if
+/// the command is another one.
 pub fn stored_message(command: &Bytes) -> Option<StoredMessage> {
     stored_publish(command).map(|(message, _)| message)
 }
@@ -277,6 +288,7 @@ fn stored_publish(command: &Bytes) -> Option<(StoredMessage, Option<Handling>)> 
     let mut r = Reader::new(command);
     let handling = match command.first() {
         Some(&HANDLING) => Some(r.u8().and_then(|_| Handling::decode(&mut r)).ok()?),
+        Some(&STAGE) => return Some((stage(command).ok()?.message, None)),
         Some(&STAMPED) => stamp_prefix(&mut r, command).ok()?.1,
         _ => None,
     };

@@ -7,6 +7,7 @@ use warren_proto::ids::GroupId;
 use crate::msg_ids::MsgIds;
 use crate::outbox::{Epoch, Outbox, Receipts, SourceName, Stamp, Step};
 use crate::quorum::codec::{ids, put_handling, put_ids};
+use crate::quorum::commit::codec::RESULT_STEPS;
 use crate::quorum::handling::{Handling, Operation};
 use crate::quorum::state::Queue;
 use crate::wire::{DecodeError, Reader, option, put_option, put_varint};
@@ -39,8 +40,8 @@ pub(in crate::quorum) fn put_close(out: &mut BytesMut, name: &SourceName) {
     name.encode(out);
 }
 
-pub(in crate::quorum) fn put_steps(out: &mut BytesMut, steps: &[Step]) {
-    out.put_u8(STEPS);
+pub(in crate::quorum) fn put_steps(out: &mut BytesMut, tag: u8, steps: &[Step]) {
+    out.put_u8(tag);
     put_varint(out, steps.len() as u64);
     steps.iter().for_each(|step| put_step(out, step));
 }
@@ -55,7 +56,8 @@ pub(in crate::quorum) fn operation(command: &[u8]) -> Result<Operation, DecodeEr
     let mut r = Reader::new(command);
     let operation = match r.u8()? {
         CLOSE => Operation::Close(SourceName::decode(&mut r)?),
-        STEPS => Operation::Outbox((0..r.count(10)?).map(|_| step(&mut r)).collect::<Result<_, _>>()?),
+        STEPS => Operation::Outbox(steps(&mut r)?),
+        RESULT_STEPS => Operation::Results(steps(&mut r)?),
         tag => return Err(DecodeError::UnknownTag(tag)),
     };
     r.end().map(|()| operation)
@@ -88,6 +90,10 @@ fn put_step(out: &mut BytesMut, step: &Step) {
             put_option(out, *until_ms);
         }
     }
+}
+
+fn steps(r: &mut Reader<'_>) -> Result<Vec<Step>, DecodeError> {
+    (0..r.count(10)?).map(|_| step(r)).collect()
 }
 
 fn step(r: &mut Reader<'_>) -> Result<Step, DecodeError> {

@@ -15,7 +15,7 @@ use super::messages::Message;
 use super::options::Schedule;
 use super::state::{Meta, Queue};
 use super::version::MV5;
-use crate::outbox::{Letter, Outbox, SourceName, Stamp, Step};
+use crate::outbox::{Letter, Outbox, OutboxKind, SourceName, Stamp, Step};
 
 /// Memory for the dead letters of an at-most-once quorum queue: about a million of them. They count for none of its
 /// limits, so nothing else bounds them while a target is unavailable.
@@ -54,9 +54,9 @@ impl Queue {
         }
     }
 
-    /// The reference and body size of each message whose log entry the outbox needs.
+    /// The reference and body size of each message whose log entry one of the outboxes needs.
     pub(super) fn outbox_messages(&self) -> impl Iterator<Item = (Reference, u32)> {
-        self.outbox.stored().map(|letter| (Reference(letter.position), letter.size))
+        self.outbox.stored().chain(self.results().stored()).map(|letter| (Reference(letter.position), letter.size))
     }
 
     /// What an exchange's queue has released and still owes.
@@ -113,9 +113,15 @@ impl Queue {
         self.outbox.push(Letter { expires_at_ms, ..Letter::new(reason, unnumbered(message)) });
     }
 
-    pub(super) fn apply_steps(&mut self, steps: &[Step]) -> Reply {
+    pub(super) fn apply_steps(&mut self, kind: OutboxKind, steps: &[Step]) -> Reply {
         self.messages.reclaimed(STEP_BYTES * steps.len() as u64);
-        let freed = self.outbox.apply(steps);
+        let freed = match kind {
+            OutboxKind::Letters => self.outbox.apply(steps),
+            OutboxKind::Results => {
+                self.commits.is_used = true;
+                self.commits.results.apply(steps)
+            }
+        };
         self.reclaim(&freed);
         Reply::Ok
     }
@@ -135,14 +141,15 @@ impl Queue {
         letters.iter().for_each(|letter| self.messages.refused(letter.size));
     }
 
-    /// Forgets all but what it has passed on, the outbox, and the settings that say how to drain that.
+    /// Forgets all but what it has passed on, the outboxes, and the settings that say how to drain them.
     pub(super) fn close(&mut self, name: SourceName) -> Reply {
         let empty = Queue::new(self.config.clone());
-        let Queue { applied, version, mut outbox, moves, mirror, .. } = std::mem::replace(self, empty);
+        let Queue { applied, version, mut outbox, commits, moves, mirror, .. } = std::mem::replace(self, empty);
 
         // End the leases of backups: a deleted queue cannot be backed up, and its whole log is about to be removed.
         drop(outbox.end_leases());
         self.outbox = outbox;
+        self.commits = commits;
         self.moves = moves;
         self.applied = applied;
         self.version = version;

@@ -17,6 +17,7 @@ fn options([concurrency, rate, overflow]: [u8; 3]) -> Options {
         schedule_ids: true,
         dead_letters_rejected: overflow < 80,
         requeues_to_back: overflow % 2 == 1,
+        atomic_commit: false,
     }
 }
 

@@ -79,6 +79,7 @@ fn operations() -> Vec<Operation> {
         schedule_ids: true,
         dead_letters_rejected: true,
         requeues_to_back: true,
+        atomic_commit: false,
     };
     let mut all = vec![Operation::SetOptions(options), Operation::CancelScheduled { id: [7; 16], call: u64::MAX }];
     for schedule in [Schedule::Replace([1; 16]), Schedule::Keep([2; 16]), Schedule::Cancel([3; 16]), Schedule::Invalid]
