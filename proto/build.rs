@@ -17,8 +17,11 @@ const LATER_FIELDS: &[(&str, &str)] = &[
     ("Stats", "process"),
     ("Stats", "boot"),
     ("Stats", "drops"),
+    ("Stats", "results"),
+    ("Stats", "result_bytes"),
     ("Command", "withhold"),
     ("Command", "cancel_scheduled"),
+    ("Command", "commit"),
 ];
 
 /// The messages of [`LATER_FIELDS`], and all that contain one of them.

@@ -209,6 +209,21 @@ impl DeadLetters {
         }
     }
 
+    /// Counts dropped results of the atomic commits on the group's queue.
+    pub(crate) fn dropped_results(&self, group: GroupId, name: &SourceName, cause: DropCause, count: u64) {
+        let reason = match cause {
+            DropCause::Unroutable => "result_unroutable",
+            DropCause::Unreadable => "result_unreadable",
+            _ => "result_abandoned",
+        };
+        self.count_for_queue(group, reason, count);
+
+        // Unroutable results are logged with the other unroutable messages of their exchange.
+        if count > 0 && cause != DropCause::Unroutable {
+            tracing::warn!(queue = %name.queue, vhost = %name.vhost, reason, count, "dropping committed results");
+        }
+    }
+
     /// The router, once the node has booted.
     pub(crate) async fn booted(&self) -> Option<Arc<QueueRouter>> {
         self.phase.subscribe().wait_for(|phase| *phase != Phase::Booting).await.ok()?;
@@ -223,7 +238,7 @@ impl DeadLetters {
         self.hosts.get()?.upgrade()
     }
 
-    /// How many workers of the group's queue run here: one on its leader's node while its outbox has messages, and none
+    /// How many workers of the group's queue run here: one on its leader's node for each outbox with messages, and none
     /// elsewhere.
     pub fn workers_of(&self, group: GroupId) -> u32 {
         self.workers.workers_of(group) as u32

@@ -2,6 +2,9 @@
 //! deduplicating exchange releases. The queue is the *source*, a message in its outbox is a *letter*, and a letter has
 //! one *envelope* for each *target* queue that it is routed to.
 //!
+//! A quorum queue keeps the results of its atomic commits in a second outbox, which has a worker of its own. Results
+//! come with their targets, so they pass the intake only if all those targets are deleted.
+//!
 //! A queue with letters in its outbox has one worker, on the node that leads it. The worker is a task of its own, so no
 //! target holds up the queue. All lasting state is in the outbox, so the worker can be replaced at any time.
 //!

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_metastore::projections::{QueueTarget, Routed};
-use warren_proto::message::Message;
+use warren_proto::message::{KeysHeader, Message};
 use warren_queues::outbox::{Letter, SourceName};
 use warren_queues::quorum::Attributes;
 
@@ -12,7 +12,7 @@ use super::quota::Grant;
 use super::released::Released;
 use super::source::{Strategy, Summary};
 use crate::dead_letter::DropCause;
-use crate::dead_letter::deaths::{Rewritten, rewrite};
+use crate::dead_letter::deaths::{Rewritten, public_keys, rewrite};
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::queue_rpc::router::QueueRouter;
 use crate::recent_history::{self, Passed};
@@ -27,6 +27,7 @@ pub(super) struct Outgoing {
 enum Form {
     Dead(Rewritten),
     Released(Released),
+    Result(Message),
 }
 
 /// Where a message goes now.
@@ -43,6 +44,7 @@ impl Outgoing {
         let stored = Message::parse(container).ok()?;
         let form = match outbox.config.strategy {
             Strategy::Release(hold) => Form::Released(Released::new(stored, hold)?),
+            Strategy::Result => Form::Result(stored),
             Strategy::AtMostOnce | Strategy::AtLeastOnce => {
                 Form::Dead(rewrite(&stored, queue, letter.reason, &outbox.address, warren_env::time::wall_ms())?)
             }
@@ -54,13 +56,15 @@ impl Outgoing {
         match &self.form {
             Form::Dead(dead) => &dead.message,
             Form::Released(released) => &released.message,
+            Form::Result(message) => message,
         }
     }
 
-    /// Follows the bindings of `exchange` in this node's metadata.
+    /// Follows the bindings of `exchange` in this node's metadata. A result follows those of its own exchange.
     pub fn route(&self, router: &QueueRouter, source: &SourceName, exchange: &str) -> Route {
         match &self.form {
             Form::Dead(dead) => route_dead(dead, router, &source.vhost, exchange),
+            Form::Result(message) => route_result(message, router, &source.vhost),
             Form::Released(released) => {
                 let (queues, history) = released.route(router, &source.vhost, exchange);
                 Route { queues: non_empty(queues, DropCause::Unroutable), history }
@@ -73,6 +77,7 @@ impl Outgoing {
         let message = self.message();
         let (head, ttl_ms) = match &self.form {
             Form::Dead(_) => (message.head().clone(), None),
+            Form::Result(_) => (message.head().clone(), message.expiration_ms()),
             Form::Released(released) => (released.head_for(queue), message.expiration_ms()),
         };
         let attributes = Attributes { delivery_count: self.delivery_count, priority: message.priority(), ttl_ms };
@@ -94,6 +99,17 @@ fn route_dead(dead: &Rewritten, router: &QueueRouter, vhost: &str, exchange: &st
         non_empty(queues, DropCause::Cycle)
     });
     Route { queues, history }
+}
+
+/// Routes a result again after all its targets were deleted.
+fn route_result(message: &Message, router: &QueueRouter, vhost: &str) -> Route {
+    let hidden_keys = message.keys_in(KeysHeader::Bcc).into_iter().flatten();
+    let keys: Vec<&[u8]> = public_keys(message).chain(hidden_keys).collect();
+    let view = router.metadata().projections().peek();
+
+    // Recent-history exchanges have already stored the message at its commit.
+    let (queues, _) = recent_history::route(&view, router.me(), (vhost, message.exchange()), &keys, message);
+    Route { queues: non_empty(queues, DropCause::Unroutable), history: Passed::default() }
 }
 
 fn non_empty(queues: Routed, cause: DropCause) -> Result<Routed, DropCause> {

@@ -69,7 +69,7 @@ impl Reader {
                 Body::Gone | Body::Unreadable | Body::InLog(..) | Body::InStore(..) => break,
             };
             if content.is_none() {
-                cx.dropped(DropCause::Unreadable, 1);
+                cx.dropped(outbox, DropCause::Unreadable, 1);
             }
             contents.push(content.map(Arc::new));
         }

@@ -7,12 +7,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
+use warren_queues::outbox::OutboxKind;
 
 /// An outbox that does not drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stalled {
     /// Its queue, which may be deleted.
     pub group: GroupId,
+    /// Which of the queue's outboxes does not drain.
+    pub kind: OutboxKind,
     /// The number of messages in the outbox.
     pub messages: u64,
     /// For how long some of them have not moved.
@@ -24,6 +27,7 @@ pub struct Stalled {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Status {
     pub group: GroupId,
+    pub kind: OutboxKind,
     pub messages: u64,
     /// Since when the outbox has been stalled, and at which target. There is no target if its letters lack a route.
     pub stalled: Option<(Instant, Option<GroupId>)>,
@@ -54,7 +58,7 @@ impl Registry {
         let mut workers = self.0.lock();
         let key = workers.next_key;
         workers.next_key += 1;
-        workers.all.insert(key, Status { group, messages: 0, stalled: None, is_busy: true });
+        workers.all.insert(key, Status { group, kind: OutboxKind::Letters, messages: 0, stalled: None, is_busy: true });
         Registration { workers: Arc::clone(&self.0), key }
     }
 
@@ -65,13 +69,11 @@ impl Registry {
 
     /// The queues whose outboxes have messages, and how many.
     pub fn backlogs(&self) -> Vec<(GroupId, u64)> {
-        let workers = self.0.lock();
-        workers
-            .all
-            .values()
-            .filter(|status| status.messages > 0)
-            .map(|status| (status.group, status.messages))
-            .collect()
+        let mut backlogs = BTreeMap::<GroupId, u64>::new();
+        for status in self.0.lock().all.values().filter(|status| status.messages > 0) {
+            *backlogs.entry(status.group).or_default() += status.messages;
+        }
+        backlogs.into_iter().collect()
     }
 
     /// How many workers a stopping node should wait for.
@@ -86,7 +88,13 @@ impl Registry {
     pub fn stalled(&self, min: Duration) -> Vec<Stalled> {
         let stalled = |status: &Status| {
             let (since, target) = status.stalled?;
-            Some(Stalled { group: status.group, messages: status.messages, duration: since.elapsed(), target })
+            Some(Stalled {
+                group: status.group,
+                kind: status.kind,
+                messages: status.messages,
+                duration: since.elapsed(),
+                target,
+            })
         };
         self.0.lock().all.values().filter_map(stalled).filter(|stalled| stalled.duration >= min).collect()
     }

@@ -35,6 +35,8 @@ pub(crate) enum Strategy {
     AtLeastOnce,
     /// A message that an exchange has held is retried after a refusal, and dropped if it has no route.
     Release(Hold),
+    /// The result of an atomic commit is passed on unchanged, retried after a refusal, and dropped if it has no route.
+    Result,
 }
 
 /// How a queue's letters are treated. A policy, a conversion or the queue's deletion changes that while they wait.

@@ -160,13 +160,13 @@ impl StateMachine for QuorumMachine {
         self.step_applied(place, cx);
 
         if let (replica, Some(leader)) = self.parts(cx) {
-            leader.outbox().applied(replica, place);
+            leader.outboxes().for_each(|outbox| outbox.applied(replica, place));
         }
         self.ensure_workers(cx);
         self.replica.charge_keys(cx);
 
         let queue = &self.replica.queue;
-        if self.checks.is_due(|| queue.message_count() + queue.gate_counts().keys) {
+        if self.checks.is_due(|| queue.message_count() + queue.results().len() + queue.gate_counts().keys) {
             self.check_invariants(place.0, cx);
         }
     }
@@ -183,7 +183,7 @@ impl StateMachine for QuorumMachine {
 
     fn is_brief(&self, batch: &Bytes) -> bool {
         batch.len() <= SMALL_BYTES
-            && self.replica.queue.message_count() <= BRIEF_BACKLOG
+            && self.replica.stored_messages() <= BRIEF_BACKLOG
             && Batch::parse(batch.clone()).is_ok_and(|batch| batch.len() <= SMALL_ITEMS)
     }
 
@@ -251,7 +251,7 @@ impl StateMachine for QuorumMachine {
         let (replica, leader) = self.parts(cx);
         replica.version = version;
         replica.queue = Queue::decode_state(state).map_err(RestoreError::new)?;
-        replica.headers = headers::HeaderBytes::restored(replica.queue.message_count());
+        replica.headers = headers::HeaderBytes::restored(replica.stored_messages());
         replica.charge_keys(cx);
 
         replica.fx.clear();

@@ -183,7 +183,7 @@ impl QueueHosts {
     /// Whether to refuse a request's publishes because the queue is deleted, or may have been deleted while this
     /// process was paused. The session retries until the queue accepts them or it learns of the deletion.
     fn holds_back(&self, to: &ToQueue) -> bool {
-        if !to.items.iter().any(|item| matches!(item, QueueItem::Publishes { .. })) {
+        if !to.items.iter().any(QueueItem::has_messages) {
             return false;
         }
         // Check the metadata, because a replicated queue's members keep running for a moment after its record is

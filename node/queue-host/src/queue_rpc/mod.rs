@@ -5,6 +5,7 @@
 
 mod body;
 pub mod client_ids;
+mod commit;
 pub mod evictions;
 mod home;
 mod inbox;

@@ -11,6 +11,7 @@ use warren_raft::machine::EntryReader;
 
 pub(crate) use super::body::load;
 pub use super::body::{Body, BodySource, load_bodies};
+pub use super::commit::{CommitRequest, CommitResult, SettledDeliveries};
 pub use super::stats::{ConsumerStats, Continuity, QueueStats};
 
 /// One request from a session to a queue. It typically holds the operations from one read of the client's socket.
@@ -36,7 +37,8 @@ impl ToQueue {
     /// Whether the request publishes or subscribes, which a sealed queue must refuse.
     pub(crate) fn publishes_or_subscribes(&self) -> bool {
         self.items.iter().any(|item| match item {
-            QueueItem::Publishes { .. } | QueueItem::Command { request: QueueRequest::Attach { .. }, .. } => true,
+            QueueItem::Publishes { .. }
+            | QueueItem::Command { request: QueueRequest::Attach { .. } | QueueRequest::Commit(_), .. } => true,
             QueueItem::Command { request: QueueRequest::Stream(operation), .. } => {
                 matches!(**operation, warren_queues::stream::Operation::Subscribe(_))
             }
@@ -98,6 +100,11 @@ pub enum QueueItem {
 }
 
 impl QueueItem {
+    /// Whether the item gives the queue messages to store.
+    pub(crate) fn has_messages(&self) -> bool {
+        matches!(self, QueueItem::Publishes { .. } | QueueItem::Command { request: QueueRequest::Commit(_), .. })
+    }
+
     /// Whether it may be sent again while the outcome of an earlier attempt is unknown.
     pub fn is_idempotent(&self) -> bool {
         !matches!(self, QueueItem::Command { request: QueueRequest::Purge, .. })
@@ -219,6 +226,9 @@ pub enum QueueRequest {
         /// Drawn at random for each call, and the same in its repeats.
         call: u64,
     },
+    /// Settle deliveries and publish their results in one log entry. Only quorum queues support it, and it needs
+    /// `warren_0.7.0` and machine version 8.
+    Commit(Arc<CommitRequest>),
     /// An operation that only streams have.
     Stream(Box<warren_queues::stream::Operation>),
     /// A session ended.

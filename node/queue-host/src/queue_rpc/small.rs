@@ -17,6 +17,10 @@ impl ToQueue {
                     items += messages.len();
                     bytes += messages.iter().take(SMALL_ITEMS).map(QueuedMessage::len).sum::<usize>();
                 }
+                QueueItem::Command { request: QueueRequest::Commit(commit), .. } => {
+                    items += commit.results.len() + commit.settlements.len();
+                    bytes += commit.bytes();
+                }
                 QueueItem::Command { request: QueueRequest::Stream(_), .. }
                 | QueueItem::Stat { .. }
                 | QueueItem::Redeliver { .. }

@@ -35,6 +35,10 @@ pub struct QueueStats {
     pub dead: u64,
     /// Bytes of their bodies.
     pub dead_bytes: u64,
+    /// The results of atomic commits that wait for their targets. They are not among the queue's messages.
+    pub results: u64,
+    /// Bytes of their bodies.
+    pub result_bytes: u64,
     /// Messages that wait for their delivery time.
     pub delayed: u64,
     /// Bytes of their bodies.

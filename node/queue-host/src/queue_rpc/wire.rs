@@ -1,13 +1,16 @@
 //! [`protocol`](super::protocol) as protobuf, for queues and sessions on different nodes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_proto::peer::{QueueDrops, current as peer};
 use warren_queues::{CreditState, Drops, MsgIds, PauseEpoch, Run};
 
 use super::protocol::{
-    Attributes, Body, ConsumerStats, ConsumerStatus, Continuity, Delivery, EnqueueOutcome, Modification, Position,
-    QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, QueuedMessage, Settlement, ToQueue, ToSession,
+    Attributes, Body, CommitRequest, CommitResult, ConsumerStats, ConsumerStatus, Continuity, Delivery, EnqueueOutcome,
+    Modification, Position, QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, QueuedMessage,
+    SettledDeliveries, Settlement, ToQueue, ToSession,
 };
 
 /// A message of a peer that this binary does not understand. It is dropped and logged; the sender's resend rules apply.
@@ -226,6 +229,8 @@ fn encode_stats(correlation: u64, stats: QueueStats) -> peer::Stats {
         publishers: stats.publishers,
         dead: stats.dead,
         dead_bytes: stats.dead_bytes,
+        results: stats.results,
+        result_bytes: stats.result_bytes,
         delayed: stats.delayed,
         delayed_bytes: stats.delayed_bytes,
         returned: stats.returned,
@@ -286,6 +291,8 @@ fn decode_stats(s: peer::Stats) -> Result<QueueStats, WireError> {
         unlisted_consumers: s.consumers.saturating_sub(s.consumer_infos.len() as u64),
         dead: s.dead,
         dead_bytes: s.dead_bytes,
+        results: s.results,
+        result_bytes: s.result_bytes,
         delayed: s.delayed,
         delayed_bytes: s.delayed_bytes,
         returned: s.returned,
@@ -405,16 +412,8 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
         }),
         QueueRequest::Dequeue { tag, default_timeout_ms } => Wire::Dequeue(peer::Dequeue { tag, default_timeout_ms }),
         QueueRequest::Register => Wire::Register(peer::Register {}),
-        QueueRequest::Settle { key, settlement, ids } => {
-            let settlement = match settlement {
-                Settlement::Ack => peer::Settlement::Ack,
-                Settlement::Requeue { failed: false } => peer::Settlement::Requeue,
-                Settlement::Requeue { failed: true } => peer::Settlement::RequeueFailed,
-                Settlement::Discard { failed: false } => peer::Settlement::Discard,
-                Settlement::Discard { failed: true } => peer::Settlement::DiscardFailed,
-            };
-            Wire::Settle(peer::Settle { key: key.0, settlement: settlement.into(), runs: encode_runs(&ids) })
-        }
+        QueueRequest::Settle { key, settlement, ids } => Wire::Settle(encode_settle(key, settlement, &ids)),
+        QueueRequest::Commit(commit) => Wire::Commit(encode_commit(&commit)),
         QueueRequest::Sent { key, count } => Wire::Sent(peer::Sent { key: key.0, count }),
         QueueRequest::Withhold { key, from_msg_id, serial } => {
             Wire::Withhold(peer::Withhold { key: key.0, from_msg_id, serial })
@@ -472,15 +471,10 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
         // No release has sent these to another node.
         Wire::DlxAttach(_) | Wire::DlxSettle(_) => return Err(WireError("request")),
         Wire::Settle(s) => {
-            let settlement = match peer::Settlement::try_from(s.settlement).map_err(|_| WireError("settlement"))? {
-                peer::Settlement::Ack => Settlement::Ack,
-                peer::Settlement::Requeue => Settlement::Requeue { failed: false },
-                peer::Settlement::RequeueFailed => Settlement::Requeue { failed: true },
-                peer::Settlement::Discard => Settlement::Discard { failed: false },
-                peer::Settlement::DiscardFailed => Settlement::Discard { failed: true },
-            };
-            QueueRequest::Settle { key: Reference(s.key), settlement, ids: decode_runs(&s.runs) }
+            let SettledDeliveries { key, settlement, ids } = decode_settle(&s)?;
+            QueueRequest::Settle { key, settlement, ids }
         }
+        Wire::Commit(commit) => QueueRequest::Commit(Arc::new(decode_commit(commit)?)),
         Wire::Sent(s) => QueueRequest::Sent { key: Reference(s.key), count: s.count },
         Wire::Withhold(peer::Withhold { key, from_msg_id, serial }) => {
             QueueRequest::Withhold { key: Reference(key), from_msg_id, serial }
@@ -507,6 +501,48 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
         Wire::Stream(s) => QueueRequest::Stream(Box::new(s.operation.ok_or(WireError("stream operation"))?)),
         Wire::SessionGone(g) => QueueRequest::SessionGone { session: session_ref(g.session)? },
     })
+}
+
+fn encode_settle(key: Reference, settlement: Settlement, ids: &MsgIds) -> peer::Settle {
+    let settlement = match settlement {
+        Settlement::Ack => peer::Settlement::Ack,
+        Settlement::Requeue { failed: false } => peer::Settlement::Requeue,
+        Settlement::Requeue { failed: true } => peer::Settlement::RequeueFailed,
+        Settlement::Discard { failed: false } => peer::Settlement::Discard,
+        Settlement::Discard { failed: true } => peer::Settlement::DiscardFailed,
+    };
+    peer::Settle { key: key.0, settlement: settlement.into(), runs: encode_runs(ids) }
+}
+
+fn decode_settle(s: &peer::Settle) -> Result<SettledDeliveries, WireError> {
+    let settlement = match peer::Settlement::try_from(s.settlement).map_err(|_| WireError("settlement"))? {
+        peer::Settlement::Ack => Settlement::Ack,
+        peer::Settlement::Requeue => Settlement::Requeue { failed: false },
+        peer::Settlement::RequeueFailed => Settlement::Requeue { failed: true },
+        peer::Settlement::Discard => Settlement::Discard { failed: false },
+        peer::Settlement::DiscardFailed => Settlement::Discard { failed: true },
+    };
+    Ok(SettledDeliveries { key: Reference(s.key), settlement, ids: decode_runs(&s.runs) })
+}
+
+fn encode_commit(commit: &CommitRequest) -> peer::AtomicCommit {
+    let results = commit.results.iter().map(|result| peer::CommitResult {
+        targets: result.targets.iter().map(|target| target.0).collect(),
+        head: result.head.clone(),
+        body: result.body.clone(),
+    });
+    let settlements = commit.settlements.iter().map(|s| encode_settle(s.key, s.settlement, &s.ids));
+    peer::AtomicCommit { number: commit.number, results: results.collect(), settlements: settlements.collect() }
+}
+
+fn decode_commit(commit: peer::AtomicCommit) -> Result<CommitRequest, WireError> {
+    let settlements = commit.settlements.iter().map(decode_settle).collect::<Result<_, _>>()?;
+    let results = commit.results.into_iter().map(|peer::CommitResult { targets, head, body }| CommitResult {
+        targets: targets.into_iter().map(GroupId).collect(),
+        head,
+        body,
+    });
+    Ok(CommitRequest { number: commit.number, results: results.collect(), settlements })
 }
 
 fn encode_reply(reply: QueueReply) -> peer::replied::Reply {

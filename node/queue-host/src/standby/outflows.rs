@@ -44,7 +44,7 @@ struct Report {
     /// takes messages.
     #[prost(bool, tag = "3")]
     is_partial: bool,
-    /// Whether the member has applied the queue's closing, and its outbox is empty.
+    /// Whether the member has applied the queue's closing, and its outboxes are empty.
     #[prost(bool, tag = "4")]
     is_drained: bool,
     #[prost(bool, tag = "5")]
@@ -140,11 +140,12 @@ fn report_of(machine: &GroupMachine) -> Report {
     // No message leaves a stream for another queue.
     let GroupMachine::Quorum(member) = machine else { return Report::default() };
     let queue = member.state();
-    let targets = queue.outbox().recipients();
+    let targets =
+        queue.outbox().recipients().zip(queue.results().recipients()).map(|(dead, results)| [dead, results].concat());
     Report {
         is_partial: targets.is_none() || queue.last_move().is_some(),
         targets: targets.into_iter().flatten().map(|target| target.0).collect(),
-        is_drained: queue.closed().is_some() && queue.outbox().is_empty(),
+        is_drained: queue.closed().is_some() && queue.outbox().is_empty() && queue.results().is_empty(),
         ..Report::default()
     }
 }

@@ -78,10 +78,15 @@ impl WorkerHandle {
         self.wakes.as_ref().is_some_and(watch::Sender::is_closed)
     }
 
+    /// The epoch for new envelopes, which is drawn on first use.
+    pub fn epoch(&mut self) -> Epoch {
+        *self.epoch.get_or_insert_with(|| Epoch(warren_env::random::id()))
+    }
+
     fn start(&mut self, spec: WorkerSpec) {
         let (wakes, woken) = watch::channel(());
         self.wakes = Some(wakes);
-        let epoch = *self.epoch.get_or_insert_with(|| Epoch(warren_env::random::id()));
+        let epoch = self.epoch();
         spec.node.runtime.clone().spawn(run(spec, epoch, woken));
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::MissedTickBehavior;
 use warren_cluster::clock::now_ms;
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
-use warren_queues::outbox::{Epoch, SourceName, Step};
+use warren_queues::outbox::{Epoch, OutboxKind, SourceName, Step};
 
 use super::deletion::DRAIN_TIMEOUT;
 use super::fence::Fence;
@@ -54,8 +54,12 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub fn dropped(&self, cause: DropCause, count: u64) {
-        self.node.dropped(self.group, Some(&self.name), cause, count);
+    pub fn dropped(&self, outbox: &Summary, cause: DropCause, count: u64) {
+        if outbox.config.strategy == Strategy::Result {
+            self.node.dropped_results(self.group, &self.name, cause, count);
+        } else {
+            self.node.dropped(self.group, Some(&self.name), cause, count);
+        }
     }
 }
 
@@ -130,7 +134,7 @@ impl Worker {
             self.call_source();
             self.report();
             if self.has_drain_timed_out() {
-                self.cx.dropped(DropCause::Refused, self.outbox.len);
+                self.cx.dropped(&self.outbox, DropCause::Refused, self.outbox.len);
                 break;
             }
 
@@ -277,7 +281,7 @@ impl Worker {
 
     fn count_passed_on(&self, count: u64) {
         let counter = match self.outbox.config.strategy {
-            Strategy::AtMostOnce => return,
+            Strategy::AtMostOnce | Strategy::Result => return,
             Strategy::AtLeastOnce => &self.cx.node.confirmed,
             Strategy::Release(_) => &self.cx.totals.routed,
         };
@@ -303,6 +307,8 @@ impl Worker {
         let has_work = !self.intake.is_empty() || self.pipelines.values().any(Pipeline::is_flowing);
         let is_busy = !self.link.is_ready() || self.pipelines.values().any(is_awaited) || (has_work && self.may_send());
 
-        self.registration.report(Status { group: self.cx.group, messages: self.outbox.len, stalled, is_busy });
+        let kind =
+            if self.outbox.config.strategy == Strategy::Result { OutboxKind::Results } else { OutboxKind::Letters };
+        self.registration.report(Status { group: self.cx.group, kind, messages: self.outbox.len, stalled, is_busy });
     }
 }

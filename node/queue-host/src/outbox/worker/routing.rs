@@ -102,7 +102,7 @@ impl Worker {
             Err(cause) => {
                 // Do not report the message as unroutable if a recent-history exchange has stored it.
                 if route.history.exchanges.is_empty() {
-                    self.report_unroutable_release(message);
+                    self.report_unroutable(message);
                 }
                 self.drop_unroutable(id, letter, cause);
             }
@@ -113,21 +113,22 @@ impl Worker {
         content.route(&self.cx.router, &self.cx.name, &self.outbox.address.exchange)
     }
 
-    /// Records a released message without a route as an unroutable publish to its exchange.
-    fn report_unroutable_release(&self, message: &Message) {
-        if !matches!(self.outbox.config.strategy, Strategy::Release(_)) {
-            return;
-        }
+    /// Records a result or a released message without a route as an unroutable publish to its exchange.
+    fn report_unroutable(&self, message: &Message) {
+        let vhost = self.cx.name.vhost.as_str();
+        let holder = self.outbox.address.exchange.as_str();
+        let is_holding =
+            || self.cx.router.metadata().exchange(vhost, holder).is_some_and(|record| record.hold().is_some());
+        let exchange = match self.outbox.config.strategy {
+            Strategy::Result => message.exchange(),
+            // Report only for delayed and deduplicating exchanges. Other exchanges hold only MQTT's delayed publishes,
+            // and an MQTT topic without subscribers is normal.
+            Strategy::Release(_) if is_holding() => holder,
+            Strategy::Release(_) | Strategy::AtMostOnce | Strategy::AtLeastOnce => return,
+        };
 
-        let vhost: Arc<str> = Arc::from(self.cx.name.vhost.as_str());
-        let exchange: Arc<str> = Arc::from(&*self.outbox.address.exchange);
-        // Report only for delayed and deduplicating exchanges. Other exchanges hold only MQTT's delayed publishes, and
-        // an MQTT topic without subscribers is normal.
-        if self.cx.router.metadata().exchange(&vhost, &exchange).is_none_or(|record| record.hold().is_none()) {
-            return;
-        }
         let keys = vec![message.routing_key_lossy().to_string()];
-        self.cx.router.stats.totals::<UnroutablePublishes>().add(&vhost, &exchange, 1, keys);
+        self.cx.router.stats.totals::<UnroutablePublishes>().add(&Arc::from(vhost), &Arc::from(exchange), 1, keys);
     }
 
     fn drop_unroutable(&mut self, id: u64, letter: &Letter, cause: DropCause) {
@@ -139,7 +140,7 @@ impl Worker {
 
         let treatment = if cause == DropCause::NoExchange { Treatment::Disabled } else { Treatment::AtMostOnce };
         self.count_death(letter, treatment);
-        self.cx.dropped(cause, 1);
+        self.cx.dropped(&self.outbox, cause, 1);
     }
 
     /// Counts an at-most-once dead letter, whose treatment is known only after routing. The queue counts all other dead

@@ -53,7 +53,7 @@ impl Worker {
         }
         let window = match self.outbox.config.strategy {
             Strategy::AtLeastOnce => self.cx.router.settings.dead_letter_prefetch.max(1) as usize,
-            Strategy::AtMostOnce | Strategy::Release(_) => WINDOW,
+            Strategy::AtMostOnce | Strategy::Release(_) | Strategy::Result => WINDOW,
         };
         self.pipelines.get(&target).map_or(0, |pipeline| pipeline.room(window, Instant::now()))
     }
@@ -151,7 +151,7 @@ impl Worker {
                 }
             }
         }
-        self.cx.dropped(DropCause::Refused, dropped);
+        self.cx.dropped(&self.outbox, DropCause::Refused, dropped);
     }
 
     /// The longest pause before a refused envelope is sent again; `None` if it is dropped.
@@ -174,15 +174,15 @@ impl Worker {
         let now = Instant::now();
         let generation = self.cx.router.metadata().projections().generation();
         let has_changed = std::mem::replace(&mut self.generation, generation) != generation;
-        let is_release = matches!(self.outbox.config.strategy, Strategy::Release(_));
+        let has_unrelated_targets = matches!(self.outbox.config.strategy, Strategy::Release(_) | Strategy::Result);
 
         for pipeline in self.pipelines.values_mut() {
             if has_changed {
                 pipeline.reset_backoff();
             }
-            // An exchange serves many applications, so a silent target must not hold the memory that other targets
-            // need. The session's window still bounds what was sent to that target.
-            if pipeline.detect_silence(now) && is_release {
+            // Released messages and results go to many applications, so a silent target must not hold the memory that
+            // other targets need. The session's window still bounds what was sent to that target.
+            if pipeline.detect_silence(now) && has_unrelated_targets {
                 pipeline.drop_unconfirmed_contents();
             }
         }

@@ -2,7 +2,7 @@
 
 use warren_proto::batch::Batch;
 use warren_proto::ids::Reference;
-use warren_queues::quorum::{Command, Decoder, Effect, Enqueue, MV4, MV5, MV6, Meta, Operation, Reply};
+use warren_queues::quorum::{Command, Decoder, Effect, Enqueue, MV4, MV5, MV6, MV8, Meta, Operation, Reply};
 use warren_queues::{ConsumerRef, Origin};
 use warren_raft::machine::{Applied, GroupCx};
 
@@ -46,6 +46,10 @@ impl QuorumMachine {
                         Operation::Enqueue(enqueue, _) | Operation::Put(enqueue, ..) => {
                             self.replica.note_publish(enqueue)
                         }
+                        Operation::Stage(stage) => {
+                            self.replica.headers.add(&stage.message);
+                            None
+                        }
                         Operation::Stamped(publish) => self.replica.note_publish(&publish.enqueue),
                         Operation::Scheduled(publish) => self.replica.note_publish(&publish.enqueue),
                         _ => None,
@@ -64,7 +68,8 @@ impl QuorumMachine {
         }
 
         let (replica, leader) = self.parts(cx);
-        replica.headers.settle(replica.queue.message_count());
+        let stored = replica.stored_messages();
+        replica.headers.settle(stored);
         match leader.zip(replies) {
             Some((leader, replies)) => leader.applied(replica, &entry, replies, cx),
             None if entry.live => replica.perform(None, Some((entry.index, &entry.batch)), cx),
@@ -77,8 +82,8 @@ impl QuorumMachine {
         let previous = std::mem::replace(&mut self.replica.version, entry.version);
         let reaches = |version| previous < version && entry.version >= version;
 
-        if reaches(MV4) || reaches(MV6) {
-            // Compare the settings again: version 4 adds the command for features, and version 6 the one for options.
+        if reaches(MV4) || reaches(MV6) || reaches(MV8) {
+            // Compare the settings again: version 4 adds the command for features, and versions 6 and 8 add options.
             self.reconfigure();
         }
         if reaches(MV5) {

@@ -2,6 +2,7 @@
 
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{MachineVersion, Reference};
+use warren_queues::outbox::OutboxKind;
 use warren_queues::quorum::{Decoder, Meta, Operation, Queue};
 use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
@@ -65,8 +66,10 @@ impl Content for QuorumMachine {
             }
         }
 
-        let outbox = self.replica.queue.outbox();
-        let skips_letters = !outbox.is_empty() || outbox.next_id() != theirs.outbox().next_id();
+        let skips_letters = [OutboxKind::Letters, OutboxKind::Results].into_iter().any(|kind| {
+            let outbox = self.replica.queue.outbox_of(kind);
+            !outbox.is_empty() || outbox.next_id() != theirs.outbox_of(kind).next_id()
+        });
         let skips_departures = skips_letters || self.replica.queue.last_move() != theirs.last_move();
         Some(Comparison { entries, skips_departures, next_offset: None })
     }
@@ -91,12 +94,16 @@ impl Content for QuorumMachine {
     fn apply_copied(&mut self, entry: Applied, kept: &mut Kept, at_ms: u64, cx: &GroupCx<'_>) {
         // Remember the envelopes that this entry settles. They are all in the outbox before the entry is applied,
         // because an envelope is sent only after an earlier entry has committed its route.
-        if self.replica.queue.outbox().targets().next().is_some() {
+        let queue = &self.replica.queue;
+        if queue.outbox().targets().chain(queue.results().targets()).next().is_some() {
             let mut decoder = Decoder::new(entry.version);
             for command in entry.batch.iter() {
-                if let Ok(Operation::Outbox(steps)) = decoder.decode_operation(command) {
-                    kept.settled.keep(self.replica.queue.outbox(), &steps, at_ms);
-                }
+                let (kind, steps) = match decoder.decode_operation(command) {
+                    Ok(Operation::Outbox(steps)) => (OutboxKind::Letters, steps),
+                    Ok(Operation::Results(steps)) => (OutboxKind::Results, steps),
+                    _ => continue,
+                };
+                kept.settled.keep_from(kind, queue.outbox_of(kind), &steps, at_ms);
             }
         }
 

@@ -14,7 +14,7 @@ use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::SessionRef;
 use warren_queues::MsgIds;
-use warren_queues::outbox::{Letter, Outbox, Step};
+use warren_queues::outbox::{Letter, Outbox, OutboxKind, Step};
 use warren_queues::quorum::{Command, Config, DeadReason, Delivered, Encoder, MV5};
 use warren_raft::machine::{GroupCx, Refusal};
 
@@ -145,7 +145,7 @@ impl QuorumMachine {
             return self.replica.leave_kept_to_outbox(out);
         }
 
-        let config = self.replica.source_config();
+        let config = self.replica.source_config(OutboxKind::Letters);
         // Append nothing while the queue is frozen. In these versions every command advances the queue's time, which
         // could change its messages.
         let out = out.filter(|_| self.replica.serves());
@@ -175,7 +175,11 @@ impl Replica {
             let node = Arc::clone(&self.context.dead_letters);
             let source = MemberSource { node, group: cx.group, request: OutboxRequest::LegacyCall };
             let name = self.deleted.as_deref().or(self.queue.closed());
-            WorkerSpec { source: Arc::new(source), is_replicated: false, ..worker_spec(&self.context, cx.group, name) }
+            WorkerSpec {
+                source: Arc::new(source),
+                is_replicated: false,
+                ..worker_spec(&self.context, cx.group, OutboxKind::Letters, name)
+            }
         });
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, Reference};
-use warren_queues::outbox::{Letter, SourceName};
+use warren_queues::outbox::{Letter, OutboxKind, SourceName};
 use warren_queues::quorum::{DeadReason, Encoder, MV5, Operation};
 use warren_raft::machine::GroupCx;
 
@@ -21,6 +21,8 @@ use crate::queue::protocol::Body;
 pub enum OutboxRequest {
     /// From the worker, or from the holder of a lease.
     Call(Call),
+    /// From the worker for the results of atomic commits.
+    ResultsCall(Call),
     /// From the worker for a machine version without an outbox.
     LegacyCall(Call),
     /// The queue's record is gone: ends its sessions and, on the leader, closes it. Repeatable.
@@ -50,11 +52,18 @@ pub(crate) fn member_source(context: &GroupContext, group: GroupId) -> Arc<dyn S
     Arc::new(MemberSource { node: Arc::clone(&context.dead_letters), group, request: OutboxRequest::Call })
 }
 
-pub(super) fn worker_spec(context: &GroupContext, group: GroupId, name: Option<&SourceName>) -> WorkerSpec {
+pub(super) fn worker_spec(
+    context: &GroupContext,
+    group: GroupId,
+    kind: OutboxKind,
+    name: Option<&SourceName>,
+) -> WorkerSpec {
+    let request: fn(Call) -> OutboxRequest =
+        if kind == OutboxKind::Results { OutboxRequest::ResultsCall } else { OutboxRequest::Call };
     WorkerSpec {
         node: Arc::clone(&context.dead_letters),
         totals: Arc::clone(&context.totals),
-        source: member_source(context, group),
+        source: Arc::new(MemberSource { node: Arc::clone(&context.dead_letters), group, request }),
         group,
         name: name.cloned(),
         is_replicated: true,
@@ -75,7 +84,12 @@ impl QuorumMachine {
                     leader.outbox().append_steps(&self.replica, call, out);
                 }
             }
-            (OutboxRequest::Call(_), _) => {}
+            (OutboxRequest::ResultsCall(call), Some(out)) => {
+                if let Some(leader) = &mut self.leader {
+                    leader.results().append_steps(&self.replica, call, out);
+                }
+            }
+            (OutboxRequest::Call(_) | OutboxRequest::ResultsCall(_), _) => {}
             (OutboxRequest::LegacyCall(call), out) => self.legacy_call(call, out),
             (OutboxRequest::Delete(name), out) => self.delete(name, out, cx),
         }
@@ -95,7 +109,7 @@ impl QuorumMachine {
     /// Starts or wakes the worker of each outbox that has letters.
     pub(super) fn ensure_workers(&mut self, cx: &GroupCx<'_>) {
         if let (replica, Some(leader)) = self.parts(cx) {
-            leader.outbox().ensure_worker(replica, cx);
+            leader.outboxes().for_each(|outbox| outbox.ensure_worker(replica, cx));
         }
         self.replica.ensure_legacy_worker(cx);
     }
@@ -106,7 +120,7 @@ impl QuorumMachine {
             legacy.worker.wake();
         }
         if let Some(leader) = &mut self.leader {
-            leader.outbox().worker().wake();
+            leader.outboxes().for_each(|outbox| outbox.worker().wake());
         }
     }
 
@@ -129,11 +143,14 @@ impl QuorumMachine {
         self.ensure_workers(cx);
     }
 
-    /// How far this member has drained its outbox. `None` if it has no letters and cannot get any.
+    /// How far this member has drained its outboxes. `None` if it has no letters and cannot get any.
     pub(crate) fn drain_progress(&self) -> Option<DrainProgress> {
         let replica = &self.replica;
-        let messages = replica.owed_letters();
-        let may_owe = messages > 0 || replica.is_deleted() || replica.queue.config().dead_letter.is_some();
+        let messages = replica.owed_letters() + replica.queue.results().len();
+        let may_owe = messages > 0
+            || replica.is_deleted()
+            || replica.queue.config().dead_letter.is_some()
+            || replica.queue.may_have_results();
         let is_closed = replica.queue.closed().is_some() || replica.version < MV5;
         (may_owe && self.has_custody()).then_some(DrainProgress {
             messages,
@@ -144,8 +161,9 @@ impl QuorumMachine {
 }
 
 impl Replica {
-    pub(super) fn source_config(&self) -> SourceConfig {
+    pub(super) fn source_config(&self, kind: OutboxKind) -> SourceConfig {
         let strategy = match self.declared.hold {
+            _ if kind == OutboxKind::Results => Strategy::Result,
             Some(hold) => Strategy::Release(hold),
             None if self.queue.config().at_least_once() => Strategy::AtLeastOnce,
             None => Strategy::AtMostOnce,

@@ -109,6 +109,11 @@ impl Replica {
         self.keys.set(cx.group, self.queue.gate_counts().keys);
     }
 
+    /// The queue's messages and results, whose bodies the log has to keep.
+    pub fn stored_messages(&self) -> u64 {
+        self.queue.message_count() + self.queue.results().len()
+    }
+
     pub fn is_deleted(&self) -> bool {
         self.deleted.is_some() || self.queue.closed().is_some()
     }

@@ -119,6 +119,7 @@ pub(crate) fn command(from: SessionRef, request: QueueRequest) -> Command {
         | QueueRequest::Probe
         | QueueRequest::Stream(_)
         | QueueRequest::Delete(_)
+        | QueueRequest::Commit(_)
         | QueueRequest::CancelScheduled { .. }
         | QueueRequest::Pause(_) => Command::Continue,
         QueueRequest::SessionGone { session } => Command::SessionDown { session, loss: SessionLoss::Gone },

@@ -66,7 +66,9 @@ impl QuorumMachine {
     pub(crate) fn log_usage(&self) -> (u64, u64) {
         let overview = self.replica.queue.overview();
         (
-            overview.bytes + overview.bytes_dead.max(self.replica.queue.outbox().bytes()),
+            overview.bytes
+                + overview.bytes_dead.max(self.replica.queue.outbox().bytes())
+                + self.replica.queue.results().bytes(),
             self.replica.queue.reclaimable_bytes(),
         )
     }
@@ -113,6 +115,8 @@ impl Replica {
             longest_waiting: self.queue.longest_waiting(),
             dead: overview.dead,
             dead_bytes: overview.bytes_dead,
+            results: self.queue.results().len(),
+            result_bytes: self.queue.results().bytes(),
             delayed: overview.delayed,
             delayed_bytes: overview.bytes - overview.bytes_ready - overview.bytes_unacked,
             returned: overview.ready_returned,

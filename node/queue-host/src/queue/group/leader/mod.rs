@@ -3,6 +3,7 @@
 //! Nothing here is replicated. A new leader learns of sessions and timers from the queue's effects, and sessions resend
 //! what its predecessor has not answered.
 
+mod commit;
 mod effects;
 mod expiry;
 mod legacy_put;
@@ -18,6 +19,7 @@ mod timers;
 use std::collections::BTreeMap;
 
 use warren_proto::ids::NodeId;
+use warren_queues::outbox::OutboxKind;
 use warren_queues::quorum::{Command, TimerKey};
 use warren_raft::machine::{Applied, GroupCx, Refusal};
 
@@ -50,6 +52,7 @@ pub(super) struct Leader {
     settings: SettingsSync,
     expiry: Expiry,
     outbox: OutboxLeader,
+    results: OutboxLeader,
     /// When each of the queue's timers is due. Like all times here, it is in the group's milliseconds.
     timers: BTreeMap<TimerKey, u64>,
     /// Commands that arose outside a batch, to be appended with the next tick.
@@ -70,7 +73,8 @@ impl Leader {
             sessions: SessionMonitor::default(),
             settings: SettingsSync::default(),
             expiry: Expiry::new(cx.now_ms),
-            outbox: OutboxLeader::default(),
+            outbox: OutboxLeader::new(OutboxKind::Letters),
+            results: OutboxLeader::new(OutboxKind::Results),
             timers: BTreeMap::new(),
             follow_ups: Vec::new(),
             delivering: Vec::new(),
@@ -90,15 +94,24 @@ impl Leader {
         &mut self.outbox
     }
 
+    pub fn results(&mut self) -> &mut OutboxLeader {
+        &mut self.results
+    }
+
+    pub fn outboxes(&mut self) -> impl Iterator<Item = &mut OutboxLeader> {
+        [&mut self.outbox, &mut self.results].into_iter()
+    }
+
     /// Rebuilds the leader's state from the queue. Called after the election, and again when a handover has unfrozen or
     /// replaced the queue.
     pub fn start_serving(&mut self, replica: &mut Replica, cx: &GroupCx<'_>) {
         // Keep the pending requests: entries that were proposed earlier in this term will still be applied, and need
         // their replies.
-        let Leader { pending, ack_waits, outbox, .. } = std::mem::replace(self, Leader::new(cx));
+        let Leader { pending, ack_waits, outbox, results, .. } = std::mem::replace(self, Leader::new(cx));
         self.pending = pending;
         self.ack_waits = ack_waits;
         self.outbox = outbox;
+        self.results = results;
 
         // The machine's effects set the timers and monitors, and tell the sessions.
         replica.queue.become_leader(&mut replica.fx);
@@ -120,6 +133,7 @@ impl Leader {
     /// that it was refused.
     pub fn proposed(&mut self, replica: &Replica, outcome: Result<(u64, u64), Refusal>, cx: &GroupCx<'_>) {
         self.outbox.proposed(outcome);
+        self.results.proposed(outcome);
         match outcome {
             Ok(entry) => self.pending.proposed(replica, entry, &self.ack_waits, cx),
             Err(why) => {
@@ -176,6 +190,7 @@ impl Leader {
     pub fn check_invariants(&self, replica: &Replica, applied: u64) {
         self.pending.check_invariants(applied);
         self.outbox.check_invariants(applied);
+        self.results.check_invariants(applied);
         assert!(self.delivers_to(replica.context.me), "the leader is among its followers");
 
         // Skip these checks during a handover. It replaces the queue without emitting effects, so the leader's state is

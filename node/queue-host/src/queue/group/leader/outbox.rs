@@ -1,6 +1,7 @@
-//! The worker of the queue's outbox, and its calls on their way through the log.
+//! The worker of one of the queue's outboxes, and its calls on their way through the log.
 
 use warren_proto::batch::BatchBuilder;
+use warren_queues::outbox::{Epoch, OutboxKind};
 use warren_queues::quorum::{Encoder, Operation};
 use warren_raft::machine::{GroupCx, Refusal};
 
@@ -9,8 +10,8 @@ use crate::queue::group::outbox::worker_spec;
 use crate::queue::group::replica::Replica;
 
 /// The leader's side of the outbox worker. Dropping it ends the worker, and leaves the worker's calls unanswered.
-#[derive(Default)]
 pub(in crate::queue::group) struct OutboxLeader {
+    kind: OutboxKind,
     worker: WorkerHandle,
     /// Calls whose steps are in the batch that is being collected.
     staged: Vec<Call>,
@@ -19,6 +20,15 @@ pub(in crate::queue::group) struct OutboxLeader {
 }
 
 impl OutboxLeader {
+    pub fn new(kind: OutboxKind) -> Self {
+        OutboxLeader { kind, worker: WorkerHandle::default(), staged: Vec::new(), proposed: Vec::new() }
+    }
+
+    /// The epoch in which this leader numbers the outbox's envelopes.
+    pub fn epoch(&mut self) -> Epoch {
+        self.worker.epoch()
+    }
+
     pub fn worker(&self) -> &WorkerHandle {
         &self.worker
     }
@@ -26,7 +36,8 @@ impl OutboxLeader {
     /// Starts or wakes the worker if the outbox has letters.
     pub fn ensure_worker(&mut self, replica: &Replica, cx: &GroupCx<'_>) {
         let name = replica.deleted.as_deref().or(replica.queue.closed());
-        self.worker.ensure(replica.queue.outbox(), 0, || worker_spec(&replica.context, cx.group, name));
+        self.worker
+            .ensure(replica.queue.outbox_of(self.kind), 0, || worker_spec(&replica.context, cx.group, self.kind, name));
     }
 
     pub fn stop_worker(&mut self) {
@@ -38,15 +49,17 @@ impl OutboxLeader {
         if call.steps.is_empty() {
             return self.answer(replica, call);
         }
-        let operation = Operation::Outbox(std::mem::take(&mut call.steps));
+        let steps = std::mem::take(&mut call.steps);
+        let operation =
+            if self.kind == OutboxKind::Results { Operation::Results(steps) } else { Operation::Outbox(steps) };
         if Encoder::for_group(out.effective()).encode_operation(&operation, out).is_ok() {
             self.staged.push(call);
         }
     }
 
     fn answer(&mut self, replica: &Replica, call: Call) {
-        self.worker.stop_if_idle(&call, replica.queue.outbox(), 0);
-        call.answer(replica.queue.outbox(), replica.source_config(), 0);
+        self.worker.stop_if_idle(&call, replica.queue.outbox_of(self.kind), 0);
+        call.answer(replica.queue.outbox_of(self.kind), replica.source_config(self.kind), 0);
     }
 
     pub fn proposed(&mut self, outcome: Result<(u64, u64), Refusal>) {

@@ -139,6 +139,9 @@ impl Leader {
             QueueItem::Command { correlation, request: QueueRequest::Delete(selection) } => {
                 self.append_operation(replica, &Operation::Delete(selection), (from, correlation), out, cx);
             }
+            QueueItem::Command { correlation, request: QueueRequest::Commit(commit) } => {
+                self.append_commit(replica, &commit, (from, correlation), out, cx);
+            }
             QueueItem::Command { correlation, request: QueueRequest::Pause(epoch) } => {
                 self.append_operation(replica, &Operation::Pause(epoch), (from, correlation), out, cx);
             }

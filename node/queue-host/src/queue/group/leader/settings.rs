@@ -7,8 +7,8 @@ use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::MachineVersion;
 use warren_queues::quorum::{
-    ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, MV1, MV3, MV4, MV5, MV6, Mirroring,
-    Operation, Options, PriorityMode,
+    ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, MV1, MV3, MV4, MV5, MV6, MV8,
+    Mirroring, Operation, Options, PriorityMode,
 };
 use warren_raft::machine::GroupCx;
 
@@ -104,7 +104,7 @@ impl SettingsSync {
             self.warn_of_unused_options(replica, known, out);
         }
 
-        for setting in self.wanted(replica, known) {
+        for setting in self.wanted(replica, known, out.effective()) {
             self.propose(replica, setting, out, cx);
         }
 
@@ -143,7 +143,7 @@ impl SettingsSync {
     ///
     /// `known` is `None` while this node is starting and lacks the policies. The leader then gives a new queue the
     /// settings from its arguments, and must not undo what policies have set.
-    fn wanted(&self, replica: &Replica, known: Option<QuorumSettings>) -> Vec<Setting> {
+    fn wanted(&self, replica: &Replica, known: Option<QuorumSettings>, version: MachineVersion) -> Vec<Setting> {
         let mut wanted = Vec::new();
 
         // Only a quorum queue gets a priority mode. A mirrored queue's priorities are part of its classic rules.
@@ -162,7 +162,9 @@ impl SettingsSync {
         // The overflow `reject-publish-dlx` is stored as the option `dead_letters_rejected` together with `drop-head`
         // in the configuration. Without the option, that configuration would drop messages. So switch the option on
         // before changing the configuration, and off after.
-        let options = self.wanted_options(replica, known.as_ref());
+        let mut options = self.wanted_options(replica, known.as_ref());
+        // The other options must not wait for the version that this one needs.
+        options.atomic_commit &= version >= MV8;
         let config = known.map(|known| Setting::Config(known.config));
         if options.dead_letters_rejected {
             wanted.push(Setting::Options(options));

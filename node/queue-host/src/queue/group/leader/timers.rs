@@ -46,6 +46,7 @@ impl Leader {
                 append(&command, out);
             }
             self.outbox.ensure_worker(replica, cx);
+            self.results.ensure_worker(replica, cx);
             replica.ensure_legacy_worker(cx);
             reclaim_unpinned(replica, out);
         }
@@ -70,6 +71,7 @@ impl Leader {
         }
 
         let lost_worker = self.outbox.worker().has_failed()
+            || self.results.worker().has_failed()
             || replica.legacy.as_ref().is_some_and(|legacy| legacy.worker.has_failed());
         let at_work = replica.queue.sessions().next().is_some() || lost_worker || replica.snapshots.has_kept_pinned();
         let recheck = at_work.then_some(self.rechecked_at + RESTING_RECHECK_MS);
