@@ -11,7 +11,7 @@ use warren_cluster::field_json::TooDeep;
 
 pub use access::{Lock, Refusal, Restriction};
 pub use availability::{Failure, Missing, Unavailable};
-pub use precondition::{Precondition, Unsupported};
+pub use precondition::{CommitRefusal, Precondition, Unsupported};
 
 /// An operation that was not carried out. Clients parse the texts, many of which are RabbitMQ's.
 ///

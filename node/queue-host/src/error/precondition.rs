@@ -105,12 +105,35 @@ pub enum Precondition {
     NotTransactional,
     #[error("partial tx completion")]
     PartialCommit,
+    #[error("atomic commit on queue '{queue}' in vhost '{vhost}' refused: {reason}")]
+    CommitRefused { queue: String, vhost: String, reason: CommitRefusal },
+    #[error("queue '{queue}' in vhost '{vhost}' was deleted during a commit, which was applied whole or not at all")]
+    DeletedDuringCommit { queue: String, vhost: String },
     #[error("invalid arg '{argument}': expected {expected}")]
     InvalidConsumerArgument { argument: String, expected: String },
     #[error("invalid arguments: {cause}")]
     NestedTooDeeply { cause: TooDeep },
     #[error("{cause}")]
     FlagRequired { cause: FlagRequired },
+}
+
+/// Why a transaction cannot be committed atomically. Such a commit has no effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum CommitRefusal {
+    #[error("it also settles messages of another queue")]
+    OtherQueue,
+    #[error("it has more than {limit} publishes")]
+    TooLong { limit: usize },
+    #[error("its publishes exceed {limit} bytes")]
+    TooLarge { limit: usize },
+    #[error("it restores or moves a message")]
+    Put,
+    #[error("a delivery is no longer held by this channel")]
+    NotHeld,
+    #[error("the queue was deleted")]
+    Deleted,
+    #[error("the queue needs machine version 8 on all of its nodes")]
+    OldVersion,
 }
 
 /// What a queue type does not offer.

@@ -17,6 +17,9 @@ impl Session {
     /// [`take_confirms`](Self::take_confirms).
     pub fn handle(&mut self, to: ToSession, out: &mut Vec<Output>) {
         let Some(ToSession { session, group, leader, event, .. }) = self.pass_through_stream(to) else { return };
+        if let (Some(committing), QueueEvent::Replied { correlation, reply }) = (&mut self.committing, &event) {
+            committing.handle_reply(group, *correlation, reply);
+        }
 
         match event {
             QueueEvent::Deliver { tag, key, messages, again } => {

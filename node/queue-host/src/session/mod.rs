@@ -48,6 +48,7 @@ use publish::Publishing;
 use registry::EventSender;
 use report::Reporting;
 use transaction::Transaction;
+use transaction::atomic::Committing;
 
 pub use barrier::{Barrier, Checkpoint};
 pub use consume::consumer::{ConsumerSpec, client_tag};
@@ -57,6 +58,7 @@ pub use consume::unacked;
 pub use outstanding::Outstanding;
 pub use publish::{PublishOptions, confirms};
 pub use report::events::Owner;
+pub use transaction::atomic::AtomicCommit;
 
 /// One channel's publishes, consumers and unacknowledged deliveries.
 pub struct Session {
@@ -64,6 +66,8 @@ pub struct Session {
     driver: Driver,
     publishing: Publishing,
     transaction: Option<Box<Transaction>>,
+    /// Set by the first commit that publishes.
+    committing: Option<Box<Committing>>,
     consuming: Consuming,
     reporting: Reporting,
 }
@@ -75,6 +79,7 @@ impl Session {
             driver: Driver::open(router, events),
             publishing: Publishing::default(),
             transaction: None,
+            committing: None,
             consuming: Consuming::new(router.sessions().budget()),
             reporting: Reporting::default(),
         }

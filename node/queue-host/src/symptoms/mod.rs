@@ -1,9 +1,10 @@
-//! Events that a node records for later diagnosis: publishes without a route, messages that keep being requeued, and
-//! queues whose leadership it took over.
+//! Events that a node records for later diagnosis: publishes without a route, messages that keep being requeued,
+//! refused commits, and queues whose leadership it took over.
 //!
 //! A message that is routed, delivered once and acknowledged touches none of this. The tables are bounded, because
 //! clients control what goes into them.
 
+mod commits;
 mod loops;
 mod takeovers;
 mod unroutable;
@@ -11,6 +12,7 @@ mod unroutable;
 use warren_proto::amqp091::Property;
 use warren_proto::message::Message;
 
+pub use commits::{AtomicCommits, RefusedCommits};
 pub use loops::{Loop, Loops};
 pub(crate) use loops::{MIN_RETURNS, Return, fingerprint};
 pub use takeovers::Takeovers;

@@ -90,9 +90,19 @@ impl Connection {
     }
 
     pub(super) fn settle(&mut self, acknowledgement: Acknowledgement) -> Result<(), Fault> {
+        Ok(self
+            .take_settlements(acknowledgement)
+            .try_for_each(|(tag, settlement)| self.session.settle(tag, false, settlement))?)
+    }
+
+    /// The delivery tags that an ACK or a NACK covers, each with its outcome. Their subscription forgets them.
+    pub(super) fn take_settlements(
+        &mut self,
+        acknowledgement: Acknowledgement,
+    ) -> impl Iterator<Item = (u64, Settlement)> + use<> {
         let Acknowledgement { consumer, delivery_tag, settlement } = acknowledgement;
         let earlier = consumer.and_then(|consumer| self.take_covered(&consumer, delivery_tag)).unwrap_or_default();
-        Ok(earlier.into_iter().chain([delivery_tag]).try_for_each(|tag| self.session.settle(tag, false, settlement))?)
+        earlier.into_iter().chain([delivery_tag]).map(move |tag| (tag, settlement))
     }
 
     /// Forgets a delivery with `ack:client` and the earlier ones of its subscription, and returns the latter.

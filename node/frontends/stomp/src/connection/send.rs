@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use warren_broker::operations::{QueueDeclared, QueueSpec};
-use warren_broker::session::confirms::Token;
-use warren_broker::{Attributes, PublishOptions, QueuedMessage};
+use warren_broker::{Attributes, PublishOptions, QueuedMessage, Route};
 use warren_proto::amqp091::{Properties, PropertiesRef};
 use warren_proto::message::{Message, parse_expiration};
 use warren_proto::stomp::{Destination, Frame, Headers, InvalidHeader, properties};
@@ -50,6 +49,18 @@ impl Connection {
     }
 
     pub(super) async fn send(&mut self, frame: &Frame, headers: &Headers<'_>) -> Result<(), Fault> {
+        let (route, message) = self.prepare_send(frame, headers).await?;
+        let needs_confirm = headers.get("receipt").or(headers.get("transaction")).is_some();
+        let token = needs_confirm.then(|| self.receipts.next_token());
+        Ok(self.session.submit(&route, message, PublishOptions { token, mandatory: false })?)
+    }
+
+    /// Declares the queues that a SEND needs, and returns its routed message.
+    pub(super) async fn prepare_send(
+        &mut self,
+        frame: &Frame,
+        headers: &Headers<'_>,
+    ) -> Result<(Route, QueuedMessage), Fault> {
         let mut envelope = self.envelope(frame, headers)?;
         if let Destination::Queue(name) = &envelope.destination
             && !self.has_declared(name)
@@ -59,12 +70,10 @@ impl Connection {
         if let Some(reply_to) = envelope.properties.reply_to.as_mut().filter(|to| to.starts_with("/temp-queue/")) {
             *reply_to = Box::pin(self.temporary_queue(reply_to)).await?;
         }
-        let needs_confirm = headers.get("receipt").or(headers.get("transaction")).is_some();
-        let token = needs_confirm.then(|| self.receipts.next_token());
-        self.publish(&envelope, frame.body.clone(), token)
+        self.route(&envelope, frame.body.clone())
     }
 
-    fn publish(&mut self, envelope: &Envelope<'_>, body: Bytes, token: Option<Token>) -> Result<(), Fault> {
+    fn route(&mut self, envelope: &Envelope<'_>, body: Bytes) -> Result<(Route, QueuedMessage), Fault> {
         let Scratch { arena, properties: block, .. } = &mut self.scratch;
         block.clear();
         envelope.properties.encode(block);
@@ -81,7 +90,7 @@ impl Connection {
             body: message.body().clone(),
             attributes: envelope.attributes,
         };
-        Ok(self.session.submit(&route, message, PublishOptions { token, mandatory: false })?)
+        Ok((route, message))
     }
 
     /// Whether the connection has declared a queue of this name, and that still exists.

@@ -2,13 +2,15 @@
 //! transaction mode does not allow.
 //!
 //! A commit first publishes, and settles only when every queue has accepted every message. It is not atomic, but an
-//! interrupted one never acknowledges a message whose follow-up messages are missing.
+//! interrupted one never acknowledges a message whose follow-up messages are missing. If the settled queue has opted
+//! in, the session commits the transaction atomically instead.
 
 use std::collections::HashMap;
 
 use warren_broker::BrokerError;
 use warren_broker::error::Precondition;
 use warren_broker::intake::Spool;
+use warren_broker::session::AtomicCommit;
 use warren_broker::session::unacked::UnknownTag;
 use warren_env::time::Instant;
 use warren_proto::stomp::{Destination, Frame, Headers};
@@ -146,6 +148,15 @@ impl Connection {
             return Err(Fault::IncompleteTransaction);
         }
 
+        let atomic = if sends.is_empty() {
+            None
+        } else {
+            self.session.begin_atomic_commit(acknowledgements.iter().map(|ack| ack.delivery_tag))?
+        };
+        if let Some(commit) = atomic {
+            return Box::pin(self.commit_atomically(commit, sends, acknowledgements)).await;
+        }
+
         self.publish_all(sends).await?;
         if acknowledgements.is_empty() {
             return Ok(());
@@ -156,6 +167,43 @@ impl Connection {
             let checkpoint = self.session.checkpoint();
             self.await_queues(|this| this.session.has_settled(&checkpoint)).await?;
         }
+        Ok(())
+    }
+
+    async fn commit_atomically(
+        &mut self,
+        mut commit: AtomicCommit,
+        mut sends: Box<Spool<2>>,
+        acknowledgements: Vec<Acknowledgement>,
+    ) -> Result<(), Fault> {
+        if sends.is_on_disk() {
+            self.await_commit(|this| this.session.has_room_for_commit()).await?;
+        }
+
+        let mut receipts = Vec::new();
+        while !sends.is_empty() {
+            let Some([head, body]) = sends.pop()? else {
+                self.await_commit(|_| !sends.is_reading()).await?;
+                continue;
+            };
+            let frame = Frame::from_parts(head, body);
+            let headers = frame.headers_in(self.state.version);
+            let (route, message) = self.prepare_send(&frame, &headers).await?;
+            self.session.stage(&mut commit, route, message)?;
+            receipts.extend(headers.get("receipt").map(<[u8]>::to_vec));
+        }
+
+        self.await_queues(|this| this.session.may_send_commit(&commit)).await?;
+        let settlements: Vec<_> = acknowledgements.into_iter().flat_map(|ack| self.take_settlements(ack)).collect();
+        self.session.send_atomic_commit(commit, &settlements)?;
+        self.await_queues(|this| this.session.is_commit_decided()).await?;
+        self.session.finish_atomic_commit()?;
+
+        // The receipt of a SEND says that its message is safe, which is true only now.
+        for id in receipts {
+            self.receipts.push(&id);
+        }
+        self.send_receipts();
         Ok(())
     }
 

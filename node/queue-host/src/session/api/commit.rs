@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::error::{BrokerError, Precondition};
 use crate::intake::SpoolOwner;
 use crate::session::publish::mail::is_mailbox;
-use crate::session::transaction::{BufferedPublish, Transaction};
+use crate::session::transaction::atomic::AtomicCommit;
+use crate::session::transaction::{BufferedPublish, Phase, Transaction};
 use crate::session::{PublishOptions, Session};
 
 /// Bytes that a commit publishes between two checks for back-pressure: about one read of a socket.
@@ -56,15 +57,56 @@ impl Session {
     /// Starts or advances a commit, and returns whether it is complete. Until it is, call this again after
     /// [`handle`](Self::handle) and [`tick`](Self::tick), and neither publish nor settle.
     ///
-    /// Fails with `PreconditionFailed` if a queue rejects a publish or has lost its only node. Close the session then.
+    /// Fails with `PreconditionFailed` if a queue rejects a publish or has lost its only node, or if an atomic commit
+    /// is refused. Close the session then.
     pub fn poll_commit(&mut self) -> Result<bool, BrokerError> {
         let mut tx = self.transaction.take().ok_or_else(not_transactional)?;
-        let outcome = match self.commit_publishes(&mut tx) {
-            Ok(true) => self.commit_settlements(&mut tx),
-            unfinished => unfinished,
-        };
+        let outcome = self.advance_commit(&mut tx);
+        if outcome.is_err() {
+            // Drop the rest of the transaction, so that no later call can commit a part of it.
+            self.consuming.restore(tx.rollback());
+        }
         self.transaction = Some(tx);
         outcome
+    }
+
+    fn advance_commit(&mut self, tx: &mut Transaction) -> Result<bool, BrokerError> {
+        match std::mem::take(&mut tx.phase) {
+            Phase::Open if tx.has_publishes() => match self.begin_commit_on(tx.settled_queues())? {
+                Some(commit) => self.stage_and_send(tx, commit),
+                None => self.commit_in_steps(tx),
+            },
+            Phase::Open | Phase::InSteps => self.commit_in_steps(tx),
+            Phase::Staging(commit) => self.stage_and_send(tx, commit),
+            Phase::Sent if self.is_commit_decided() => self.finish_atomic_commit().map(|()| true),
+            Phase::Sent => {
+                tx.phase = Phase::Sent;
+                Ok(false)
+            }
+        }
+    }
+
+    /// Moves the publishes into an atomic commit as the spool yields them, and sends the commit once it has all.
+    fn stage_and_send(&mut self, tx: &mut Transaction, mut commit: AtomicCommit) -> Result<bool, BrokerError> {
+        let may_read = !commit.publishes.is_empty() || !tx.spool().is_on_disk() || self.has_room_for_commit();
+        while may_read && let Some(publish) = tx.next_publish()? {
+            self.stage_buffered(&mut commit, publish)?;
+        }
+
+        if tx.has_publishes() || !self.may_send_commit(&commit) {
+            tx.phase = Phase::Staging(commit);
+        } else {
+            self.send_commit(commit, tx.take_settlements())?;
+            tx.phase = Phase::Sent;
+        }
+        Ok(false)
+    }
+
+    /// Advances a commit that is not atomic. Returns whether it is complete.
+    fn commit_in_steps(&mut self, tx: &mut Transaction) -> Result<bool, BrokerError> {
+        let is_done = self.commit_publishes(tx)? && self.commit_settlements(tx)?;
+        tx.phase = if is_done { Phase::Open } else { Phase::InSteps };
+        Ok(is_done)
     }
 
     /// Publishes as far as back-pressure allows. Returns whether all queues have accepted everything.

@@ -1,6 +1,6 @@
 //! Settles deliveries: acknowledges, requeues or discards them.
 
-use warren_proto::ids::GroupId;
+use warren_proto::ids::{GroupId, Reference};
 
 use super::Consuming;
 use super::consumers::Consumers;
@@ -76,6 +76,42 @@ impl Consuming {
         queues
     }
 
+    /// The queue of an unsettled delivery.
+    pub fn queue_of(&mut self, delivery_tag: u64) -> Option<GroupId> {
+        self.unacked.queue_of(delivery_tag)
+    }
+
+    /// The key by which a delivery's queue knows its consumer.
+    pub fn key_of(&self, delivery: Unacked) -> Option<Reference> {
+        self.consumers.get(delivery.consumer as usize).map(|consumer| consumer.handle.key)
+    }
+
+    /// Takes the deliveries with these tags for an atomic commit. Takes none if one of them is not unsettled.
+    pub fn take_all(&mut self, settlements: &[(u64, Settlement)]) -> Option<Vec<(u64, Unacked, Settlement)>> {
+        let mut taken = Vec::with_capacity(settlements.len());
+        for &(tag, settlement) in settlements {
+            if self.unacked.settle(tag, false, |tag, delivery| taken.push((tag, delivery, settlement))).is_err() {
+                self.restore(taken.into_iter().map(|(tag, delivery, _)| (tag, delivery)));
+                return None;
+            }
+        }
+        Some(taken)
+    }
+
+    /// Forgets the deliveries whose settlements an atomic commit takes to their queue.
+    pub fn forget_committed(
+        &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
+        settlements: &[(u64, Unacked, Settlement)],
+    ) {
+        for &(_, delivery, settlement) in settlements {
+            reporting.symptoms.settled(delivery, settlement);
+            forget(&mut self.consumers, &mut self.window, delivery);
+        }
+        self.serve_waiting(driver);
+    }
+
     /// Makes deliveries unacknowledged again after a rollback.
     pub fn restore(&mut self, deliveries: impl Iterator<Item = (u64, Unacked)>) {
         deliveries.for_each(|(tag, delivery)| self.unacked.restore(tag, delivery));
@@ -94,10 +130,6 @@ fn settle_one(
 ) {
     reporting.symptoms.settled(delivery, settlement);
     let Some(consumer) = consumers.get_mut(delivery.consumer as usize) else { return };
-    consumer.unsettled -= 1;
-    if consumer.shares_window {
-        window.settled();
-    }
 
     // A stream queue keeps its messages, so settling one only makes room for the next.
     let acknowledged = !consumer.presettled && settlement == Settlement::Ack;
@@ -113,6 +145,17 @@ fn settle_one(
         }
     }
 
+    forget(consumers, window, delivery);
+}
+
+/// Stops counting a delivery as unsettled. A cancelled consumer goes with its last delivery.
+#[inline]
+fn forget(consumers: &mut Consumers, window: &mut SharedWindow, delivery: Unacked) {
+    let Some(consumer) = consumers.get_mut(delivery.consumer as usize) else { return };
+    consumer.unsettled -= 1;
+    if consumer.shares_window {
+        window.settled();
+    }
     if consumer.cancelled && consumer.unsettled == 0 {
         consumers.remove(delivery.consumer as usize);
     }

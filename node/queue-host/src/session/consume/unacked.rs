@@ -48,6 +48,11 @@ impl UnackedDeliveries {
         self.0.retain(0..=u64::MAX, keep);
     }
 
+    /// The queue of an unsettled delivery.
+    pub(super) fn queue_of(&mut self, tag: u64) -> Option<GroupId> {
+        self.0.get_mut(tag).map(|delivery| delivery.group)
+    }
+
     /// Undoes the settlement of a tag.
     pub fn restore(&mut self, tag: u64, delivery: Unacked) {
         self.0.restore(tag, delivery);

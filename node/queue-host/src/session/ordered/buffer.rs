@@ -165,7 +165,7 @@ impl SendBuffer {
 
     /// The bytes of all messages, which is what a rewind sends.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.commands.iter().map(PendingCommand::message_bytes).sum::<usize>()
     }
 
     /// The index of the next publish to send.

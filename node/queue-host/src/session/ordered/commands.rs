@@ -31,6 +31,11 @@ impl PendingCommand {
         matches!(self.request, QueueRequest::Settle { settlement: Settlement::Discard { .. }, .. })
     }
 
+    /// The bytes of the messages that the command carries.
+    pub(super) fn message_bytes(&self) -> usize {
+        if let QueueRequest::Commit(commit) = &self.request { commit.bytes() } else { 0 }
+    }
+
     pub(super) fn is_settlement(&self) -> bool {
         matches!(self.request, QueueRequest::Settle { .. } | QueueRequest::Modify { .. })
     }

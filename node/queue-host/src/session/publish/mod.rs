@@ -109,7 +109,40 @@ impl Publishing {
         }
     }
 
-    /// Counts and traces a client's message, and hands it to all destinations of its route.
+    /// Does all for a client's message that involves no queue: counts and traces it, returns it if it is mandatory and
+    /// unroutable, and sends its direct replies. Returns the exchange for which its confirm counts.
+    #[inline]
+    pub fn announce(
+        &mut self,
+        driver: &Driver,
+        reporting: &mut Reporting,
+        route: &Route,
+        message: &QueuedMessage,
+        options: PublishOptions,
+    ) -> Option<ExchangeSlot> {
+        let exchange = reporting.count_publish(route, message.body.len(), options);
+        if let Some(traced) = &route.traced {
+            reporting.trace_publish(driver.router.metadata(), traced, route, message);
+        }
+        driver.router.history.record(&route.history, &message.head, &message.body);
+
+        if route.is_empty() {
+            if options.mandatory {
+                let container = [&message.head[..], &message.body[..]].concat().into();
+                self.confirms.unroutable(Unroutable { token: options.token, container });
+                return exchange;
+            }
+            reporting.symptoms.dropped(&driver.router.stats, route, &message.head);
+        }
+
+        for address in &route.replies {
+            address.send(message, &driver.router);
+            self.mail.replied_to(address.session.node);
+        }
+        exchange
+    }
+
+    /// [Announces](Self::announce) a client's message, and hands it to the queues of its route.
     pub fn dispatch(
         &mut self,
         driver: &mut Driver,
@@ -118,24 +151,9 @@ impl Publishing {
         message: QueuedMessage,
         options: PublishOptions,
     ) {
-        let exchange = reporting.count_publish(route, message.body.len(), options);
-        if let Some(traced) = &route.traced {
-            reporting.trace_publish(driver.router.metadata(), traced, route, &message);
-        }
-        driver.router.history.record(&route.history, &message.head, &message.body);
-
-        if route.is_empty() {
-            if options.mandatory {
-                let container = [message.head, message.body].concat().into();
-                self.confirms.unroutable(Unroutable { token: options.token, container });
-                return;
-            }
-            reporting.symptoms.dropped(&driver.router.stats, route, &message.head);
-        }
-
-        for address in &route.replies {
-            address.send(&message, &driver.router);
-            self.mail.replied_to(address.session.node);
+        let exchange = self.announce(driver, reporting, route, &message, options);
+        if options.mandatory && route.is_empty() {
+            return;
         }
 
         if route.generation > self.routed_at {

@@ -1,11 +1,15 @@
 //! Transactions: publishes and settlements that are held back until a commit.
 //!
 //! A commit first publishes, and settles only when every queue has accepted every message. It is not atomic, but an
-//! interrupted one never acknowledges a delivery whose follow-up messages are missing.
+//! interrupted one never acknowledges a delivery whose follow-up messages are missing. If the settled queue has opted
+//! in, the commit is [`atomic`] instead.
 
+pub(super) mod atomic;
 mod publishes;
 
 use std::sync::Arc;
+
+use warren_proto::ids::GroupId;
 
 use super::Checkpoint;
 use super::consume::unacked::Unacked;
@@ -18,10 +22,25 @@ use crate::route::Route;
 pub(super) use publishes::BufferedPublish;
 use publishes::Publishes;
 
+/// How far a transaction's commit is. A commit keeps its kind even if a policy changes meanwhile.
+#[derive(Default)]
+pub(super) enum Phase {
+    /// No commit has begun.
+    #[default]
+    Open,
+    /// A commit that is not atomic is publishing or settling.
+    InSteps,
+    /// An atomic commit is collecting the publishes.
+    Staging(atomic::AtomicCommit),
+    /// An atomic commit awaits its queue's reply.
+    Sent,
+}
+
 /// The current transaction of a session.
 ///
 /// Invariant: the buffered publishes are within both limits, except that a single one may have any size.
 pub(super) struct Transaction {
+    pub phase: Phase,
     publishes: Publishes,
     /// What the publishes count for against `max_bytes`, until the transaction ends.
     bytes: usize,
@@ -38,6 +57,7 @@ pub(super) struct Transaction {
 impl Transaction {
     pub fn new(owner: Arc<SpoolOwner>, max_bytes: usize, max_messages: usize) -> Self {
         Transaction {
+            phase: Phase::Open,
             publishes: Publishes::new(owner),
             bytes: 0,
             max_bytes,
@@ -88,6 +108,15 @@ impl Transaction {
         self.publishes.clear();
         self.bytes = 0;
         std::mem::take(&mut self.settlements).into_iter().map(|(tag, delivery, _)| (tag, delivery))
+    }
+
+    /// The queue of each buffered settlement.
+    pub fn settled_queues(&self) -> Vec<GroupId> {
+        self.settlements.iter().map(|(_, delivery, _)| delivery.group).collect()
+    }
+
+    pub fn take_settlements(&mut self) -> Vec<(u64, Unacked, Settlement)> {
+        std::mem::take(&mut self.settlements)
     }
 
     pub fn has_publishes(&self) -> bool {
@@ -141,7 +170,6 @@ impl Transaction {
 #[cfg(test)]
 mod tests {
     use warren_metastore::records::QueueKind;
-    use warren_proto::ids::GroupId;
 
     use super::*;
     use crate::direct_reply::ReplyAddress;
