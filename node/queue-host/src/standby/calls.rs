@@ -12,6 +12,7 @@ use warren_proto::ids::{GroupId, NodeId};
 
 use super::drains::{Drains, KnownGroups};
 use super::outflows::{DeletedGroups, Reports};
+use super::results::ResultReports;
 use super::sink::Appends;
 use super::source::NodeUpdates;
 use super::wire::{Fetch, Statuses};
@@ -32,6 +33,11 @@ pub(super) const LIST_DRAINS: Call<KnownGroups, Drains> = Call {
 pub(super) const LIST_OUTFLOWS: Call<DeletedGroups, Reports> = Call {
     method: Method::protobuf("standby/outflows"),
     handle: |hosts, request| Box::pin(async move { hosts.list_outflows(request).await }),
+};
+/// Needs `warren_0.7.0`.
+pub(super) const LIST_RESULTS: Call<(), ResultReports> = Call {
+    method: Method::protobuf("queues/results"),
+    handle: |hosts, ()| Box::pin(async move { hosts.list_results().await }),
 };
 const COUNT_OUTBOXES: Call<(), Outboxes> = Call {
     method: Method::protobuf("standby/outboxes"),
@@ -58,6 +64,7 @@ pub fn register_calls(hosts: &Arc<QueueHosts>, calls: &PeerCalls) {
     APPEND_STEPS.serve(hosts, calls);
     LIST_DRAINS.serve(hosts, calls);
     LIST_OUTFLOWS.serve(hosts, calls);
+    LIST_RESULTS.serve(hosts, calls);
     COUNT_OUTBOXES.serve(hosts, calls);
 }
 

@@ -43,6 +43,7 @@ mod outflows;
 mod placements;
 mod reader;
 mod resting;
+mod results;
 mod sink;
 mod size_index;
 mod source;

@@ -19,6 +19,7 @@
 //! - A shovel or link with the `ack-mode` `on-publish` or `no-ack` has taken messages that its destination does not
 //!   confirm within `TRANSIT_TIMEOUT`.
 //! - A shovel or link fails or is stopped, and cannot wait for the end of the round to acknowledge what it has moved.
+//! - The results of an earlier atomic commit do not reach their targets within 15 seconds.
 //! - The outbox of a queue that was deleted earlier does not drain within `DRAIN_TIMEOUT`.
 //! - The only node or most nodes of a deleted durable queue are down, and no earlier backup or standby has seen that
 //!   queue drained. This ends when those nodes return or are forgotten. A node that stops in order reports its drained
@@ -220,9 +221,13 @@ impl Backup<'_> {
 
     /// Copies the metadata and all queues. The caller must close the scans in `copies`, also after an error.
     fn copy_all(&self, definitions: &File, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
-        if !self.link.survey()?.has_warren_0_4 {
+        let survey = self.link.survey()?;
+        if !survey.has_warren_0_4 {
             return self.copy_without_leases(definitions, manifest, copies);
         }
+
+        // No scan lists the results of atomic commits, so they must reach their targets before any list is fixed.
+        let late_results = if survey.has_warren_0_7 { self.link.await_results()?.notices } else { Vec::new() };
 
         // Count how often shovels and jobs have moved messages, before and after the queues are opened. A difference
         // shows that their suspension expired in between.
@@ -239,6 +244,7 @@ impl Backup<'_> {
         let gaps = self.finish_all(&mut manifest.queues, copies, &mut after)?;
 
         manifest.warnings.extend(gaps);
+        manifest.warnings.extend(late_results);
         manifest.warnings.extend(carriers.into_iter().map(transit_warning));
         if may_have_moved(&before, &after, copies.len()) {
             manifest.warnings.push(format!(

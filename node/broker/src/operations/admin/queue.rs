@@ -75,7 +75,7 @@ impl Topology {
         let counts_all = conditions.counts_all || queue.kind == QueueKind::Quorum;
         let check = |stats: &QueueStats| -> Result<(), AdminError> {
             let messages = if counts_all { stats.messages() } else { stats.ready };
-            if conditions.if_empty && messages + stats.gates.scheduled > 0 {
+            if conditions.if_empty && messages + stats.gates.scheduled + stats.results > 0 {
                 return Err(AdminError::QueueNotEmpty { vhost: vhost.to_owned(), name: name.to_owned() });
             }
             if conditions.if_unused && !stats.consumers.is_empty() {

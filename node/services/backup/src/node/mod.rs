@@ -156,6 +156,7 @@ impl Node {
             }
             Operation::Read(cursor) => return self.read_scan(cursor.id).await,
             Operation::Survey => return self.survey().map(Reply::new),
+            Operation::AwaitResults => return Ok(Reply::new(self.await_results().await)),
             Operation::Drains => return Ok(Reply::new(self.drains().await)),
             Operation::Moves => return Ok(Reply::new(self.cluster_moves().await)),
             Operation::Define => return self.define(page).await.map(Reply::new),

@@ -77,6 +77,9 @@ pub struct Survey {
     pub vhosts: Vec<String>,
     /// Whether `warren_0.4.0` is enabled.
     pub has_warren_0_4: bool,
+    /// Whether `warren_0.7.0` is enabled.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_warren_0_7: bool,
     /// What shovels and jobs have moved on the answering node alone.
     #[serde(flatten)]
     pub own_moves: Moves,
@@ -119,7 +122,7 @@ pub struct Leased {
     pub has_no_outbox: bool,
 }
 
-/// Answers `Define` and `CompareRetention`.
+/// Answers `Define`, `CompareRetention` and `AwaitResults`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Notices {

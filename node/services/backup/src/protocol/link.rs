@@ -53,6 +53,10 @@ impl dyn Link + '_ {
         self.ask(Operation::Moves)
     }
 
+    pub(crate) fn await_results(&self) -> Result<Notices> {
+        self.ask(Operation::AwaitResults)
+    }
+
     pub(crate) fn drains(&self) -> Result<Drains> {
         self.ask(Operation::Drains)
     }

@@ -185,6 +185,8 @@ pub enum Operation {
     /// Asks whether a queue that this node knows to be deleted still passes messages on. Gives a notice for each
     /// node that is down and may have one.
     Drains,
+    /// Waits for the results of earlier atomic commits. Gives a notice for each queue whose results have not arrived.
+    AwaitResults,
     /// Suspends moves of messages or queue expiry on every node, or renews that suspension. A `ttl_ms` of 0 ends it.
     Hold {
         hold: Suspension,

@@ -45,7 +45,7 @@ pub async fn queue(broker: &Broker, actor: &Actor, vhost: &str, name: &str, time
 async fn require_empty(broker: &Broker, queue: &QueueTarget, timeout: Duration) -> Result<()> {
     let stats = broker.queue_stats(queue, timeout).await;
     let stats = stats.map_err(|error| Error::new(Code::Invalid, format!("its state is unknown: {error}")))?;
-    if stats.messages() > 0 {
+    if stats.messages() + stats.results > 0 {
         return Err(Error::new(Code::Invalid, "it has messages"));
     }
     Ok(())
