@@ -103,7 +103,11 @@ async fn measure(broker: &Broker, groups: &[GroupId]) -> Shares {
 
     let mut shares = Shares::new();
     for (group, stats) in led {
-        let bytes = stats.ready_bytes + stats.unacknowledged_bytes + stats.delayed_bytes + stats.dead_bytes;
+        let bytes = stats.ready_bytes
+            + stats.unacknowledged_bytes
+            + stats.delayed_bytes
+            + stats.dead_bytes
+            + stats.result_bytes;
         if let Some(queue) = view.queue_of_group(group).filter(|_| bytes > 0) {
             let cap = if queue.kind == QueueKind::Stream { streams::max_charge(broker, group) } else { None };
             *shares.entry(queue.vhost.to_string()).or_default() += bytes.min(cap.unwrap_or(u64::MAX));

@@ -42,6 +42,10 @@ const GATES: &[Column<QueueStats>] = &[
     ("queue_message_groups", "Groups with a message in the queue.", |q| q.gates.groups),
     ("queue_deduplication_keys", "Deduplication keys that are known.", |q| q.gates.keys),
 ];
+const RESULTS: &[Column<QueueStats>] = &[
+    ("queue_results_waiting", "Results of atomic commits that a target does not have yet.", |q| q.results),
+    ("queue_results_waiting_bytes", "Size of the bodies of waiting results.", |q| q.result_bytes),
+];
 const SEGMENTS: &[Column<u64>] = &[("stream_segments", "Segments of the replica here.", |segments| *segments)];
 
 fn messages(queue: &QueueStats) -> u64 {
@@ -72,7 +76,7 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, led: Vec<(
     }
     let view = broker.metadata().projections().load();
     let rows = labelled(selection, broker, led);
-    let all = [CONSUMERS, SIZES, GATES].concat();
+    let all = [CONSUMERS, SIZES, GATES, RESULTS].concat();
     let families = [("queue_coarse_metrics", DEPTHS), ("queue_consumer_count", CONSUMERS), ("queue_metrics", &all[..])];
     families.iter().for_each(|(family, columns)| selection.write(page, family, columns, &rows));
     if !selection.is_aggregated() && families.iter().any(|(family, _)| selection.has_family(family)) {

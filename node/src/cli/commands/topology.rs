@@ -54,6 +54,8 @@ pub const COMMANDS: &[Command] = &[
                 "messages_dlx",
                 "message_bytes_dlx",
                 "messages_dropped",
+                "results_waiting",
+                "result_bytes_waiting",
                 "publishers",
                 "delivery_limit",
                 "single_active_consumer_tag",

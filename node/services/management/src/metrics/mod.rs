@@ -9,6 +9,7 @@ use warren_broker::Broker;
 use warren_broker::alarms::Resource;
 use warren_broker::dead_letter::{REASONS, Treatment};
 use warren_broker::identity::queue_type;
+use warren_broker::symptoms::AtomicCommits;
 use warren_metastore::records::QueueKind;
 use warren_raft::log_store::LogStoreStats;
 use warren_raft::runtime::RuntimeStats;
@@ -185,6 +186,7 @@ pub fn write(page: &mut Page, process: &dyn Process, databases: &[Database]) -> 
     let queues = broker.metadata().projections().load().queues().count();
     page.single("rabbitmq_queues", "Queues of the cluster.", queues as u64);
     dead_letters(page, broker);
+    atomic_commits(page, broker);
     gates(page, broker);
     classic_store(page, broker);
     streams(page, broker);
@@ -252,6 +254,16 @@ fn quotas(page: &mut Page, broker: &Broker) {
     page.metric("warren_vhost_quota_bytes", "The virtual host's limit max-bytes.", limits);
     let used = quotas.iter().map(|(vhost, usage)| (label(vhost), usage.used));
     page.metric("warren_vhost_quota_used_bytes", "Bytes in the whole cluster that count against it.", used);
+}
+
+fn atomic_commits(page: &mut Page, broker: &Broker) {
+    let commits = broker.stats().totals::<AtomicCommits>();
+    page.single("warren_atomic_commits_total", "Atomic commits of this node's clients.", commits.committed());
+    page.single(
+        "warren_atomic_commits_refused_total",
+        "Commits refused because they could not be atomic.",
+        commits.refused(),
+    );
 }
 
 /// Messages that left queues unconsumed, under RabbitMQ's names.

@@ -61,6 +61,9 @@ pub struct QuorumCounts {
     pub messages_blocked: u64,
     pub messages_dlx: u64,
     pub message_bytes_dlx: u64,
+    /// The results of atomic commits that some target does not have yet. `messages` leaves them out.
+    pub results_waiting: u64,
+    pub result_bytes_waiting: u64,
     #[serde(serialize_with = "limit_or_unlimited")]
     pub delivery_limit: Option<u32>,
 }
@@ -142,6 +145,8 @@ impl QuorumCounts {
             messages_blocked: stats.gates.blocked,
             messages_dlx: stats.dead,
             message_bytes_dlx: stats.dead_bytes,
+            results_waiting: stats.results,
+            result_bytes_waiting: stats.result_bytes,
             delivery_limit: stats.delivery_limit,
         }
     }
