@@ -67,6 +67,10 @@ pub enum Problem {
     AtRisk,
     /// Queues cannot pass on their dead letters or held messages.
     OutboxStalled,
+    /// A target does not take the results of atomic commits.
+    ResultsStalled,
+    /// Commits were refused because they could not be atomic.
+    CommitsRefused,
     /// Shovels or federation upstreams have URIs that were stored under another cluster secret.
     UndecryptableUri,
     /// A virtual host is at its quota of bytes.
@@ -85,6 +89,8 @@ pub enum Problem {
     ListInBinding,
     /// A policy has keys without effect, or applies to none of its queues.
     IneffectivePolicy,
+    /// A policy asks for atomic commits of queues that are not quorum queues.
+    NotAtomic,
     /// A certificate in use expires soon, or has expired.
     CertificateExpiring,
     /// A node's configuration files no longer load.
@@ -105,7 +111,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 34] = [
+    pub const ALL: [Problem; 37] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -123,6 +129,8 @@ impl Problem {
         Problem::ReplicaBehind,
         Problem::AtRisk,
         Problem::OutboxStalled,
+        Problem::ResultsStalled,
+        Problem::CommitsRefused,
         Problem::UndecryptableUri,
         Problem::QuotaReached,
         Problem::StandbyBehind,
@@ -132,6 +140,7 @@ impl Problem {
         Problem::WeakPlacement,
         Problem::ListInBinding,
         Problem::IneffectivePolicy,
+        Problem::NotAtomic,
         Problem::CertificateExpiring,
         Problem::ConfigInvalid,
         Problem::ConfigChanged,
@@ -162,6 +171,8 @@ impl Problem {
             Problem::ReplicaBehind => "replica_behind",
             Problem::AtRisk => "at_risk",
             Problem::OutboxStalled => "outbox_stalled",
+            Problem::ResultsStalled => "results_stalled",
+            Problem::CommitsRefused => "commits_refused",
             Problem::UndecryptableUri => "undecryptable_uri",
             Problem::QuotaReached => "quota_reached",
             Problem::StandbyBehind => "standby_behind",
@@ -171,6 +182,7 @@ impl Problem {
             Problem::WeakPlacement => "weak_placement",
             Problem::ListInBinding => "list_in_binding",
             Problem::IneffectivePolicy => "ineffective_policy",
+            Problem::NotAtomic => "not_atomic",
             Problem::CertificateExpiring => "certificate_expiring",
             Problem::ConfigInvalid => "config_invalid",
             Problem::ConfigChanged => "config_changed",
@@ -192,6 +204,7 @@ impl Problem {
             | Problem::WeakPlacement
             | Problem::ListInBinding
             | Problem::IneffectivePolicy
+            | Problem::NotAtomic
             | Problem::CertificateExpiring
             | Problem::ConfigInvalid
             | Problem::ConfigChanged

@@ -5,6 +5,7 @@
 
 mod bindings;
 mod checks;
+mod commits;
 mod findings;
 mod group;
 mod network;
@@ -70,6 +71,8 @@ pub struct Health {
     /// The parameters with a URI that the surveying node cannot decrypt.
     undecryptable: Vec<Parameter>,
     policies: Vec<Ineffective>,
+    /// The queues whose policy asks for atomic commits, which their type does not have.
+    not_atomic: Vec<GroupName>,
     /// The virtual hosts that have a quota of bytes.
     quotas: Vec<(Arc<str>, Usage)>,
     /// The disks of the nodes with a disk alarm.
@@ -99,6 +102,7 @@ impl Health {
             compound_bindings: Vec::new(),
             undecryptable: Vec::new(),
             policies: Vec::new(),
+            not_atomic: Vec::new(),
             quotas: Vec::new(),
             full_disks: BTreeMap::new(),
         }

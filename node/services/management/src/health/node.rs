@@ -6,14 +6,16 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
 use warren_proto::ids::{GroupId, NodeId};
+use warren_queues::outbox::OutboxKind;
 
+use super::commits::CommitSigns;
 use super::outlook::Outlook;
 use super::roster::Shortfall;
 use crate::cluster::NodeFacts;
 use crate::{Process, peers};
 
 /// An outbox without progress for this long is stalled. A target's failover takes a few seconds.
-const OUTBOX_STALL: Duration = Duration::from_secs(15);
+pub(super) const OUTBOX_STALL: Duration = Duration::from_secs(15);
 
 /// What only a node itself can tell of its health. Releases before 0.4 report none of it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -31,6 +33,8 @@ pub(crate) struct Signs {
     pub duplicates: Vec<(String, String)>,
     /// The group ids of the queues that make no progress in forwarding their dead letters or held messages.
     pub stalled_outboxes: Vec<u64>,
+    /// Stalled results and refused commits. Releases before 0.7 report none.
+    pub commits: CommitSigns,
     /// The configured nodes that the cluster lacks. Releases before 0.5 do not report this.
     pub shortfall: Shortfall,
     /// Problems that will appear later, such as expiring certificates. Releases before 0.6 do not report them.
@@ -51,7 +55,8 @@ impl Signs {
         let mut unreachable = peers::all(broker);
         unreachable.retain(|peer| *peer != broker.me() && !transport.has_route(*peer));
 
-        let stalled = broker.dead_letters().stalled(OUTBOX_STALL);
+        let mut stalled = broker.dead_letters().stalled(OUTBOX_STALL);
+        stalled.retain(|outbox| outbox.kind == OutboxKind::Letters);
         let disks = || [broker.queues().disk()].into_iter().chain(broker.metadata().host().map(|host| host.disk()));
         Signs {
             unreachable: peers::names(broker, &unreachable),
@@ -61,6 +66,7 @@ impl Signs {
             slow_write_ms: disks().filter_map(|disk| disk.slow_latency_ms()).max(),
             duplicates: transport.duplicates(),
             stalled_outboxes: stalled.iter().map(|outbox| outbox.group.0).collect(),
+            commits: CommitSigns::read(broker),
             shortfall: Shortfall::read(process, broker),
             outlook: Outlook::read(process, broker),
             stopping_since: broker.maintenance().stopping_since(),

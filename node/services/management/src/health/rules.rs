@@ -51,6 +51,7 @@ impl Health {
         rules.drill();
         rules.bindings();
         rules.policies();
+        rules.found.extend(self.commit_findings(is_visible));
 
         rules.found.sort_by_key(|finding| finding.problem);
         rules.found

@@ -47,6 +47,7 @@ impl Health {
             compound_bindings,
             undecryptable: super::uris::undecryptable(broker),
             policies,
+            not_atomic: super::commits::of_other_types(broker),
             quotas: broker.quotas().all(),
             full_disks,
             ..health

@@ -236,6 +236,22 @@ fn the_stalled_outbox_of_a_deleted_queue_is_reported() {
 }
 
 #[test]
+fn trouble_with_commits_is_reported_once_and_only_to_its_virtual_host() {
+    // Queue 8 has been deleted. Its refusals no longer matter, but its last results do.
+    let mut nodes = nodes(3, &[]);
+    for node in &mut nodes {
+        let commits = &mut node.facts.as_mut().unwrap().signs.commits;
+        commits.refused = vec![(7, "it is too large".to_owned()), (8, "the queue was deleted".to_owned())];
+        commits.stalled = vec![(8, Some(7))];
+    }
+    let health = Health::new(nodes, vec![queue(&[100; 3])], Vec::new());
+
+    let found: Vec<_> = health.findings().iter().map(|finding| (finding.problem, finding.queue_count)).collect();
+    assert_eq!(found, [(Problem::ResultsStalled, 0), (Problem::CommitsRefused, 1)]);
+    assert!(health.findings_in(&|vhost| vhost != "shop").is_empty());
+}
+
+#[test]
 fn a_replica_that_does_not_run_stands_in_for_nobody() {
     let mut group = queue(&[100, 100, 0]);
     group.members[2].state = crate::groups::RaftState::Stopped;
