@@ -4,6 +4,7 @@
 #   setup.sh build     Rust, C and C++ compilers, libclang (for RocksDB)
 #   setup.sh clients   the Python and Node.js clients that the cluster tests run, under $WARREN_TEST_ENV; slapd and rsyslog
 #   setup.sh jepsen    what breaks networks, disks and clocks in the consistency tests; Chromium, which shows their reports
+#   setup.sh java      a JDK and RabbitMQ's Java client, for the full-size test of atomic commits
 #   setup.sh browser   Chromium, in which the web UI is tested
 #   setup.sh containers  what builds and runs the image without an engine, and its tests' packages under $WARREN_TEST_ENV
 #   setup.sh hosts     the same, QEMU and Testcontainers; Helm and Prometheus from conda-forge, under $WARREN_TOOLS
@@ -124,6 +125,9 @@ missing_for() {
     lint | linters)
       missing_for client-tools
       have shellcheck || echo shellcheck ;;
+    java)
+      have javac || echo default-jdk-headless
+      [ -e /usr/share/java/amqp-client.jar ] || echo librabbitmq-client-java ;;
     jepsen)
       have openssl || echo openssl
       # Optional without root: the tests that need them are skipped.
@@ -291,7 +295,7 @@ for part in "$@"; do
     build | clients | docs | hosts | lint | linters | nextest | registries | semver) "$part" ;;
     containers) python_env "$here/containers" "$env_dir/containers" ;;
     figures) python_env "$here/figures" "$tools/figures" ;;
-    browser | dist | jepsen) ;; # packages alone
+    browser | dist | java | jepsen) ;; # packages alone
     *) die "unknown part: $part" ;;
   esac
 done

@@ -1,5 +1,6 @@
 //! The queue types and their features.
 
+mod atomic_commits;
 mod classic;
 mod classic_queues;
 pub mod gates;
