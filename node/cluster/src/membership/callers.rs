@@ -71,11 +71,13 @@ impl Callers {
     }
 
     /// The callers whose cluster lists this node's name. The other callers are forgotten until they call again.
-    pub(super) async fn that_know_this_node(&self, transport: &Transport) -> Vec<Peer> {
+    ///
+    /// Callers from `own_cluster` do not count. A node that is joining lists this node before this node lists it.
+    pub(super) async fn that_know_this_node(&self, own_cluster: Option<u64>, transport: &Transport) -> Vec<Peer> {
         let heard = self.heard.lock().clone();
         let asked = heard.into_iter().map(|(name, address)| async move {
             let caller = Peer { name, address };
-            let knows = self.is_known_to(&caller, transport).await;
+            let knows = self.is_known_to(&caller, own_cluster, transport).await;
             if !knows {
                 self.heard.lock().remove(&caller.name);
             }
@@ -84,9 +86,9 @@ impl Callers {
         futures_util::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
-    async fn is_known_to(&self, caller: &Peer, transport: &Transport) -> bool {
+    async fn is_known_to(&self, caller: &Peer, own_cluster: Option<u64>, transport: &Transport) -> bool {
         let Ok(hello) = formation::ask(caller, transport).await else { return false };
-        let Some(cluster) = hello.cluster else { return false };
+        let Some(cluster) = hello.cluster.filter(|cluster| Some(cluster.id) != own_cluster) else { return false };
         let question =
             MembershipQuery { cluster: cluster.id, member: warren_env::random::id(), from: self.own.clone() };
         match removal::ask(caller, &question, transport).await {
@@ -178,9 +180,8 @@ pub async fn watch(member: Arc<LocalMember>) {
         if metadata.nodes().len() > 1 || callers.heard.lock().is_empty() {
             continue;
         }
-        let knowing = callers.that_know_this_node(transport).await;
-        // Skip a caller that has just joined this node's cluster, and lists this node for that reason.
-        if let Some(caller) = knowing.iter().find(|caller| !metadata.has_node(NodeId::of_name(&caller.name))) {
+        let knowing = callers.that_know_this_node(Some(member.cluster.id), transport).await;
+        if let Some(caller) = knowing.first() {
             tracing::error!(
                 peer = caller.name,
                 address = caller.address,

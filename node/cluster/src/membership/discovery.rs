@@ -128,7 +128,7 @@ impl Candidates<'_> {
     pub(super) async fn add_callers(&mut self, me: &Peer, transport: &Transport) -> bool {
         let Some(callers) = self.callers else { return false };
         callers.listen().await;
-        let found = callers.that_know_this_node(transport).await;
+        let found = callers.that_know_this_node(None, transport).await;
         for caller in found.iter().filter(|caller| !self.peers.contains(caller)) {
             tracing::warn!(peer = caller.name, "this node has no data but is a member of a cluster, rejoining it");
         }
