@@ -1,6 +1,7 @@
 //! A queue with a log of its own, for tests.
 
 mod codec;
+mod commits;
 mod consumer_timeout;
 mod controls;
 mod conversion;
