@@ -554,3 +554,12 @@ fn a_job_that_runs_twice_without_atomic_commits_is_found() {
 fn an_atomic_commit_whose_reply_is_lost_succeeds_once() {
     passes("run 1 --control commit-resend");
 }
+
+#[test]
+fn each_job_is_committed_once_amid_faults_and_maintenance() {
+    for mode in ["", " --planned"] {
+        let plan = simulate(&format!("sweep --from 3264 --count 1 --list{mode}")).unwrap();
+        assert!(plan.contains("AtomicCommits"), "{plan}");
+        passes(&format!("run 3264{mode}"));
+    }
+}
