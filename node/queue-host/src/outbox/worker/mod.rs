@@ -86,6 +86,8 @@ struct Worker {
     session: Session,
     /// The target and number of each unconfirmed envelope.
     tokens: FxHashMap<Token, (GroupId, u64)>,
+    /// The window of each target of results. It follows from the metadata, and is forgotten when that changes.
+    result_windows: FxHashMap<GroupId, usize>,
     /// The metadata generation at the last tick.
     generation: u64,
 }
@@ -113,6 +115,7 @@ impl Worker {
             pipelines: BTreeMap::new(),
             session,
             tokens: FxHashMap::default(),
+            result_windows: FxHashMap::default(),
             generation: 0,
             cx,
         }
