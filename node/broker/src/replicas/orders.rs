@@ -23,6 +23,10 @@ use super::{InitialRole, MemberError, PAUSE, REPLY_TIMEOUT, Replicas, Safety, TR
 pub(crate) const ORDER: Method<OrderFor, ()> =
     Method::new("queues/order", Codec::JSON, Codec::EMPTY_OBJECT).open_to_tools().with_malformed_code("again");
 
+/// How long a leader waits for a member to catch up before it answers [`Order::CaughtUp`] with a refusal.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
+const MIN_CATCH_UP_POLL: Duration = Duration::from_millis(10);
+
 /// A request that only a queue's leader can execute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -210,14 +214,25 @@ impl Replicas {
             Order::Transfer { to } => {
                 Ok(self.queues.transfer_leadership(group, Some(NodeId(to)), TRANSFER_TIME).await?)
             }
-            Order::CaughtUp { uid } => match status.membership.member(MemberUid(uid)).map(|member| member.role) {
-                Some(MemberRole::Voter | MemberRole::NonVoter) if !status.membership.is_joint() => Ok(()),
-                _ => Err(Refused::NonVoters),
-            },
+            Order::CaughtUp { uid } => self.await_catch_up(group, MemberUid(uid)).await,
             Order::Settled => {
                 let all = status.membership.members.iter().all(|m| m.role == MemberRole::Voter);
                 if all && !status.membership.is_joint() { Ok(()) } else { Err(Refused::NonVoters) }
             }
+        }
+    }
+
+    /// Waits a little before it refuses, since polling here is much cheaper than the calls of a peer that polls.
+    async fn await_catch_up(&self, group: GroupId, uid: MemberUid) -> Result<(), Refused> {
+        let started = Instant::now();
+        loop {
+            let membership = self.status_as_leader(group)?.membership;
+            match membership.member(uid).map(|member| member.role) {
+                Some(MemberRole::Voter | MemberRole::NonVoter) if !membership.is_joint() => return Ok(()),
+                Some(_) if started.elapsed() < CATCH_UP_WAIT => {}
+                _ => return Err(Refused::NonVoters),
+            }
+            tokio::time::sleep((started.elapsed() / 4).clamp(MIN_CATCH_UP_POLL, PAUSE)).await;
         }
     }
 
@@ -338,7 +353,8 @@ impl Replicas {
     pub(crate) async fn order(&self, target: &QueueTarget, order: Order, time: Duration) -> Result<(), MemberError> {
         let deadline = Instant::now() + time;
         let mut member = 0;
-        let mut known = None;
+        // A removal often follows a transfer, after which the queue's record still names the old leader.
+        let mut known = if matches!(order, Order::Remove { .. }) { self.queue_leader(target).await } else { None };
         loop {
             let leader = known.take().or_else(|| self.router.find_leader(target, &mut member));
             let outcome = match leader {
