@@ -17,19 +17,13 @@ use super::commands::RelocationError;
 use super::departure::Departure;
 use super::proposal::{PlannedMove, Proposal, describe};
 use super::survey::Survey;
+use super::window::Window;
 use crate::node::Broker;
 use crate::placement::REDUNDANT;
 use crate::placement::model::hosts;
 use crate::placement::planner::Move;
 use crate::replicas::{LedQueue, MemberError};
 
-/// Moves under way. A small move mostly waits for writes to the metadata and the log, which many can share.
-const MAX_MOVES: usize = 128;
-/// Those of them that copy more than [`SMALL_BYTES`]. They share disks and links with the clients.
-const MAX_LARGE_MOVES: usize = 4;
-const SMALL_BYTES: u64 = 256 << 10;
-/// The most bytes that all moves have together, unless there is only one.
-const MAX_BYTES: u64 = 32 << 20;
 /// Rounds of transfers after which a rebalance leaves the rest to the return of leaders.
 const MAX_LEADER_ROUNDS: u32 = 5;
 /// The interval between rounds in which no move ends, and between two writes of the progress.
@@ -72,7 +66,9 @@ fn is_due(last: Option<Instant>, interval: Duration) -> bool {
 /// The tasks that execute moves. None is aborted, since it may hold the lock on a change of members.
 #[derive(Default)]
 struct Moves {
-    tasks: JoinSet<(GroupId, Result<(), MemberError>)>,
+    /// Each returns how long its move took.
+    tasks: JoinSet<(GroupId, Result<Duration, MemberError>)>,
+    window: Window,
     running: BTreeMap<GroupId, ReplicaMove>,
     /// The moves whose last attempt has failed.
     failed: BTreeMap<GroupId, MemberError>,
@@ -84,6 +80,7 @@ impl Moves {
         tokio::select! {
             Some(ended) = self.tasks.join_next() => match ended {
                 Ok((group, outcome)) => {
+                    self.window.adjust(outcome.as_ref().ok().copied());
                     self.running.remove(&group);
                     self.failed.remove(&group);
                     self.failed.extend(outcome.err().map(|error| (group, error)));
@@ -113,7 +110,8 @@ impl Moves {
                 }
                 relocations.execute_move(group).await
             };
-            let outcome = work.await;
+            let started = Instant::now();
+let outcome = work.await.map(|()| started.elapsed());
             if let Err(error) = &outcome {
                 if earlier.as_ref() != Some(error) && relocations.metadata.has_queue(group) {
                     tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to move replica, will retry");
@@ -136,13 +134,6 @@ impl Moves {
     fn sizes(&self, relocation: u64) -> Vec<u64> {
         self.running.values().filter(|change| change.relocation == relocation).map(|change| change.bytes).collect()
     }
-}
-
-/// Whether a move of `bytes` may start beside moves of the `running` sizes.
-fn may_join(running: &[u64], bytes: u64) -> bool {
-    let all = || running.iter().copied().chain([bytes]);
-    let large = all().filter(|size| *size > SMALL_BYTES).count();
-    running.is_empty() || (running.len() < MAX_MOVES && large <= MAX_LARGE_MOVES && all().sum::<u64>() <= MAX_BYTES)
 }
 
 /// The work on one relocation, in one term as the leader.
@@ -275,7 +266,7 @@ impl Coordinator {
 
     fn dispatch(&mut self, relocations: &Arc<Relocations>, moves: &mut Moves) {
         while let Some(next) = self.backlog.pop_front() {
-            if !may_join(&moves.sizes(self.relocation), next.change.bytes) {
+            if !moves.window.admits(&moves.sizes(self.relocation), next.change.bytes) {
                 self.backlog.push_front(next);
                 break;
             }
@@ -377,17 +368,4 @@ async fn balance_leaders(
         }
     }
     relocations.replicas.balance_leaders(led, |_, _| {}).await && is_complete
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn small_moves_run_in_bulk_and_a_huge_one_runs_alone() {
-        let at_once = |bytes: u64| (0..1000).take_while(|count| may_join(&vec![bytes; *count], bytes)).count();
-        assert_eq!([0, 256 << 10, 1 << 20, 16 << 20, 1 << 30].map(at_once), [128, 128, 4, 2, 1]);
-        assert!(may_join(&[1 << 20; 4], 0));
-        assert!(!may_join(&[1 << 30], 0));
-    }
 }

@@ -12,6 +12,7 @@ mod departure;
 mod executor;
 mod proposal;
 mod survey;
+mod window;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
