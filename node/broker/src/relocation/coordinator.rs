@@ -219,8 +219,11 @@ impl Coordinator {
             )
         });
         let has_plan = absence.is_none() || relocation.node.is_some();
-        self.obstructed = has_plan.then(|| proposal.obstacles.values().map(Vec::len).sum());
-        let is_held = self.obstructed != Some(0);
+        // A queue whose move is running is counted with the running moves.
+        let obstructed =
+            proposal.obstacles.values().flatten().filter(|queue| !moves.running.contains_key(&queue.group)).count();
+        self.obstructed = has_plan.then_some(obstructed);
+        let is_held = !has_plan || !proposal.obstacles.is_empty();
         self.waiting = absence
             .or_else(|| proposal.describe_obstacles(MAX_NAMED))
             .or_else(|| held_by_dead_letters(relocations, moves, &survey));
