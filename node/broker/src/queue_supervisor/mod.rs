@@ -30,7 +30,7 @@ use crate::replicas::reconcile::SeenDifferences;
 /// How often everything is compared.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
 
-/// Members that are started or removed together, so that they share a sync of the disk.
+/// Members that are started or removed together, so that each does not wait for its shard in turn.
 const MAX_BATCH: usize = 128;
 
 /// The time within which a group usually elects a new leader.

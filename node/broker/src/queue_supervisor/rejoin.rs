@@ -23,7 +23,9 @@ impl QueueSupervisor {
         let Some(own) = queue.members.iter().find(|m| m.node == self.me) else { return };
         let lost = own.node_incarnation.0 != self.incarnation;
         let corrupted = self.quarantine.is_corrupted(queue.group);
-        if !lost && !corrupted && !self.waits_to_join(queue.group, own.uid) {
+        // The executor of a move adds its new member, and may decide to take it back.
+        let is_arriving = queue.replica_move().is_some_and(|change| change.to == Some(self.me.0));
+        if !lost && !corrupted && (is_arriving || !self.waits_to_join(queue.group, own.uid)) {
             return;
         }
         if lost && queue.members.len() == 1 {

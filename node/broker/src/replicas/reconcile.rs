@@ -97,7 +97,9 @@ impl Replicas {
         for (queue, status) in self.led_here(self.metadata.queues()) {
             let found = differences(&queue, &status.membership, |node| self.is_away(node));
             let lasting = now.count(&before, queue.group, found);
-            if lasting != Differences::default() || queue.leader != Some(self.me) {
+            // A moving queue's leader is about to change, and a write would only make a step of the move start over.
+            let is_hint_stale = queue.leader != Some(self.me) && queue.replica_move().is_none();
+            if lasting != Differences::default() || is_hint_stale {
                 work.push((queue, lasting.unlisted, lasting.ghosts));
             }
         }

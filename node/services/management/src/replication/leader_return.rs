@@ -81,6 +81,8 @@ async fn round(process: &dyn Process, waiting: &mut BTreeMap<GroupId, Displaced>
     let mut unplaced = Vec::new();
     for queue in broker.maintenance().led_queues() {
         match preferred(&queue) {
+            // The executor of a move decides where its leader goes.
+            _ if queue.record().replica_move().is_some() => {}
             Some(to) if to == broker.me() || !peers::is_up(broker, to) => {}
             Some(to) => {
                 let earlier = before.get(&queue.group).filter(|earlier| earlier.to == to);
