@@ -100,7 +100,11 @@ fn a_forced_shrink_to_a_replica_that_was_still_copying_reports_the_loss() {
     let mut cluster = Setup::new().line("quorum_queue.initial_cluster_size = 1").start(3);
     fill(&cluster[0], &["quorum"], 4 << 20);
 
-    // A replica does not catch up beyond its disk's limit.
+    // A replica takes no snapshot beyond its disk's limit, so the new one stays empty.
+    wait_for("a snapshot", LIMIT, || {
+        cluster[0].ctl_ok(&["force_checkpoint"]);
+        cluster[0].ctl_rows(&["quorum_status", "quorum"])?.pop().filter(|row| row["Snapshot Index"].as_u64() > Some(0))
+    });
     cluster[STEADY].ctl_ok(&["set_disk_free_limit", "1000GB"]);
     cluster[STEADY].ctl_ok(&["add_member", "quorum", cluster[STEADY].name()]);
     cluster[0].stop(Stop::Kill);
@@ -108,7 +112,7 @@ fn a_forced_shrink_to_a_replica_that_was_still_copying_reports_the_loss() {
     let row = wait_for("the shrink", LIMIT, || {
         cluster[STEADY].ctl_rows(&["force_shrink", "--i-accept-data-loss"])?.pop().filter(|row| row["size"] == 1)
     });
-    assert!(row["result"].as_str().unwrap().starts_with("incomplete copy: kept "), "{row}");
+    assert!(row["result"].as_str().unwrap().starts_with("incomplete copy: kept 0 messages"), "{row}");
 }
 
 #[test]

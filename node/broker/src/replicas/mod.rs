@@ -411,7 +411,9 @@ impl Replicas {
 
         // The fence fails if this node is the one that is cut off, in which case the other members may still be alive.
         self.metadata.fence(REPLY_TIMEOUT).await?;
-        if status.leader.is_some() || self.router.responsive_leader(target, LEADER_SEARCH_TIMEOUT).await.is_some() {
+        // A member without a vote never campaigns, so it goes on naming a leader whose node is down.
+        let is_led = status.leader.is_some_and(|leader| self.queue_transport.is_up(leader));
+        if is_led || self.router.responsive_leader(target, LEADER_SEARCH_TIMEOUT).await.is_some() {
             return Err(MemberError::HasLeader);
         }
 
