@@ -46,7 +46,7 @@ pub enum Unfit {
     Bytes(u64),
     #[error("the messages of an exchange move only to the same exchange, by an administrator of Warren 0.4 or later")]
     Holding,
-    #[error("they are dead letters that wait in its outbox for a queue of the source")]
+    #[error("they are committed results or dead letters that wait in its outbox for a queue of the source")]
     Outbox,
     #[error("the target queue was deleted: repeat the command")]
     Deleted,
