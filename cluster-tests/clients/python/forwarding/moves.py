@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pika
+import pytest
 from freezing import freeze
 from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import ChannelClosedByBroker
@@ -310,3 +311,14 @@ def test_a_stream_that_is_declared_again_is_copied_from_its_start(home: Site, pe
         peer.channel.connection.close()
         assert "/log has disappeared" in home.warren(*cutover, status=75)
         home.warren(*cutover, "--accept", "drain")
+
+
+def test_the_last_batch_of_a_quorum_queue_moves_once(home: Site, peer: Site) -> None:
+    """Each queue is a chance for the command to close its channel on acknowledgements that are not applied yet."""
+    if "warren" in peer.node:
+        pytest.skip("a Warren's messages are not fetched over AMQP")
+    names = [f"q{number}" for number in range(8)]
+    for name in names:
+        peer.fill(name, 1200, x_queue_type="quorum")
+    transfer(home, peer, "--max-active", "1")
+    assert [home.depth(name) for name in names] == [1200] * len(names)
