@@ -12,6 +12,8 @@ from .moves import planned
 from .site import Site, until
 
 TTL_S = 30
+# Messages of one service that are in the ring at a time. Without a bound, they would expire on a machine that is too slow.
+WINDOW = 10
 QUEUE_TYPES = {"orders": "quorum", "billing": "classic", "shipping": "quorum"}
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
@@ -50,7 +52,7 @@ class Service:
                     channel.basic_publish("ring", f"to.{self.successor}", body, PERSISTENT, mandatory=True)
                 channel.basic_ack(method.delivery_tag)
 
-            if self.is_starting and time.monotonic() >= due:
+            if self.is_starting and time.monotonic() >= due and self.started - len(self.finished) < WINDOW:
                 message = f"{self.name} {self.started} {time.monotonic()}"
                 channel.basic_publish("ring", f"to.{self.successor}", message, PERSISTENT, mandatory=True)
                 self.started += 1
@@ -81,6 +83,8 @@ def test_no_message_is_lost_or_expires(home: Site, peer: Site) -> None:
             moving.move_to(site)
             # Each stage lasts long enough for a stranded message to expire.
             time.sleep(TTL_S + 2)
+            print(f"moved {moving.name}:", [(service.started, round(service.slowest_s, 1)) for service in services])
+            assert (home.depth("expired"), peer.depth("expired")) == (0, 0)
             for service in services:
                 service.await_round()
         print(home.warren(*cutover, "--until", "federation"))
