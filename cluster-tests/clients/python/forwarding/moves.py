@@ -1,5 +1,6 @@
 """A move changes no message and harms no source. The peer, which may be a RabbitMQ, is the source."""
 
+import copy
 import json
 import signal
 import subprocess
@@ -7,6 +8,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pika
 import pytest
@@ -15,7 +17,7 @@ from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import ChannelClosedByBroker
 
 from .site import Site, alone, until
-from .transfer import command, pace
+from .transfer import command, pace, proxy
 
 PUT = "amq.warren.put"
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
@@ -322,3 +324,22 @@ def test_the_last_batch_of_a_quorum_queue_moves_once(home: Site, peer: Site) -> 
         peer.fill(name, 1200, x_queue_type="quorum")
     transfer(home, peer, "--max-active", "1")
     assert [home.depth(name) for name in names] == [1200] * len(names)
+
+
+def test_statistics_that_lag_do_not_let_a_move_evict_messages(home: Site, peer: Site) -> None:
+    """The way back. The target's API shows its queue as it was before the latest publishes."""
+    login(peer, "filler").connection.close()
+    for site in [home, peer]:
+        site.fill("q", 8, x_max_length_bytes=10)
+
+    def request(method: str, path: str, body: Any = None) -> tuple[int, Any]:
+        status, reply = peer.request(method, path, body)
+        return status, reply | {"messages_ready": 0, "message_bytes_ready": 0} if path.endswith("/q") else reply
+
+    lagging = copy.copy(peer)
+    lagging.request = request
+    with proxy(lagging, lambda *_: True) as address:
+        target = peer.address.replace("guest:guest", "filler:filler")
+        back = command(peer, home, "--all-queues", "--once", "--target-api", f"http://{address}", target=target)
+        assert "do not count its latest messages" in home.warren(*back, status=75)
+    assert (home.depth("q"), peer.depth("q")) == (8, 8)

@@ -44,6 +44,8 @@ pub enum Unfit {
     ShorterLife(String),
     #[error("they would exceed the target queue's limit of {0} bytes, which would drop messages")]
     Bytes(u64),
+    #[error("the target queue has a limit in bytes, and its statistics do not count its latest messages yet")]
+    UncountedBytes,
     #[error("the messages of an exchange move only to the same exchange, by an administrator of Warren 0.4 or later")]
     Holding,
     #[error("they are committed results or dead letters that wait in its outbox for a queue of the source")]
@@ -57,6 +59,8 @@ pub struct Settings {
     arguments: Value,
     policies: Vec<Value>,
     ready_bytes: u64,
+    /// The number of messages that `ready_bytes` covers. `None` without the HTTP API.
+    ready: Option<u64>,
 }
 
 impl Settings {
@@ -81,7 +85,8 @@ impl Settings {
             policies.extend(matching.iter().map(|policy| policy["definition"].clone()));
         }
         let ready_bytes = queue["message_bytes_ready"].as_u64().unwrap_or(0);
-        Ok(Settings { arguments: queue["arguments"].clone(), policies, ready_bytes })
+        let ready = Some(queue["messages_ready"].as_u64().unwrap_or(0));
+        Ok(Settings { arguments: queue["arguments"].clone(), policies, ready_bytes, ready })
     }
 
     /// All values for a policy's key, the argument's first.
@@ -127,7 +132,7 @@ impl Transfer<'_, '_> {
                     return Err(Unfit::UnknownRoute);
                 }
                 let arguments = if self.options.queues_may_differ() { Value::Null } else { queue.arguments.clone() };
-                Settings { arguments, policies: Vec::new(), ready_bytes: 0 }
+                Settings { arguments, policies: Vec::new(), ready_bytes: 0, ready: None }
             }
         };
 
@@ -136,6 +141,11 @@ impl Transfer<'_, '_> {
         if let Some(limit) = max_bytes.filter(|limit| settings.ready_bytes + queue.bytes > *limit) {
             return Err(Unfit::Bytes(limit));
         }
+        // RabbitMQ's statistics lag by seconds, so wait for a round in which they cover the queue's actual depth.
+        if max_bytes.is_some() && settings.ready.is_some() && target.depth(&to)? > settings.ready {
+            return Err(Unfit::UncountedBytes);
+        }
+
         let deduplicates = settings
             .values("message-deduplication")
             .chain(settings.values("x-message-deduplication"))
