@@ -112,7 +112,7 @@ def test_a_message_that_would_change_stays_until_that_is_allowed(home: Site, pee
         assert not [item for item in site.api("GET", f"exchanges/{site.v}") if item["name"].startswith("warren")]
 
 
-def test_the_way_back_does_not_overfill_the_source(home: Site, peer: Site, begin: Command) -> None:
+def test_the_way_back_does_not_overfill_the_source(home: Site, peer: Site, begin: Command, cutover: Command) -> None:
     peer.fill("q", 5, x_max_length=5)
     begin("--two-way")
     home.publish("q", range(5, 10))
@@ -120,6 +120,7 @@ def test_the_way_back_does_not_overfill_the_source(home: Site, peer: Site, begin
     worker.basic_qos(prefetch_count=1)
     first, _, _ = next(worker.consume("q", inactivity_timeout=TIMEOUT))
     until(lambda: carried(home, "q", "returned"))
+    until(lambda: "wait for room" in cutover("--status"))
 
     worker.basic_ack(first.delivery_tag)
     assert numbers(receive(worker, "q", 9)) == list(range(1, 10))

@@ -242,7 +242,6 @@ impl Cutover<'_, '_> {
         // Until the drain, which does both anyway, each run brings the streams up to date and checks the target's queues.
         if (Step::Consumers as usize..Step::Drain as usize).contains(&self.state.done) {
             self.refresh_streams()?;
-            self.stranded()?.iter().for_each(|line| self.console.note(&format!("Warning: {line}")));
             let problems = self.unsafe_links()?;
             if !problems.is_empty() {
                 problems.iter().for_each(|line| self.console.print(&format!("  {line}")));

@@ -16,6 +16,8 @@ impl Cutover<'_, '_> {
             return Ok(Vec::new());
         }
 
+        // Go by the saved options, since those that are given with `--status` do not reach the links.
+        let saved = self.state.choices.clone().unwrap_or_default();
         let mut reasons: BTreeMap<Name, String> = BTreeMap::new();
         let consumers = self.source.api.list("consumers")?;
         let of_clients = consumers.iter().filter(|consumer| consumer["consumer_tag"] != NAME);
@@ -25,7 +27,7 @@ impl Cutover<'_, '_> {
             let reason = match link["return_error"].as_str() {
                 Some(error) => error.to_owned(),
                 None if !consumed.contains(&queue) => continue,
-                None if !self.choices.is_two_way => "move the consumers, or add --two-way".to_owned(),
+                None if !saved.is_two_way => "move the consumers, or add --two-way".to_owned(),
                 None if !self.is_two_way() => "move the consumers, or go back with --undo drain".to_owned(),
                 None if link["status"] != "running" => format!("its link has the status {}", link["status"]),
                 None => continue,

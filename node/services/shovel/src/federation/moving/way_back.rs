@@ -170,6 +170,9 @@ impl<'a> WayBack<'a> {
         let is_frugal = self.held_since.is_some() || broker.sessions().budget().forwarding.is_spent();
         let limit = room.min(if is_frugal { 1 } else { BATCH_MESSAGES });
         if limit == 0 {
+            // Log nothing, because a slow consumer causes this again after each batch.
+            let reason = "they wait for room under the length limit of the upstream's queue";
+            self.worker.report.set_detail(PROBLEM, Some(reason.to_owned()));
             return Ok(0);
         }
 
