@@ -168,9 +168,12 @@ def test_one_virtual_host_moves_with_the_options_of_the_first_run(home: Site, pe
         other.channel.basic_consume("busy", lambda *_: None)
         login(peer, "old-admin", "administrator").connection.close()
         peer.fill("q", 5)
+        peer.queue("audit")
+        peer.shovel(src_queue="audit", dest_queue="q")
         peer.channel.connection.close()
         assert "no virtual host" in cutover("--vhost", "misspelt", status=64)
-        begin("--rename-vhost", f"{peer.vhost}={renamed.vhost}")
+        assert "names a renamed vhost" in begin("--rename-vhost", f"{peer.vhost}={renamed.vhost}")
+        peer.api("DELETE", f"parameters/shovel/{peer.v}/s")
         assert "differs" in cutover("--vhost", other.vhost, status=64)
 
         assert other.vhost not in cutover()

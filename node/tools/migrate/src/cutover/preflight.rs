@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use warren_client::Uri;
 use warren_proto::amqp091::FieldValue;
 
 use super::Cutover;
-use super::addresses::OwnAddresses;
+use super::addresses::{OwnAddresses, uris_of};
 use super::checks::is_client;
 use crate::api::{Api, name_of, path, text};
 use crate::definitions::normalize::EXACT_ARGUMENTS;
@@ -292,16 +293,28 @@ impl Cutover<'_, '_> {
         Ok(warnings)
     }
 
-    /// A warning for each shovel and upstream that would go on using the source when it runs in the target.
+    /// A warning for each shovel and upstream whose URIs would be wrong in the target.
     pub(super) fn addressed_links(&self) -> Result<Vec<String>> {
         if self.state.held_back.is_empty() {
             return Ok(Vec::new());
         }
         let source = OwnAddresses::read(&self.source)?;
-        let addressed = self.state.held_back.iter().filter(|(_, definition)| source.are_named_in(definition));
-        let advice =
-            "so its copy in the target goes on using the source; amqp:///VHOST means the cluster that it runs in";
-        Ok(addressed.map(|(path, _)| format!("{path} names the source by its address, {advice}")).collect())
+        let is_renamed = |uri: &Uri| !uri.given.address && self.choices.transform.new_name(&uri.vhost) != uri.vhost;
+
+        let mut warnings = Vec::new();
+        for (path, definition) in &self.state.held_back {
+            if source.are_named_in(definition) {
+                warnings.push(format!(
+                    "{path} names the source by its address, so its copy in the target goes on using the source; \
+                     amqp:///VHOST means the cluster that it runs in"
+                ));
+            }
+            if uris_of(definition).iter().any(is_renamed) {
+                warnings
+                    .push(format!("{path} names a renamed vhost, so change its URIs in the target after the cleanup"));
+            }
+        }
+        Ok(warnings)
     }
 
     /// Names the exchanges with messages that no client can read. Warren keeps those in queues, which are drained.
