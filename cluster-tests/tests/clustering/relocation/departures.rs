@@ -109,6 +109,10 @@ fn a_forced_shrink_to_a_replica_that_was_still_copying_reports_the_loss() {
     cluster[STEADY].ctl_ok(&["add_member", "quorum", cluster[STEADY].name()]);
     cluster[0].stop(Stop::Kill);
 
+    // A replica without a vote forgets its leader only when it restarts.
+    cluster[STEADY].stop(Stop::Kill);
+    cluster.restart(STEADY);
+
     let row = wait_for("the shrink", LIMIT, || {
         cluster[STEADY].ctl_rows(&["force_shrink", "--i-accept-data-loss"])?.pop().filter(|row| row["size"] == 1)
     });
