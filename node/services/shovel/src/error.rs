@@ -29,6 +29,8 @@ pub enum Error {
     MoveWithoutHost,
     #[error("the upstream's queue rejects messages: it is full or unavailable")]
     UpstreamFull,
+    #[error("the upstream does not reply, and may have a resource alarm")]
+    UpstreamSilent,
     #[error("the next message cannot go back unchanged: {0}")]
     Unreturnable(#[from] warren_client::republish::Refusal),
     #[error("internal error: the worker panicked")]

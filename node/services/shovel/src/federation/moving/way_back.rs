@@ -29,6 +29,8 @@ const BATCH_MESSAGES: u64 = 256;
 const BATCH_BYTES: usize = 4 << 20;
 /// How long opening the way back may take. An upstream with a resource alarm does not reply.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a batch may go without a confirm before the status says so.
+const SLOW_CONFIRM: Duration = Duration::from_secs(5);
 /// Pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long messages stay behind a refused one before the link asks the upstream anew.
@@ -48,6 +50,8 @@ pub struct WayBack<'a> {
     trial: Option<Trial>,
     /// Since when the queue's first message has had to stay.
     held_since: Option<Instant>,
+    /// When the latest batch was sent.
+    sent_at: Instant,
     retry_at: Instant,
 }
 
@@ -69,6 +73,7 @@ impl<'a> WayBack<'a> {
             rules: Rules::new(&worker.key.source),
             trial: None,
             held_since: None,
+            sent_at: Instant::now(),
             retry_at: Instant::now(),
         }
     }
@@ -110,6 +115,10 @@ impl<'a> WayBack<'a> {
                 self.report(&Error::UpstreamFull);
                 0
             }
+            Ok(0) if in_flight > 0 && self.sent_at.elapsed() >= SLOW_CONFIRM => {
+                self.report(&Error::UpstreamSilent);
+                0
+            }
             Ok(0) => 0,
             Ok(confirmed) => {
                 if let Some(trial) = self.trial.take() {
@@ -131,7 +140,7 @@ impl<'a> WayBack<'a> {
             self.rules.forget_trials();
         }
         if self.pump.is_none() {
-            timeout(OPEN_TIMEOUT, self.open()).await.map_err(std::io::Error::from)??;
+            timeout(OPEN_TIMEOUT, self.open()).await.map_err(|_| Error::UpstreamSilent)??;
         }
 
         self.rules.refresh(self.worker, self.queue);
@@ -196,6 +205,7 @@ impl<'a> WayBack<'a> {
     async fn take(&mut self, count: u16) -> Result {
         let Some(pump) = self.pump.as_mut() else { return Ok(()) };
         let taken = pump.source.fetch(&self.worker.key.name, count).await?;
+        self.sent_at = Instant::now();
 
         // Check each message again, because the queue may have changed since the peek.
         for Delivery { tag, redelivered, message } in taken {
