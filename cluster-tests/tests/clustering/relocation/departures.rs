@@ -100,18 +100,17 @@ fn a_forced_shrink_to_a_replica_that_was_still_copying_reports_the_loss() {
     let mut cluster = Setup::new().line("quorum_queue.initial_cluster_size = 1").start(3);
     fill(&cluster[0], &["quorum"], 4 << 20);
 
-    // A replica takes no snapshot beyond its disk's limit, so the new one stays empty.
+    // A replica takes no snapshot beyond its disk's limit, so the new one stays empty. The leader restarts, because it
+    // would otherwise send the entries that it still has in memory.
     wait_for("a snapshot", LIMIT, || {
         cluster[0].ctl_ok(&["force_checkpoint"]);
         cluster[0].ctl_rows(&["quorum_status", "quorum"])?.pop().filter(|row| row["Snapshot Index"].as_u64() > Some(0))
     });
+    cluster[0].stop(Stop::Kill);
+    cluster.restart(0);
     cluster[STEADY].ctl_ok(&["set_disk_free_limit", "1000GB"]);
     cluster[STEADY].ctl_ok(&["add_member", "quorum", cluster[STEADY].name()]);
     cluster[0].stop(Stop::Kill);
-
-    // A replica without a vote forgets its leader only when it restarts.
-    cluster[STEADY].stop(Stop::Kill);
-    cluster.restart(STEADY);
 
     let row = wait_for("the shrink", LIMIT, || {
         cluster[STEADY].ctl_rows(&["force_shrink", "--i-accept-data-loss"])?.pop().filter(|row| row["size"] == 1)

@@ -73,7 +73,10 @@ impl<M: StateMachine> Group<M> {
         if self.replica.stop.is_some() {
             return Err(ChangeError::NoSuchGroup);
         }
-        let led = self.replica.raw.raft.leader_id != raft::INVALID_ID;
+        // A member without a vote never campaigns, so it goes on naming a leader whose node is down.
+        let leader = self.replica.raw.raft.leader_id;
+        let is_down = self.replica.node_of(leader).is_some_and(|node| shared.down.contains(&node));
+        let led = leader != raft::INVALID_ID && (self.replica.raw.raft.promotable() || !is_down);
         if led || self.replica.is_raft_leader() || self.receiver.is_installing() {
             return Err(ChangeError::NotPermitted);
         }
