@@ -105,7 +105,7 @@ fn stalled(sources: &[&GroupName], target: Option<&GroupName>) -> Option<Finding
         format!("{holder} does not take the results of these queues, which stop delivering if too many wait.")
     };
 
-    let remedy = "Bring the target back, or make room in it. This shows how many results wait:";
+    let remedy = "Bring the target back, make room in it, or raise its limit. This shows how many results wait:";
     let command = list_queues(vhost, "state messages results_waiting");
     Some(finding(Problem::ResultsStalled, sources, reason, remedy, command))
 }
