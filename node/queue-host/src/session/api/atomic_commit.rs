@@ -26,29 +26,42 @@ impl Session {
         &mut self,
         delivery_tags: impl Iterator<Item = u64>,
     ) -> Result<Option<AtomicCommit>, BrokerError> {
-        let queues = delivery_tags.filter_map(|tag| self.consuming.queue_of(tag)).collect();
-        self.begin_commit_on(queues)
+        let queues: Option<Vec<GroupId>> = delivery_tags.map(|tag| self.consuming.queue_of(tag)).collect();
+        if let Some(queues) = queues {
+            return self.begin_commit_on(queues);
+        }
+
+        // A delivery was settled outside the transaction, so its queue is no longer known. The commit fails in any case,
+        // and must not publish first if that queue may have opted in.
+        let used = self.driver.streams.select(|_| true);
+        match self.find_source(&used) {
+            Some(source) => Err(self.refuse_commit(&source, CommitRefusal::NotHeld)),
+            None => Ok(None),
+        }
+    }
+
+    /// The first of these queues that has opted in.
+    fn find_source(&mut self, queues: &[GroupId]) -> Option<Arc<QueueTarget>> {
+        let driver = &self.driver;
+        let committing = self.committing.get_or_insert_default();
+        let mut targets = queues.iter().filter_map(|group| Some(driver.streams.get(group)?.target()));
+        targets.find(|queue| committing.has_opted_in(queue, driver.router.metadata())).cloned()
     }
 
     pub(super) fn begin_commit_on(&mut self, mut queues: Vec<GroupId>) -> Result<Option<AtomicCommit>, BrokerError> {
         queues.sort_unstable();
         queues.dedup();
 
-        let router = &self.driver.router;
-        let committing = self.committing.get_or_insert_default();
-        let source = queues
-            .iter()
-            .filter_map(|group| Some(self.driver.streams.get(group)?.target()))
-            .find(|queue| committing.has_opted_in(queue, router.metadata()));
-        let Some(source) = source else { return Ok(None) };
+        let Some(source) = self.find_source(&queues) else { return Ok(None) };
 
+        let router = &self.driver.router;
         if queues.len() > 1 {
-            return Err(self.refuse_commit(source, CommitRefusal::OtherQueue));
+            return Err(self.refuse_commit(&source, CommitRefusal::OtherQueue));
         }
         if !router.flags.has_warren_0_7() {
-            return Err(self.refuse_commit(source, CommitRefusal::OldVersion));
+            return Err(self.refuse_commit(&source, CommitRefusal::OldVersion));
         }
-        Ok(Some(AtomicCommit::new(Arc::clone(source), &router.sessions().budget().held_publishes)))
+        Ok(Some(AtomicCommit::new(source, &router.sessions().budget().held_publishes)))
     }
 
     /// Whether the node has room to read a transaction from disk for an atomic commit. Ask only before the first
