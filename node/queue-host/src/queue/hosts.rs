@@ -93,7 +93,7 @@ impl QueueHosts {
         };
 
         if let Err(error) = self.quorum.create_group(spec).await
-            && !matches!(error, CreateError::Open(OpenError::Exists))
+            && !matches!(error, CreateError::Open(OpenError::Exists) | CreateError::Host(HostError::Stopped))
         {
             tracing::error!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to start replica");
         }
