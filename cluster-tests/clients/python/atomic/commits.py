@@ -30,7 +30,7 @@ def begin(case: Case, *queues: str) -> BlockingChannel:
     return channel
 
 
-def begin_over_stomp(case: Case, *queues: str) -> Raw:
+def begin_over_stomp(case: Case, *queues: str, then_requeue: bool = False) -> Raw:
     """Opens the transaction `t`, which acknowledges one message of each queue and sends a result."""
     client = Raw(socket.create_connection(("127.0.0.1", case.nodes[1]["stomp"]), TIMEOUT))
     case.callback(client.close)
@@ -38,7 +38,11 @@ def begin_over_stomp(case: Case, *queues: str) -> Raw:
     client.send("BEGIN", transaction="t")
     for queue in queues:
         client.send("SUBSCRIBE", id=queue, destination=f"/amq/queue/{queue}", ack="client-individual")
-        client.send("ACK", id=client.expect("MESSAGE").headers["ack"], transaction="t")
+        delivery = client.expect("MESSAGE").headers["ack"]
+        client.send("ACK", id=delivery, transaction="t")
+        if then_requeue:
+            client.send("NACK", id=delivery)
+            client.expect("MESSAGE", redelivered="true")
     client.send("SEND", b"result", destination="/amq/queue/results", transaction="t")
     return client
 
@@ -167,6 +171,16 @@ def test_stomp_commits_atomically_or_is_refused(case: Case) -> None:
     begin_over_stomp(case, "jobs").call("COMMIT", transaction="t")
     becomes(lambda: case.queues("messages"), {"jobs": 0, "other": 1, "results": 1})
     equal(case.metric("warren_atomic_commits_total"), committed + 1)
+
+
+def test_stomp_publishes_no_result_for_a_job_that_was_requeued_outside_the_transaction(case: Case) -> None:
+    quorum(case, "jobs", messages=1, atomic_commit=True)
+    quorum(case, "results")
+    worker = begin_over_stomp(case, "jobs", then_requeue=True)
+    worker.send("COMMIT", transaction="t")
+    error = worker.expect("ERROR")
+    assert b"no longer held" in error.body, error
+    becomes(lambda: case.queues("messages_ready"), {"jobs": 1, "results": 0})
 
 
 def test_other_queue_types_refuse_the_argument_and_are_named_under_the_policy(case: Case) -> None:
