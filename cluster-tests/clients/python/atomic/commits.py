@@ -193,6 +193,20 @@ def test_other_queue_types_refuse_the_argument_and_are_named_under_the_policy(ca
     becomes(lambda: [queues for queues, _ in findings(case, "not_atomic")], [["classic", "stream"]])
 
 
+def test_a_small_result_does_not_overtake_one_that_has_no_room(case: Case) -> None:
+    quorum(case, "jobs", messages=1, atomic_commit=True)
+    quorum(case, "free")
+    large = "x" * 100
+    case.queue("full", messages=1, max_length_bytes=len(large), overflow="reject-publish")
+    worker = begin(case, "jobs")
+    for queue, body in [("full", large), ("full", "small"), ("free", "last")]:
+        worker.basic_publish("", queue, body)
+    worker.tx_commit()
+
+    equal(bodies(case, 1, "free"), ["last"])
+    equal(bodies(case, 3, "full"), ["0", large, "small"])
+
+
 def test_results_wait_for_a_full_target_where_operators_see_them(case: Case) -> None:
     quorum(case, "jobs", messages=2, atomic_commit=True)
     quorum(case, "free")
