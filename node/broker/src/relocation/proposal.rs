@@ -37,6 +37,8 @@ pub enum Obstacle {
     NoDestination,
     #[error("too few of their replicas run; start those, use force_shrink, or delete the queues")]
     NoMajority,
+    #[error("one of their nodes is starting or too busy to report its replicas; wait for it")]
+    NoReport,
     #[error("the node has the only copy and is down; start it, or pass --i-accept-data-loss to delete them")]
     OnlyCopy,
     #[error("the node has the only copy and is down, and a policy protects them from deletion")]
@@ -111,6 +113,18 @@ fn eventual_hosts(queue: &Queue, relocation: &Relocation) -> Vec<NodeId> {
         nodes.extend(stays.map(NodeId));
     }
     nodes
+}
+
+/// Why no majority of a queue's voters has answered the survey. A node that is up will answer later, so its queues must
+/// not get the advice for lost replicas.
+fn missing_majority(voters: &[NodeId], survey: &Survey, is_up: impl Fn(NodeId) -> bool) -> Option<Obstacle> {
+    let reported = voters.iter().filter(|node| survey.0.contains_key(node)).count();
+    if 2 * reported > voters.len() {
+        return None;
+    }
+
+    let running = voters.iter().filter(|node| is_up(**node)).count();
+    Some(if 2 * running > voters.len() { Obstacle::NoReport } else { Obstacle::NoMajority })
 }
 
 impl Relocations {
@@ -252,8 +266,8 @@ impl Relocations {
         }
 
         nodes.retain(|node| survey.votes(queue.group, *node));
-        if 2 * nodes.iter().filter(|node| survey.0.contains_key(node)).count() <= nodes.len() {
-            return Some(Obstacle::NoMajority);
+        if let Some(obstacle) = missing_majority(&nodes, survey, |node| self.queue_transport.is_up(node)) {
+            return Some(obstacle);
         }
         // During a handover the node itself watches its disk and memory.
         if !queue.members.is_empty() {
@@ -269,5 +283,22 @@ impl Relocations {
         }
         let bytes = survey.bytes(queue.group);
         home.room_to_leave.map_or(home.room <= bytes, |room| room < bytes).then_some(Obstacle::NoRoomToCopy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::relocation::survey::Report;
+
+    #[test]
+    fn a_node_that_is_up_without_a_report_is_awaited() {
+        let voters = [1, 2, 3].map(NodeId);
+        let survey_of = |nodes: &[NodeId]| Survey(nodes.iter().map(|node| (*node, Report::default())).collect());
+
+        assert_eq!(missing_majority(&voters, &survey_of(&voters[..2]), |_| true), None);
+        let survey = survey_of(&voters[..1]);
+        assert_eq!(missing_majority(&voters, &survey, |node| node != voters[2]), Some(Obstacle::NoReport));
+        assert_eq!(missing_majority(&voters, &survey, |node| node == voters[0]), Some(Obstacle::NoMajority));
     }
 }
