@@ -51,6 +51,11 @@ pub struct Oracle {
     looks_inside: bool,
 }
 
+/// Whether a member with the state `own` votes for no other candidate in the term of `vote`.
+fn upholds(own: &HardState, vote: &HardState) -> bool {
+    own.term > vote.term || (own.term, own.vote) == (vote.term, vote.vote)
+}
+
 impl Oracle {
     /// An oracle over these disks, which looks at them or only at what comes of it all.
     pub fn new(disks: Disks, looks_inside: bool) -> Self {
@@ -134,6 +139,13 @@ impl Oracle {
         for lost in lost {
             let gap = self.forgetful.entry(lost.member).or_default();
             gap.end = gap.end.max(lost.last.0);
+
+            // A member cannot know of a vote that its disk has forgotten. A second vote elects no second leader, since
+            // the disk may forget only votes that a majority backs.
+            let kept = disks[node].1.hard_state(lost.group, lost.member);
+            for vote in lost.votes.iter().filter(|vote| !upholds(&kept, vote)) {
+                self.group(lost.group).forget_vote(lost.member, vote.term);
+            }
         }
         self.disks = disks;
         count
@@ -162,10 +174,7 @@ impl Oracle {
             let Some((_, disk)) = disks.iter().find(|(id, _)| *id == node) else { return false };
             let (index, term) = lost.last;
             let held = disk.held_now(lost.group, uid, index);
-            let backs = |vote: &HardState| {
-                let own = disk.hard_state(lost.group, uid);
-                own.term > vote.term || (own.term, own.vote) == (vote.term, vote.vote)
-            };
+            let backs = |vote: &HardState| upholds(&disk.hard_state(lost.group, uid), vote);
             (held == Held::Covered || held == Held::Entry(term)) && lost.votes.iter().all(backs)
         };
         book.without(lost.member, &holds)

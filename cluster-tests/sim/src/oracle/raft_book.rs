@@ -116,6 +116,11 @@ impl RaftBook {
         }
     }
 
+    /// Erases a vote that a lying disk has forgotten.
+    pub fn forget_vote(&mut self, member: MemberUid, term: u64) {
+        self.votes.remove(&(member, term));
+    }
+
     pub fn status(&mut self, node: usize, life: u64, me: NodeId, status: &GroupStatus) -> Result<(), Finding> {
         if let Some(reason) = &status.stopped {
             return Err(Finding::new(format!("stopped on node {node}: {reason:?}")));
