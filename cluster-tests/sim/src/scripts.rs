@@ -94,7 +94,11 @@ impl Script {
                 world.lose_writes_of(LEADER);
                 return vec![VICTIM];
             }
-            Script::SleepingLeaderDies => return vec![LEADER],
+            Script::SleepingLeaderDies => {
+                let sleeps = |world: &World, node| world.status(node, SHELF).is_some_and(|status| status.asleep);
+                world.pass_until("the shelf sleeps", |world| NODES.into_iter().all(|node| sleeps(world, node)));
+                return vec![LEADER];
+            }
             Script::RepeatedRequests => repeated_requests(world),
             Script::IsolatedReads => isolated_reads(world),
             Script::LostDisk => {
