@@ -265,6 +265,10 @@ fn a_follower_at_its_disk_limit_takes_new_entries_and_no_old_ones() {
     churn(&mut c, 20, 1000);
     c.run(11_000);
     let last_index = c.status(behind).unwrap().last_index;
+
+    // The follower hears the others first. While it counts them as down, it believes that the majority needs it.
+    c.cut.retain(|(from, _)| *from == behind);
+    c.run(300);
     c.heal();
     c.run(12_000);
     assert_eq!(c.status(behind).unwrap().last_index, last_index);
