@@ -166,7 +166,7 @@ pub enum Safety {
     Force,
 }
 
-/// The replica that a forced shrink has kept was still being copied.
+/// The result of a forced shrink to a replica that was still being copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IncompleteCopy {
     /// The messages that the queue has now.

@@ -27,11 +27,11 @@ pub struct Setting {
     pub targets: &'static [Target],
     /// The valid values.
     pub values: Values,
-    /// How a declare sets it, if one can.
+    /// The setting's queue argument, if any.
     pub argument: Option<Argument>,
-    /// How a policy sets it, if one can.
+    /// The setting's policy key, if any.
     pub key: Option<Key>,
-    /// Which value counts if both set it. See [`Setting::precedence_in`].
+    /// Which value counts if a queue has both the argument and the key. See [`Setting::precedence_in`].
     precedence: Option<Precedence>,
     /// The setting is accepted and does nothing, as in RabbitMQ.
     is_ignored: bool,

@@ -19,7 +19,7 @@ pub const MAX_EXPIRY: i64 = 315_360_000_000;
 const ALL_QUEUES: &[Target] = &[Classic, Quorum, Stream];
 const EVERYTHING: &[Target] = &[Classic, Quorum, Stream, Exchange];
 
-/// All settings. A repeated declare that differs in several arguments is told of the first one in this order.
+/// All settings. If a repeated declare differs in several arguments, its error names the argument that is first here.
 pub static SETTINGS: &[Setting] = &[
     row(ALL_QUEUES, Any).declared(argument("x-queue-type")),
     // Expiry, dead letters and limits.

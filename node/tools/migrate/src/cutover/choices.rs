@@ -52,7 +52,7 @@ impl Choices {
         }
     }
 
-    /// What a state of Warren 0.6 or earlier, which has no options, shows of them.
+    /// Infers the options from a state file of Warren 0.6 or earlier, which does not store them.
     fn inferred(state: &State) -> Self {
         let mut choices = Choices::default();
         if state.done > 0 {

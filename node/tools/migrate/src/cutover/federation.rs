@@ -94,7 +94,8 @@ impl Cutover<'_, '_> {
         Ok(())
     }
 
-    /// Whether the links return messages now. They stop when the drain begins, which they would take for a consumer.
+    /// Whether the links return messages now. They stop before the drain, because a link would count the drain as a
+    /// consumer of the source.
     pub(super) fn is_two_way(&self) -> bool {
         self.choices.is_two_way && self.state.done + usize::from(self.state.begun) <= Step::Drain as usize
     }

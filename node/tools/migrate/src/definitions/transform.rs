@@ -58,7 +58,7 @@ impl Transform {
         Ok(definitions)
     }
 
-    /// Adds the transformations of an `earlier` run, except where these say something else.
+    /// Adds the transformations of an `earlier` run. Where both runs give a value, the current run's value stays.
     pub fn inherit(&mut self, earlier: &Transform) {
         self.mirrored_to = self.mirrored_to.or(earlier.mirrored_to);
         self.keep_ha_keys |= earlier.keep_ha_keys;
