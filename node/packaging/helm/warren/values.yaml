@@ -1,7 +1,7 @@
 # The name of the Service and of the other objects, instead of RELEASE-warren. Nodes find their data by it, so keep it.
 fullnameOverride: ""
 
-# An odd number. Read docs/guides/containers.md before you lower it.
+# An odd number. Read docs/guides/kubernetes.md before you lower it.
 replicas: 3
 
 image:
