@@ -441,17 +441,18 @@ fn unreachable(status: Status) -> DialError {
 /// Logs a dial's error, but the same one only now and then.
 #[derive(Default)]
 struct ErrorLog {
-    last: Option<(String, Instant)>,
+    /// The errors that were logged lately, and until when each is suppressed. Dials to a vanished host alternate between
+    /// a timeout and "no route", so remembering the last error is not enough.
+    suppressed: Vec<(String, Instant)>,
 }
 
 impl ErrorLog {
     fn report(&mut self, remote: &RemotePeer, lane: Lane, error: &DialError) {
         let text = error.to_string();
         let again = if matches!(error, DialError::Incompatible(_)) { INCOMPATIBLE_LOG } else { REPEAT_LOG };
-        if let Some((last, at)) = &self.last
-            && *last == text
-            && at.elapsed() < again
-        {
+        let now = Instant::now();
+        self.suppressed.retain(|(_, until)| now < *until);
+        if self.suppressed.iter().any(|(logged, _)| *logged == text) {
             return;
         }
 
@@ -469,6 +470,6 @@ impl ErrorLog {
                 debug!(peer = %remote.name, ?lane, reason = %why, "lane refused")
             }
         }
-        self.last = Some((text, Instant::now()));
+        self.suppressed.push((text, now + again));
     }
 }
