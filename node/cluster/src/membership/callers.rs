@@ -192,3 +192,90 @@ pub async fn watch(member: Arc<LocalMember>) {
         tokio::time::sleep(ASK_PAUSE).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::BoxFuture;
+    use serde_json::json;
+    use tokio::net::TcpSocket;
+    use warren_raft::transport::{BASE_WINDOW, CallHandler, IncomingCall, Replies, Suspicion, TransportConfig};
+
+    use super::*;
+    use crate::membership::formation::{HELLO, Hello};
+    use crate::peer_calls::PeerCalls;
+
+    /// A node that is still starting: it accepts every peer, and refuses every call.
+    #[derive(Debug)]
+    struct Starting;
+
+    impl Introduction for Starting {
+        fn version(&self) -> String {
+            String::new()
+        }
+
+        fn handshake_payload(&self) -> Bytes {
+            Bytes::new()
+        }
+
+        fn verify_handshake(&self, _: &str, _: &str, _: &[u8]) -> Result<(), Incompatibility> {
+            Ok(())
+        }
+
+        fn refused(&self, _: &str) {}
+    }
+
+    impl CallHandler for Starting {
+        fn call(&self, _: IncomingCall, replies: Replies) -> BoxFuture<'_, ()> {
+            Box::pin(async move {
+                replies.fail("not_ready", "the node is starting".to_owned()).await;
+            })
+        }
+    }
+
+    fn start(name: &str) -> (Peer, Transport) {
+        // This socket reserves the port until the transport listens on it.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listen = socket.local_addr().unwrap();
+
+        let transport = Transport::start(TransportConfig {
+            me: NodeId::of_name(name),
+            name: name.to_owned(),
+            incarnation: 1,
+            listen,
+            unix_socket: None,
+            secret: Bytes::from_static(b"secret"),
+            previous_secret: None,
+            tls: None,
+            suspicion: Suspicion::default(),
+            receive_window: BASE_WINDOW,
+            introduction: None,
+        });
+        (Peer { name: name.to_owned(), address: listen.to_string() }, transport.unwrap())
+    }
+
+    #[tokio::test]
+    async fn a_node_that_is_joining_is_not_taken_for_another_cluster() {
+        let (own, transport) = start("a@localhost");
+        let (caller, callers_transport) = start("b@localhost");
+        let founder = json!({"name": own.name, "incarnation": 1, "uid": 1, "address": own.address});
+        let cluster = json!({"id": 7, "founders": [founder], "uid": 2});
+        let hello = json!({"name": caller.name, "incarnation": 1, "cluster": cluster, "nodes": [own.name]});
+        let hello = Arc::new(serde_json::from_value::<Hello>(hello).unwrap());
+        let calls = PeerCalls::new(Arc::new(Starting));
+        HELLO.serve(&calls, &hello, |hello, ()| async move { Ok(Hello::clone(&hello)) });
+        callers_transport.on_call(Arc::new(calls));
+        let callers = Callers::new(Arc::new(Starting), own);
+
+        // A blank node and a node of another cluster both heed the caller. On a busy machine a call may time out.
+        for own_cluster in [None, Some(8)] {
+            let mut attempts = 0;
+            while !callers.is_known_to(&caller, own_cluster, &transport).await {
+                attempts += 1;
+                assert!(attempts < 30, "the caller was ignored in the cluster {own_cluster:?}");
+            }
+        }
+        assert!(!callers.is_known_to(&caller, Some(7), &transport).await);
+    }
+}
