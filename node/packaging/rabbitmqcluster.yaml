@@ -1,4 +1,4 @@
-# Warren under RabbitMQ's cluster operator. Only the image differs from a cluster of RabbitMQ. See docs/guides/containers.md.
+# Warren under RabbitMQ's cluster operator. Only the image and min_pods differ from a cluster of RabbitMQ. See docs/guides/kubernetes.md.
 apiVersion: rabbitmq.com/v1beta1
 kind: RabbitmqCluster
 metadata:
@@ -14,6 +14,8 @@ spec:
   rabbitmq:
     additionalConfig: |
       default_queue_type = quorum
+      # A majority of the replicas, so that a first pod that has lost its volume forms no second cluster.
+      cluster_formation.k8s.min_pods = 2
   affinity:
     podAntiAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:

@@ -8,7 +8,7 @@ use super::value::ValueError;
 use super::{Origin, Problem, value};
 
 /// Pods that are asked for their cluster at least, so that a seed with a new volume rejoins it.
-const MIN_PODS: u64 = 3;
+const MIN_ASKED_PODS: u64 = 3;
 
 /// `cluster_formation.peer_discovery_backend`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,6 +50,8 @@ pub struct Kubernetes {
     pub seed: Option<Seed>,
     /// The ordinal of the first pod.
     pub ordinal_start: u64,
+    /// How many pods must run, all without data, before the seed forms a cluster.
+    pub min_pods: u64,
 }
 
 impl Kubernetes {
@@ -63,12 +65,21 @@ impl Kubernetes {
         warnings: &mut Vec<Problem>,
     ) {
         let size = settings.cluster.target_size_hint;
-        let siblings = (self.ordinal_start..self.ordinal_start + size.max(MIN_PODS))
+        let siblings = (self.ordinal_start..self.ordinal_start + size.max(self.min_pods).max(MIN_ASKED_PODS))
             .filter_map(|ordinal| sibling(node, ordinal))
             .filter(|node| self.seed.as_ref().is_none_or(|seed| seed.node != *node))
             .map(|node| Seed { node, port: settings.peer.port });
         settings.cluster.pods = self.seed.iter().cloned().chain(siblings).collect();
-        if settings.cluster.pods.is_empty() {
+
+        // A seed whose name has no ordinal knows no other pod, and would wait for ever.
+        let known = settings.cluster.pods.len();
+        settings.cluster.min_pods = usize::try_from(self.min_pods).unwrap_or(usize::MAX).min(known);
+        if known == 1 && self.min_pods > 1 {
+            let text = format!("cluster_formation.k8s.min_pods has no effect: `{node}` is not a StatefulSet's name");
+            warnings.push(Problem::new(Origin::File("configuration".into()), text));
+        }
+
+        if known == 0 {
             let text = format!(
                 "k8s peer discovery finds no peers: `{node}` is not a StatefulSet's name such as \
                  `rabbit@warren-0.warren`, and cluster_formation.k8s.seed_node is not set"
@@ -99,7 +110,7 @@ impl Settings {
                 port: self.peer.port,
                 target_size: usize::try_from(self.cluster.target_size_hint).unwrap_or(usize::MAX),
             },
-            (None, Some(seed)) => Discovery::Seed(seed.node.to_string()),
+            (None, Some(seed)) => Discovery::Seed { name: seed.node.to_string(), min_nodes: self.cluster.min_pods },
             (None, None) => Discovery::Static,
         }
     }

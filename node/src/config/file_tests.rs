@@ -135,6 +135,16 @@ fn a_pod_that_could_find_no_peer_does_not_start() {
 }
 
 #[test]
+fn a_seed_waits_only_for_pods_that_it_can_name() {
+    let text = "cluster_formation.peer_discovery_backend = k8s
+        cluster_formation.k8s.seed_node = w1@localhost
+        cluster_formation.k8s.min_pods = 2";
+    let found = load_text(text, &[]).unwrap();
+    assert_eq!(found.settings.cluster.min_pods, 1);
+    assert!(found.warnings.iter().any(|warning| warning.text.contains("min_pods has no effect")));
+}
+
+#[test]
 fn a_deprecated_feature_is_denied_by_its_erlang_key() {
     let found = load_text("permit_deprecated_features.global_qos = false", &[]).unwrap();
     assert_eq!(found.settings.flags.permits.get("global_qos"), Some(&false));

@@ -39,7 +39,7 @@ class Pods(contextlib.ExitStack):
 
     def start(self, pod: int) -> None:
         home, ip = self.directory / str(pod), f"127.0.1.{pod + 1}"
-        home.mkdir()
+        home.mkdir(exist_ok=True)
         lines = [f"listeners.tcp.1 = {ip}:{self.s.ports[0]}", f"peer.ip = {ip}", f"management.tcp.ip = {ip}"]
         (home / "warren.conf").write_text("\n".join(lines + self.formation))
         with (home / "log").open("w") as log:
@@ -48,13 +48,20 @@ class Pods(contextlib.ExitStack):
         self.processes[pod] = self.enter_context(process)
         self.callback(process.kill)
 
-    def lose(self, pod: int) -> None:
+    def kill(self, pod: int) -> None:
         self.processes[pod].kill()
         self.processes[pod].wait()
+
+    def lose(self, pod: int) -> None:
+        self.kill(pod)
         shutil.rmtree(self.directory / str(pod))
 
     def ctl(self, pod: int, *words: str) -> str:
         return subprocess.check_output([self.s.options.binary, "ctl", *words], env=self.environment(pod), text=True)
+
+    def voters(self) -> int:
+        rows = json.loads(self.ctl(0, "metadata_store_status", "--formatter", "json"))
+        return sum(row.get("Membership") == "voter" for row in rows)
 
     def await_log(self, pod: int, text: str) -> None:
         log = self.directory / str(pod) / "log"
@@ -96,10 +103,34 @@ def stateful_set(s: Scenario) -> None:
         s.check("the first pod rejoins with a new volume", "kept" in pods.ctl(0, "list_vhosts"))
 
 
+def first_pod_starts_alone(s: Scenario) -> None:
+    with Pods(s, "peer_discovery_backend = k8s", "k8s.min_pods = 2") as pods:
+        pods.publish(0, 1, 2)
+        for pod in [0, 1]:
+            pods.start(pod)
+        pods.await_cluster(0, 1)
+        pods.start(2)
+        pods.await_cluster(0, 1, 2)
+        s.check("all pods vote", eventually(lambda: pods.voters() == 3, TIMEOUT))
+        pods.ctl(1, "add_vhost", "kept")
+
+        for pod in [1, 2]:
+            pods.kill(pod)
+        pods.lose(0)
+        pods.start(0)
+        pods.await_log(0, "waiting for the other")
+
+        for pod in [1, 2]:
+            pods.start(pod)
+        pods.await_cluster(0, 1, 2)
+        s.check("the first pod has waited for its cluster", "kept" in pods.ctl(0, "list_vhosts"))
+
+
 def body(s: Scenario) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     stale_record(s)
     stateful_set(s)
+    first_pod_starts_alone(s)
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:

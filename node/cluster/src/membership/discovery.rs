@@ -26,7 +26,13 @@ pub enum Discovery {
         target_size: usize,
     },
     /// The list holds nodes that may exist. Only the named seed forms the cluster, alone, unless a listed node has one.
-    Seed(String),
+    Seed {
+        /// The seed's node name.
+        name: String,
+        /// How many listed nodes, the seed included, must be known to be blank first. A seed that reaches nobody cannot
+        /// tell a new cluster from one whose other members are down or not yet in DNS.
+        min_nodes: usize,
+    },
     /// A registry keeps the list up to date, and chooses the node that forms the cluster, alone.
     Registry(watch::Receiver<Listing>),
 }
@@ -115,8 +121,9 @@ impl Candidates<'_> {
 
     /// The other initial members, if this node is to form the cluster now. All `hellos` are of blank nodes.
     pub(super) fn other_initial_members<'h>(&self, me: &Peer, hellos: &'h [Hello]) -> Option<&'h [Hello]> {
-        if let Discovery::Seed(seed) = self.discovery {
-            return (*seed == me.name).then_some(&[]);
+        if let Discovery::Seed { name, min_nodes } = self.discovery {
+            let blank_nodes = hellos.len() + 1;
+            return (*name == me.name && blank_nodes >= *min_nodes).then_some(&[]);
         }
         if let Discovery::Registry(listing) = self.discovery {
             return listing.borrow().may_form.then_some(&[]);
@@ -139,8 +146,10 @@ impl Candidates<'_> {
 
     /// The nodes that formation waits for.
     pub(super) fn missing<'s>(&'s self, me: &Peer, hellos: &'s [Hello]) -> Vec<&'s str> {
-        if let Discovery::Seed(seed) = self.discovery {
-            return vec![seed];
+        if let Discovery::Seed { name, .. } = self.discovery
+            && *name != me.name
+        {
+            return vec![name];
         }
         let missing = self.peers.iter().filter(|peer| peer.name != me.name && !has_replied(peer, hellos));
         let founders = hellos.iter().filter_map(|hello| other_founder(hello, &me.name, self.peers));
@@ -152,7 +161,7 @@ impl Candidates<'_> {
 
     /// Ends the search: stops dialling nodes that were only guessed.
     pub(super) fn finish(&mut self, me: &Peer, hellos: &[Hello], transport: &Transport) {
-        if let Discovery::Seed(_) | Discovery::Registry(_) = self.discovery {
+        if let Discovery::Seed { .. } | Discovery::Registry(_) = self.discovery {
             let existing = self.peers.iter().filter(|peer| has_replied(peer, hellos));
             self.replace(existing.cloned().collect(), me, transport);
         }

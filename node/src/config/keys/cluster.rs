@@ -69,6 +69,12 @@ pub(super) const FORMATION: &[Key] = &[
         .unset("the first pod"),
     key("cluster_formation.k8s.ordinal_start", "0", "the ordinal of the first pod")
         .parsed(|d, _, v| set(&mut d.kubernetes.ordinal_start, value::integer(v, 0..=u32::MAX.into()))),
+    key(
+        "cluster_formation.k8s.min_pods",
+        "1",
+        "a new cluster [waits for this many pods](../guides/kubernetes.md#a-lost-volume)",
+    )
+    .parsed(|d, _, v| set(&mut d.kubernetes.min_pods, value::integer(v, 1..=1000))),
     key("cluster_formation.discovery_retry_limit", "30", "retries of a failed lookup in DNS, Consul or etcd")
         .limit(|s| &mut s.cluster.retry_limit)
         .shown(|s| s.cluster.retry_limit.map_or(json!("unlimited"), Into::into)),
