@@ -118,6 +118,11 @@ impl Pump {
         (self.pending.len() + self.unconfirmed.len()) as u64
     }
 
+    /// Whether confirms are outstanding, and no acknowledgement waits for a backup.
+    pub fn awaits_only_confirms(&self) -> bool {
+        !self.unconfirmed.is_empty() && self.acks.is_empty()
+    }
+
     /// Publishes a delivery that the caller has [fetched](End::fetch) from the source.
     pub fn push(&mut self, delivery: Delivery) -> Result {
         self.take(delivery)?;

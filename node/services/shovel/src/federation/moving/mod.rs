@@ -10,6 +10,7 @@
 //! With `two-way`, it also [returns](way_back) messages while only the upstream has consumers. A message moves only
 //! towards a consumer, so none travels while nobody consumes.
 
+mod alarm_probe;
 mod outgoing;
 mod pool;
 pub mod signals;

@@ -3,6 +3,8 @@
 //! The link first peeks at the queue, and takes only the messages that can go. A message that has to stay is therefore
 //! not delivered again and again, and the messages behind it keep their order. A taken message is acknowledged once the
 //! upstream has confirmed it. A failure here leaves the link's other direction running.
+//!
+//! Each batch waits for an [`AlarmProbe`], so that messages stay in the queue while the upstream has a resource alarm.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +16,7 @@ use warren_client::Uri;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::message::Message;
 
+use super::alarm_probe::AlarmProbe;
 use super::outgoing::{Rules, Trial};
 use super::pool::{Connections, Role, connect, pool_of};
 use super::tally::{Direction, Tallies};
@@ -29,7 +32,7 @@ const BATCH_MESSAGES: u64 = 256;
 const BATCH_BYTES: usize = 4 << 20;
 /// How long opening the way back may take. An upstream with a resource alarm does not reply.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a batch may go without a confirm before the status says so.
+/// How long a batch or a probe may go without a reply before the status says so.
 const SLOW_CONFIRM: Duration = Duration::from_secs(5);
 /// Pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -45,6 +48,7 @@ pub struct WayBack<'a> {
     connection_name: &'a str,
     pool: Arc<Connections>,
     pump: &'a mut Option<Pump>,
+    probe: AlarmProbe,
     rules: Rules,
     /// The trial whose message is on its way.
     trial: Option<Trial>,
@@ -52,6 +56,8 @@ pub struct WayBack<'a> {
     held_since: Option<Instant>,
     /// When the latest batch was sent.
     sent_at: Instant,
+    /// Whether the latest wait brought no confirm, although the batch is older than [`SLOW_CONFIRM`].
+    is_overdue: bool,
     retry_at: Instant,
 }
 
@@ -70,10 +76,12 @@ impl<'a> WayBack<'a> {
             uri,
             connection_name,
             pump,
+            probe: AlarmProbe::default(),
             rules: Rules::new(&worker.key.source),
             trial: None,
             held_since: None,
             sent_at: Instant::now(),
+            is_overdue: false,
             retry_at: Instant::now(),
         }
     }
@@ -109,13 +117,14 @@ impl<'a> WayBack<'a> {
         // An idle pump gets a turn too, in which it handles the replies of its queue.
         let time = if in_flight > 0 { MAX_POLL } else { Duration::ZERO };
         let outcome = forward(pump, time, in_flight.max(1)).await;
+        self.is_overdue = matches!(outcome, Ok(0)) && in_flight > 0 && self.sent_at.elapsed() >= SLOW_CONFIRM;
 
         match outcome.and_then(|confirmed| pump.source.flush().map(|()| confirmed)) {
             Ok(0) if pump.progress().pending > 0 => {
                 self.report(&Error::UpstreamFull);
                 0
             }
-            Ok(0) if in_flight > 0 && self.sent_at.elapsed() >= SLOW_CONFIRM => {
+            Ok(0) if self.is_overdue => {
                 self.report(&Error::UpstreamSilent);
                 0
             }
@@ -157,6 +166,9 @@ impl<'a> WayBack<'a> {
 
     async fn open(&mut self) -> Result {
         let worker = self.worker;
+        let channel = connect(&self.pool, &self.uri, self.connection_name).await?.channel().await?;
+        self.probe = AlarmProbe::open(channel).await?;
+
         let client = connect(&self.pool, &self.uri, self.connection_name).await?.channel().await?;
         let frame_max = client.frame_max();
         let mut destination = Remote::new(client);
@@ -176,7 +188,8 @@ impl<'a> WayBack<'a> {
         let broker = &self.worker.broker;
         let config = queue_config(broker, self.queue);
         let room = room(config.max_length, config.max_length_bytes, waiting);
-        let is_frugal = self.held_since.is_some() || broker.sessions().budget().forwarding.is_spent();
+        let is_stalled = self.held_since.is_some() || self.probe.silence() >= SLOW_CONFIRM;
+        let is_frugal = is_stalled || broker.sessions().budget().forwarding.is_spent();
         let limit = room.min(if is_frugal { 1 } else { BATCH_MESSAGES });
         if limit == 0 {
             // Log nothing, because a slow consumer causes this again after each batch.
@@ -203,6 +216,13 @@ impl<'a> WayBack<'a> {
     }
 
     async fn take(&mut self, count: u16) -> Result {
+        if !self.probe.passes_within(MAX_POLL).await? {
+            if self.probe.silence() >= SLOW_CONFIRM {
+                self.report(&Error::UpstreamSilent);
+            }
+            return Ok(());
+        }
+
         let Some(pump) = self.pump.as_mut() else { return Ok(()) };
         let taken = pump.source.fetch(&self.worker.key.name, count).await?;
         self.sent_at = Instant::now();
@@ -231,13 +251,16 @@ impl<'a> WayBack<'a> {
     }
 
     async fn close_pump(&mut self) {
-        // Drain the pump in its slot, where a stopping worker finds it.
-        if let Some(pump) = self.pump.as_mut() {
+        // Drain the pump in its slot, where a stopping worker finds it. Do not wait for confirms that are overdue,
+        // because a local consumer would get more and more later messages first.
+        let is_overdue = std::mem::take(&mut self.is_overdue);
+        if let Some(pump) = self.pump.as_mut().filter(|pump| !is_overdue || !pump.awaits_only_confirms()) {
             pump.drain().await;
         }
         if let Some(pump) = self.pump.take() {
             pump.close(self.worker.close_timeout()).await;
         }
+        self.probe = AlarmProbe::default();
         self.trial = None;
     }
 
