@@ -13,6 +13,7 @@ use warren_raft::transport::CallTarget;
 
 use crate::Service;
 use crate::federation::moving::tally::Tallies;
+use crate::federation::moving::used::{self, UsedLinks};
 use crate::job::JobId;
 use crate::placement::LeaseRequest;
 
@@ -56,7 +57,12 @@ fn handle(broker: &Broker, call: Call) -> Result<Value> {
             service.note_polls(&links);
             Value::Null
         }
-        Call::Tallies { from } => json!(broker.service::<Tallies>().page(from)),
+        Call::Tallies { from } => {
+            // A cutover may ask for its first counts before this node's next round.
+            let jobs = service.jobs();
+            used::follow_jobs(broker, &jobs);
+            json!(broker.service::<Tallies>().page(from, &jobs, &broker.service::<UsedLinks>()))
+        }
     })
 }
 

@@ -22,6 +22,7 @@ use crate::claimant::{Claimant, Grant};
 use crate::end::Protocol;
 use crate::federation::moving::signals::{ALLOW_CHANGES, Signals, TWO_WAY, announce_polls};
 use crate::federation::moving::tally::Tallies;
+use crate::federation::moving::used::{self, UsedLinks};
 use crate::federation::{Upstream, check_set};
 use crate::job::{self, Job, JobId, Jobs, Key, Kind};
 use crate::lease::Lease;
@@ -72,6 +73,9 @@ impl Service {
     pub fn start(broker: &Arc<Broker>, settings: Settings) -> Arc<Service> {
         if let Err(error) = broker.service::<Tallies>().load(&broker.config().data) {
             tracing::warn!(%error, "failed to load the counts of cutover links");
+        }
+        if let Err(error) = broker.service::<UsedLinks>().load(&broker.config().data) {
+            tracing::warn!(%error, "failed to load the used cutover links");
         }
 
         let service = Arc::new(Service {
@@ -234,7 +238,9 @@ impl Service {
             let active = !self.jobs().is_empty() && self.broker.feature_flags().has_warren_0_2();
             grant = if active { self.claimant.renew(grant, self.claim()).await } else { None };
             self.reconcile(grant.as_ref().filter(|grant| grant.lease.is_valid()));
-            announce_polls(&self.broker, &self.jobs());
+            let jobs = self.jobs();
+            announce_polls(&self.broker, &jobs);
+            used::follow_jobs(&self.broker, &jobs);
             tokio::time::sleep(ROUND).await;
         }
     }

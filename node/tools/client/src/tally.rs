@@ -14,4 +14,8 @@ pub struct Tally {
     pub transient: u64,
     /// Messages that the link has moved to the upstream.
     pub returned: u64,
+    /// The id of the node's record of used links, if the link is not in that record. The record survives a crash, so
+    /// the link has brought nothing between two tallies with the same id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unused_in: Option<u32>,
 }

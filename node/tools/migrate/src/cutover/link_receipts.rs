@@ -98,7 +98,7 @@ impl LinkReceipt {
 
         // If the link's counts were lost, assume that it may have forwarded every message that left the source queue.
         let left = growth(now.delivered, last.delivered).max(last.ready.saturating_sub(now.ready));
-        let uncounted = if is_reset && !carried.is_complete { left.saturating_sub(counted) } else { 0 };
+        let uncounted = if is_reset && !carried.is_forwarded_exact { left.saturating_sub(counted) } else { 0 };
         self.receipt.confirmed += counted;
         self.receipt.uncounted += uncounted;
         self.persistent += counted.saturating_sub(carried.transient);

@@ -23,6 +23,8 @@ pub struct Carried {
     pub returned: u64,
     /// No node has crashed or fallen silent, so the link has carried nothing else.
     pub is_complete: bool,
+    /// The link has forwarded nothing else: no node has fallen silent, and it was unused on those that have crashed.
+    pub is_forwarded_exact: bool,
 }
 
 /// Each node's latest tally of a link.
@@ -42,7 +44,7 @@ impl Tallies {
     /// Enters the tallies of a look.
     pub fn advance(&mut self, now: &BTreeMap<String, Tally>) -> Carried {
         let is_complete = !self.replied.is_empty() && self.replied.iter().all(|node| now.contains_key(node));
-        let mut carried = Carried { is_complete, ..Carried::default() };
+        let mut carried = Carried { is_complete, is_forwarded_exact: is_complete, ..Carried::default() };
         self.replied = now.keys().cloned().collect();
 
         for (node, tally) in now {
@@ -50,6 +52,8 @@ impl Tallies {
             // The counts also start again if the upstream was deleted and set anew.
             let reset = last.take_if(|last| last.epoch != tally.epoch || last.forwarded > tally.forwarded);
             carried.is_complete &= reset.is_none();
+            carried.is_forwarded_exact &=
+                reset.is_none_or(|last| last.unused_in.is_some() && last.unused_in == tally.unused_in);
 
             let last = last.unwrap_or_default();
             carried.forwarded += tally.forwarded - last.forwarded;
@@ -79,5 +83,20 @@ mod tests {
         assert_eq!(look(tallies, &[("b", 2, 4)]), (1, false));
         assert_eq!(look(tallies, &[("a", 1, 7), ("b", 2, 4)]), (2, true));
         assert_eq!(look(tallies, &[("a", 9, 8), ("b", 2, 4)]), (8, false));
+    }
+
+    #[test]
+    fn a_crash_hides_no_message_of_a_link_that_stayed_unused() {
+        let is_exact = |before: Option<u32>, after: Option<u32>| {
+            let node =
+                |epoch, unused_in| BTreeMap::from([("a".to_owned(), Tally { epoch, unused_in, ..Tally::default() })]);
+            let mut tallies = Tallies::default();
+            tallies.advance(&node(1, before));
+            tallies.advance(&node(2, after)).is_forwarded_exact
+        };
+        assert!(is_exact(Some(7), Some(7)));
+        for (before, after) in [(Some(7), None), (Some(7), Some(8)), (None, Some(7)), (None, None)] {
+            assert!(!is_exact(before, after), "{before:?}, {after:?}");
+        }
     }
 }

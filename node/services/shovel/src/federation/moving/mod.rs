@@ -15,6 +15,7 @@ mod outgoing;
 mod pool;
 pub mod signals;
 pub mod tally;
+pub mod used;
 mod way_back;
 
 use std::sync::Arc;
@@ -38,6 +39,7 @@ use crate::pump::{Pump, Transform};
 use crate::worker::{Pumps, Worker};
 use pool::{Role, connect, pool_of};
 use tally::{Direction, Tallies};
+use used::UsedLinks;
 use way_back::WayBack;
 
 /// Interval between looks for a queue that the upstream lacks. RabbitMQ logs each as an error.
@@ -115,7 +117,12 @@ impl Link<'_> {
         let is_consumed = has_consumer(&stats);
         let is_polled = self.worker.signals.is_polled();
         let has_demand = stats.ready == 0 && (is_consumed || is_polled);
-        self.has_served |= is_consumed || is_polled;
+        if !self.has_served && (is_consumed || is_polled) {
+            let broker = &self.worker.broker;
+            let directory = broker.config().data.clone();
+            broker.service::<UsedLinks>().add(self.worker.key.id(), directory).await?;
+            self.has_served = true;
+        }
 
         if self.queue.record().auto_delete {
             // The end of a subscription could delete the upstream's queue. So the link subscribes only for a consumer,

@@ -13,13 +13,14 @@ use serde::{Deserialize, Serialize};
 use warren_client::Tally;
 use warren_proto::message::Message;
 
+use super::used::UsedLinks;
 use crate::job::{JobId, Jobs, Key};
 use crate::rpc::PAGE;
 
 /// The file in the node's directory. It exists only between an orderly stop and the next start.
 const FILE: &str = "cutover-links.json";
 /// The most counts that are kept for links whose queues were deleted. Each takes less than 1 KiB.
-const MAX_ORPHANS: usize = 10_000;
+pub(super) const MAX_ORPHANS: usize = 10_000;
 
 #[derive(Clone, Copy)]
 pub enum Direction {
@@ -69,8 +70,20 @@ impl Tallies {
         Counter { tally: Arc::clone(tally), direction }
     }
 
-    pub fn page(&self, from: JobId) -> Listing {
-        self.list(from, PAGE)
+    /// Also lists the links that have carried nothing, to say which of them are known to be unused.
+    pub fn page(&self, from: JobId, jobs: &Jobs, used: &UsedLinks) -> Listing {
+        if from == 0 {
+            let mut counts = self.0.lock();
+            for (id, job) in jobs.iter().filter(|(_, job)| job.is_of_cutover()) {
+                counts.links.entry(*id).or_insert_with(|| (job.key.clone(), Arc::default()));
+            }
+        }
+
+        let mut page = self.list(from, PAGE);
+        for (key, tally) in page.links.iter_mut().filter(|(_, tally)| tally.forwarded == 0) {
+            tally.unused_in = used.unused_in(key.id());
+        }
+        page
     }
 
     fn list(&self, from: JobId, limit: usize) -> Listing {
