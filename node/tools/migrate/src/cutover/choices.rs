@@ -52,6 +52,16 @@ impl Choices {
         }
     }
 
+    /// A warning if `--mirrored-to` is new, and the queues have been created without it. A state of Warren 0.6 does not
+    /// tell whether the option is new.
+    pub fn late_option_warning(&self, state: &State) -> Option<&'static str> {
+        let earlier = state.choices.as_ref().filter(|_| state.done > 0)?;
+        (earlier.transform.mirrored_to.is_none() && self.transform.mirrored_to.is_some()).then_some(
+            "Warning: --mirrored-to comes after the step definitions: a queue of the target keeps its type while it \
+             has messages or consumers, and loses its mirrors without --keep-ha-keys",
+        )
+    }
+
     /// Infers the options from a state file of Warren 0.6 or earlier, which does not store them.
     fn inferred(state: &State) -> Self {
         let mut choices = Choices::default();
@@ -117,5 +127,22 @@ mod tests {
 
         state.done = 0;
         assert_eq!(given.resume(&state).unwrap().transform.new_name("legacy"), "store");
+    }
+
+    #[test]
+    fn mirrored_to_causes_a_warning_only_if_the_queues_were_created_without_it() {
+        let mut given = Choices::default();
+        given.transform.mirrored_to = serde_json::from_value(json!("quorum")).unwrap();
+        let warns = |done, choices| {
+            let mut state = state_of_0_6();
+            state.vhosts.clear();
+            state.done = done;
+            state.choices = choices;
+            given.clone().resume(&state).unwrap().late_option_warning(&state).is_some()
+        };
+        assert!(warns(1, Some(Choices::default())));
+        assert!(!warns(0, Some(Choices::default())));
+        assert!(!warns(1, Some(given.clone())));
+        assert!(!warns(1, None));
     }
 }

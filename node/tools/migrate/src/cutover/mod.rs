@@ -123,6 +123,9 @@ impl CutoverOptions {
         }
 
         let choices = self.choices().resume(&state)?;
+        if let Some(warning) = choices.late_option_warning(&state) {
+            console.note(warning);
+        }
         if state.done == 0 && self.undo.is_none() {
             require_vhosts(&source.api, &choices)?;
         }
