@@ -88,6 +88,7 @@ pub struct Broker {
     pub(crate) waiting_definitions: parking_lot::Mutex<VecDeque<Arc<Document>>>,
     /// The state of services that are built on the broker, one of each type.
     pub(crate) services: parking_lot::Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
+    pub(crate) polls: crate::moves::Polls,
     pub(crate) access: Arc<Access>,
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) parameters: Arc<Parameters>,
@@ -458,6 +459,11 @@ impl Broker {
             services.push(Arc::<T>::clone(&service));
             service
         })
+    }
+
+    /// The queues that this node's clients poll.
+    pub fn polls(&self) -> &crate::moves::Polls {
+        &self.polls
     }
 
     /// This node's counters.

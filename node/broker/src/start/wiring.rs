@@ -160,6 +160,7 @@ impl Shared {
             started: Instant::now(),
             quotas: Arc::default(),
             services: parking_lot::Mutex::default(),
+            polls: crate::moves::Polls::default(),
             waiting_definitions: parking_lot::Mutex::default(),
 
             queue_transport: Arc::clone(&self.hosts.queue_transport),

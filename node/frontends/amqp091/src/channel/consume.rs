@@ -111,7 +111,7 @@ impl Channel {
     pub(super) async fn get(&mut self, get: BasicGet, context: &Context) -> Result<MethodReply, ProtocolError> {
         let queue = self.queue_name(&get.queue)?;
         let target = context.broker.topology().queue_to_read(&context.caller, &queue).await.map_err(from_broker)?;
-        context.broker.service::<warren_broker::moves::Polls>().note(target.group);
+        context.broker.polls().note(target.group);
         match self.session.get(&target, get.no_ack).await.map_err(from_broker)? {
             Some((delivered, ready)) => Ok(MethodReply::Message(delivered, ready)),
             None => Ok(MethodReply::Method(BasicGetEmpty::default().into())),

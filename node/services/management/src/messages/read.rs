@@ -46,7 +46,7 @@ pub async fn get(
     broker.check_not_standby(&caller.vhost)?;
     let queue = broker.topology().queue_to_read(caller, queue).await?;
     if !matches!(settlement, Settlement::Requeue { .. }) {
-        broker.service::<warren_broker::moves::Polls>().note(queue.group);
+        broker.polls().note(queue.group);
     }
     let (mut session, _events) = open_session(broker, caller);
     let fetched = fetch(&mut session, &queue, count, rendering).await;

@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 use warren_broker::Broker;
-use warren_broker::moves::Polls;
 
 use crate::job::{Job, JobId, Jobs};
 use crate::rpc::{self, Call};
@@ -60,7 +59,8 @@ pub fn differ_only_in_options(old: &Value, new: &Value) -> bool {
 
 /// Tells the links, which run on their queues' leaders, of the latest gets through this node.
 pub fn announce_polls(broker: &Arc<Broker>, jobs: &Jobs) {
-    let polled = broker.service::<Polls>().take();
+    broker.polls().set_enabled(jobs.values().any(|job| job.is_of_cutover()));
+    let polled = broker.polls().take();
     if polled.is_empty() {
         return;
     }
