@@ -113,7 +113,7 @@ fn a_service_tries_the_target_and_goes_back() {
 }
 
 #[test]
-fn an_orderly_restart_endangers_only_the_transient_messages_of_a_link() {
+fn a_restart_is_reported_only_for_the_messages_of_a_link_that_it_endangers() {
     let mut home = start("home", 1);
     let peer = start("peer", 1);
     let addresses = |cluster: &Cluster| {
@@ -138,7 +138,7 @@ old, new = [pika.BlockingConnection(pika.ConnectionParameters('127.0.0.1', port)
     };
 
     run("old.confirm_delivery()
-for name, modes in [('unmoved', [1, 1, 1]), ('persistent', [2, 2, 2]), ('mixed', [2, 1, 1])]:
+for name, modes in [('unmoved', [1, 1, 1]), ('persistent', [2, 2, 2]), ('mixed', [2, 1, 1]), ('late', [1])]:
     old.queue_declare(name, durable=True)
     for mode in modes:
         old.basic_publish('', name, 'x', pika.BasicProperties(delivery_mode=mode))");
@@ -160,6 +160,21 @@ while len(got) < 6:
     let (status, said) = cutover();
     assert_eq!((status, said.matches("may have dropped").count()), (Some(75), 1), "{said}");
     assert!(said.contains("dropped 2 messages of a link: queue \"mixed\""), "{said}");
+
+    // A crash loses the counts. Messages leave two source queues before it, but only one of them through its link.
+    run("old.confirm_delivery()
+old.basic_publish('', 'unmoved', 'x')");
+    assert_eq!(cutover().0, Some(75));
+    run("assert old.basic_get('unmoved', auto_ack=True)[0]
+assert next(new.consume('late', inactivity_timeout=60))[0]");
+    wait_for("the link's acknowledgement", TIMEOUT, || {
+        peer[0].ctl_ok(&["list_queues", "name", "messages"]).contains("late\t0").then_some(())
+    });
+    home[0].stop(Stop::Kill);
+    home[0].start();
+    home[0].wait_ready(TIMEOUT);
+    let (_, said) = cutover();
+    assert!(said.contains("of a link: queue \"late\"") && !said.contains("of a link: queue \"unmoved\""), "{said}");
 }
 
 #[test]
