@@ -37,7 +37,7 @@ use crate::end::{self, FETCH_TAG, HEARTBEAT, Sink, Subscription};
 use crate::error::{Error, Result};
 use crate::pump::{Pump, Transform};
 use crate::worker::{Pumps, Worker};
-use pool::{Role, connect, pool_of};
+use pool::{Pools, Role, connect};
 use tally::{Direction, Tallies};
 use used::UsedLinks;
 use way_back::WayBack;
@@ -60,7 +60,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
     uri.heartbeat.get_or_insert(HEARTBEAT);
 
     let tag = upstream.tag(&key.upstream);
-    let pool = pool_of(&uri, Role::Consuming);
+    let pool = worker.broker.service::<Pools>().get(&uri, Role::Consuming);
     let connection = connect(&pool, &uri, &tag).await.map_err(|cause| Error::connect(&uri, cause))?;
     uri.ambiguous = false;
     worker.started([("uri".into(), uri.to_string()), ("consumer_tag".into(), tag.clone())]);

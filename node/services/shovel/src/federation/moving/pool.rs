@@ -14,9 +14,6 @@ const SPARE_CHANNELS: usize = 16;
 /// The connections to one virtual host of an upstream. It is locked while one is opened.
 pub type Connections = tokio::sync::Mutex<Vec<Weak<Connection>>>;
 
-/// By address and credentials. An entry lives as long as a link that uses it.
-static POOLS: Mutex<Vec<(String, Weak<Connections>)>> = Mutex::new(Vec::new());
-
 /// What a connection is for. A resource alarm blocks a connection that publishes, and must not block the
 /// acknowledgements that can end the alarm.
 #[derive(Debug, Clone, Copy)]
@@ -25,19 +22,25 @@ pub enum Role {
     Publishing,
 }
 
-pub fn pool_of(uri: &Uri, role: Role) -> Arc<Connections> {
-    // Build the key from the URI's fields, because its displayed form hides the address of an ambiguous URI.
-    let key = format!(
-        "{:?}",
-        (role, uri.secure, &uri.host, uri.port, &uri.vhost, &uri.user, &uri.password, &uri.tls_options)
-    );
-    let mut pools = POOLS.lock();
-    pools.retain(|(_, pool)| pool.strong_count() > 0);
-    pools.iter().filter(|(other, _)| *other == key).find_map(|(_, pool)| pool.upgrade()).unwrap_or_else(|| {
-        let pool = Arc::default();
-        pools.push((key, Arc::downgrade(&pool)));
-        pool
-    })
+/// A node's pools, by address and credentials. An entry lives as long as a link that uses it.
+#[derive(Default)]
+pub struct Pools(Mutex<Vec<(String, Weak<Connections>)>>);
+
+impl Pools {
+    pub fn get(&self, uri: &Uri, role: Role) -> Arc<Connections> {
+        // Build the key from the URI's fields, because its displayed form hides the address of an ambiguous URI.
+        let key = format!(
+            "{:?}",
+            (role, uri.secure, &uri.host, uri.port, &uri.vhost, &uri.user, &uri.password, &uri.tls_options)
+        );
+        let mut pools = self.0.lock();
+        pools.retain(|(_, pool)| pool.strong_count() > 0);
+        pools.iter().filter(|(other, _)| *other == key).find_map(|(_, pool)| pool.upgrade()).unwrap_or_else(|| {
+            let pool = Arc::default();
+            pools.push((key, Arc::downgrade(&pool)));
+            pool
+        })
+    }
 }
 
 /// A connection with room for another link.
@@ -60,7 +63,9 @@ mod tests {
 
     #[test]
     fn upstreams_on_different_hosts_share_no_connection() {
-        let pool = |host: &str| pool_of(&Uri::parse_lazy(&format!("amqp://u:p@{host}/v@1")).unwrap(), Role::Consuming);
+        let pools = Pools::default();
+        let pool =
+            |host: &str| pools.get(&Uri::parse_lazy(&format!("amqp://u:p@{host}/v@1")).unwrap(), Role::Consuming);
         assert!(Arc::ptr_eq(&pool("a"), &pool("a")) && !Arc::ptr_eq(&pool("a"), &pool("b")));
     }
 }

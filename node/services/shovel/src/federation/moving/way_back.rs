@@ -18,7 +18,7 @@ use warren_proto::message::Message;
 
 use super::alarm_probe::AlarmProbe;
 use super::outgoing::{Rules, Trial};
-use super::pool::{Connections, Role, connect, pool_of};
+use super::pool::{Connections, Pools, Role, connect};
 use super::tally::{Direction, Tallies};
 use crate::end::amqp091::Remote;
 use crate::end::{self, Delivery, End, Sink};
@@ -72,7 +72,7 @@ impl<'a> WayBack<'a> {
         WayBack {
             worker,
             queue,
-            pool: pool_of(&uri, Role::Publishing),
+            pool: worker.broker.service::<Pools>().get(&uri, Role::Publishing),
             uri,
             connection_name,
             pump,
