@@ -40,6 +40,7 @@ mod standby;
 mod sweep;
 mod system;
 mod trace;
+mod two_way;
 mod upgrade;
 mod workloads;
 mod world;

@@ -140,6 +140,10 @@ pub enum Script {
     RestartAmidPrune,
     /// A queue keeps a leader that loses power just after it has removed the only other replica
     PowerLossAfterRemoval,
+    /// A two-way link between classic queues follows the consumers, and loses nothing in an alarm or a crash
+    TwoWayClassic,
+    /// The same between quorum queues
+    TwoWayQuorum,
 }
 
 impl Script {
@@ -202,6 +206,8 @@ impl Script {
             Script::AppliedMetadataForgotten => routes::scripts::applied_metadata_forgotten(&world).await,
             Script::RestartAmidPrune => routes::scripts::restart_amid_prune(&world).await,
             Script::PowerLossAfterRemoval => careless::scripts::power_loss_after_removal(&world).await,
+            Script::TwoWayClassic => crate::two_way::run(&world, QueueKind::Classic).await,
+            Script::TwoWayQuorum => crate::two_way::run(&world, QueueKind::Quorum).await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");

@@ -209,6 +209,12 @@ fn shovels_go_on_after_the_home_of_their_source_has_restarted() {
 }
 
 #[test]
+fn a_two_way_link_follows_the_consumers_through_an_alarm_and_crashes() {
+    passes("run 1 --script two-way-classic");
+    passes("run 1 --script two-way-quorum");
+}
+
+#[test]
 fn a_consumer_is_served_soon_after_its_classic_queues_home_has_restarted() {
     passes("run 1 --script home-restarts");
 }

@@ -81,7 +81,13 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
     let without = |flag| Forced::parse(&format!("-{flag}")).expect("one name");
     NodeConfig {
         name: name(node),
-        plugins: Plugins::resolve(["rabbitmq_mqtt", "rabbitmq_shovel", "rabbitmq_stomp", "rabbitmq_stream"]),
+        plugins: Plugins::resolve([
+            "rabbitmq_federation",
+            "rabbitmq_mqtt",
+            "rabbitmq_shovel",
+            "rabbitmq_stomp",
+            "rabbitmq_stream",
+        ]),
         data: DATA.into(),
         queues_data: DATA.into(),
         streams_data: DATA.into(),
