@@ -87,12 +87,33 @@ def test_messages_go_back_only_to_consumers(home: Site, peer: Site, begin: Comma
     assert "found 20, arrived 20, left behind 0; returned 60 to the source" in cutover(*CLIENTS_STAY)
 
 
-def test_a_message_that_would_change_stays_until_that_is_allowed(home: Site, peer: Site, words: list[str], begin: Command, cutover: Command) -> None:
+def link_as_plain_user(peer: Site, words: list[str]) -> None:
     """A Warren stands for RabbitMQ through a user who is no administrator."""
     login(peer, "link").connection.close()
     plan = json.loads(Path(words[2]).read_text())
     plan["source"]["amqp"] = peer.address.replace("guest:guest", "link:link")
     Path(words[2]).write_text(json.dumps(plan))
+
+
+def test_a_message_that_the_source_does_not_route_stays(home: Site, peer: Site, words: list[str], begin: Command) -> None:
+    """The source confirms such a message too, after it has returned it."""
+    link_as_plain_user(peer, words)
+    peer.queue("q", x_queue_type="quorum")
+    begin("--two-way")
+    worker = peer.connect()
+    home.publish("q", range(1))
+    receive(worker, "q", 1)
+
+    # The binding that leads nowhere keeps the link's exchange from deleting itself.
+    [exchange] = [item["name"] for item in peer.api("GET", f"exchanges/{peer.v}") if item["name"].startswith("warren")]
+    peer.channel.exchange_bind("amq.fanout", exchange)
+    peer.channel.queue_unbind("q", exchange, "")
+    home.publish("q", range(1, 20))
+    assert numbers(receive(worker, "q", 19)) == list(range(1, 20))
+
+
+def test_a_message_that_would_change_stays_until_that_is_allowed(home: Site, peer: Site, words: list[str], begin: Command, cutover: Command) -> None:
+    link_as_plain_user(peer, words)
     peer.queue("q", x_queue_type="quorum", x_delivery_limit=1)
     peer.channel.queue_bind("q", "amq.topic", "job.#")
     begin("--two-way")
