@@ -443,16 +443,8 @@ impl QueueTransport {
             return Some(outgoing);
         }
         let is_retained = outgoing.is_retained();
-        let is_request = matches!(outgoing, Outgoing::Queue(_));
         let mut frame = peer::BrokerFrame { messages: vec![encode(outgoing)] };
-        let payload = Bytes::from(frame.encode_to_vec());
-
-        let is_sent = if is_request {
-            self.transport.send_request(node, payload)
-        } else {
-            put_on_lane(&self.transport, node, payload, is_retained)
-        };
-        if is_sent {
+        if put_on_lane(&self.transport, node, frame.encode_to_vec().into(), is_retained) {
             return None;
         }
         frame.messages.pop()?.kind.map(Box::new).map(Outgoing::Node)

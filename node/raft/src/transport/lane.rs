@@ -128,8 +128,6 @@ struct State {
     fragments: bool,
     /// Bytes of the frames that streams have taken.
     sent: u64,
-    /// When [`Outbox::note_request`] was last called.
-    requested_at: Option<Instant>,
 }
 
 enum LaneState {
@@ -166,7 +164,6 @@ impl Outbox {
                 waker: None,
                 fragments: false,
                 sent: 0,
-                requested_at: None,
             }),
             frames: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -176,13 +173,6 @@ impl Outbox {
     /// Whether the frame needs room within the limit that all lanes share.
     pub(crate) fn needs_shared_room(&self, frame: &Frame) -> bool {
         self.waiting_bytes() >= GUARANTEED_BYTES && frame.encoded_len() > SMALL_FRAME
-    }
-
-    /// Notes that a session sends a request, and returns whether the lane has had none for `quiet` and is empty.
-    pub(crate) fn note_request(&self, quiet: Duration) -> bool {
-        let now = Instant::now();
-        let previous = self.state.lock().requested_at.replace(now);
-        previous.is_none_or(|at| now >= at + quiet) && self.waiting_bytes() == 0
     }
 
     /// Takes a frame, or gives it back: the lane is full, or has had no stream for [`REDIAL_HOLD_TIMEOUT`] and

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -15,8 +14,6 @@ use super::{Transport, inline};
 
 /// The largest frame that its sender writes to the socket itself.
 const INLINE_BYTES: usize = 32 << 10;
-/// A request that follows the previous one by this much is unlikely to share a write with the next.
-const LONE_REQUEST_GAP: Duration = Duration::from_millis(1);
 
 impl Transport {
     /// Puts a frame on a lane. Never waits; gives the frame back where the lane is full, has been without a connection
@@ -24,17 +21,6 @@ impl Transport {
     #[allow(clippy::result_large_err, reason = "giving the frame back is the point")]
     pub fn send(&self, peer: NodeId, lane: Lane, frame: Frame) -> Result<(), Frame> {
         self.push(peer, lane, frame, OnBreak::Drop)
-    }
-
-    /// Like [`send`](Self::send), for a session's request on the queue lane. A lone, small request is written from this
-    /// thread, which saves waking a peer thread. Returns whether the lane took it.
-    pub fn send_request(&self, peer: NodeId, payload: Bytes) -> bool {
-        let Some(remote) = self.inner.remote(peer) else { return false };
-        let is_inline =
-            remote.lanes[Lane::Queue.number()].note_request(LONE_REQUEST_GAP) && payload.len() <= INLINE_BYTES;
-
-        let send = || self.send(peer, Lane::Queue, Frame { kind: Some(frame::Kind::Broker(payload)) }).is_ok();
-        if is_inline { inline::run_woken(send) } else { send() }
     }
 
     /// Puts a payload on the queue lane that has no other copy. It waits for as long as the lane has no connection, and
