@@ -436,12 +436,10 @@ impl<M: StateMachine> Driver<M> {
         self.with(group, |g, shared| g.work_done(number, done, shared));
     }
 
-    /// Whether the next round will be quick: few groups are at work, and none has long work ahead.
+    /// Whether the next round will be quick: few groups are awake, and none has long work ahead.
     pub fn is_brief(&self) -> bool {
         let mut active = self.awake.iter().chain(&self.dirty).filter_map(|slot| self.groups.get(*slot)?.as_ref());
-        let writers: usize = self.in_flight.iter().take(CALM_WRITERS + 1).map(|(_, _, groups)| groups.len()).sum();
-        let limit = if writers + self.dirty.len() <= CALM_WRITERS { CALM_GROUPS } else { BRIEF_GROUPS };
-        self.awake.len() + self.dirty.len() <= limit && active.all(|group| group.is_brief(&self.shared))
+        self.awake.len() + self.dirty.len() <= BRIEF_GROUPS && active.all(|group| group.is_brief(&self.shared))
     }
 
     /// Whether anything waits for [`poll`](Self::poll).
@@ -512,10 +510,6 @@ impl<M: StateMachine> Driver<M> {
 const RESERVED_WRITES: usize = 256;
 /// With more groups awake, rounds belong on the shard's thread, where their messages and writes are batched.
 const BRIEF_GROUPS: usize = 16;
-/// While no more groups than this wait for the disk or a poll, there is nothing to batch ...
-const CALM_WRITERS: usize = 2;
-/// ... and this many may be awake. Each round in place has to look at all of them.
-const CALM_GROUPS: usize = 64;
 /// Ticks between two checks for followers that hibernate although their leader's node is down.
 const RECHECK_TICKS: u64 = 50;
 
