@@ -65,6 +65,15 @@ class Chart(unittest.TestCase):
         values = {"auth": {"existingSecret": "mine"}}
         self.assertEqual(render(values | {"fullnameOverride": "shop-warren"}), render(values))
 
+    def test_a_new_cluster_needs_a_majority_of_the_pods(self):
+        for replicas, majority in [(1, 1), (3, 2), (5, 3)]:
+            config = render({"replicas": replicas})["ConfigMap", "shop-warren"]["data"]["rabbitmq.conf"]
+            self.assertIn(f"cluster_formation.k8s.min_pods = {majority}\n", config)
+
+    def test_scaling_restarts_no_pod(self):
+        one, five = (render({"replicas": count})["StatefulSet", "shop-warren"]["spec"]["template"] for count in [1, 5])
+        self.assertEqual(one, five)
+
     def test_zones_need_no_default_that_an_older_release_lacks(self):
         objects = render({"zoneAwareness": {"enabled": True, "podLabel": None}})
         variables = objects["StatefulSet", "shop-warren"]["spec"]["template"]["spec"]["containers"][0]["env"]

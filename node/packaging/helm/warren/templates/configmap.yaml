@@ -14,6 +14,7 @@ data:
   rabbitmq.conf: |
     cluster_name = {{ include "warren.name" . }}
     cluster_formation.peer_discovery_backend = k8s
+    cluster_formation.k8s.min_pods = {{ div .Values.replicas 2 | add1 }}
     cluster_formation.target_cluster_size_hint = {{ .Values.replicas }}
     queue_leader_locator = balanced
     {{- if (.Values.zoneAwareness).enabled }}

@@ -32,7 +32,7 @@ spec:
         # A node reads its configuration only at boot.
         {{- /* Without the size: pods that restart while the cluster shrinks would cost it its majority. */}}
         {{- $config := include (print .Template.BasePath "/configmap.yaml") . }}
-        checksum/config: {{ regexReplaceAll "target_cluster_size_hint = [0-9]+" $config "" | sha256sum | quote }}
+        checksum/config: {{ regexReplaceAll "(min_pods|target_cluster_size_hint) = [0-9]+" $config "" | sha256sum | quote }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
