@@ -35,8 +35,8 @@ def wait_for(what: str, condition: Callable[[], object]) -> None:
 class Node(nodes.Node):
     prefix = "w"
 
-    def __init__(self, directory: Path, index: int) -> None:
-        super().__init__(directory, FIRST_PORT, index)
+    def __init__(self, directory: Path, first_port: int, index: int) -> None:
+        super().__init__(directory, first_port, index)
         self.mqtt, self.stomp, self.stream, self.metrics = (self.amqp + offset for offset in (100, 200, 300, 400))
 
     def api(self, method: str, path: str, body: object = None) -> Any:
@@ -73,15 +73,16 @@ class Node(nodes.Node):
 class Cluster(ExitStack):
     """Kills its nodes when it is closed."""
 
-    def __init__(self, binary: Path, directory: Path) -> None:
+    def __init__(self, binary: Path, directory: Path, first_port: int = FIRST_PORT) -> None:
         super().__init__()
         self.binary = str(binary)
         self.directory = directory
+        self.first_port = first_port
         self.secret = secrets.token_hex()
         self.nodes: list[Node] = []
 
     def grow_to(self, size: int) -> None:
-        added = [Node(self.directory, index) for index in range(len(self.nodes), size)]
+        added = [Node(self.directory, self.first_port, index) for index in range(len(self.nodes), size)]
         self.nodes += added
         for node in added:
             self.configure(node)
@@ -112,7 +113,7 @@ class Cluster(ExitStack):
         plugins = ",".join(f"rabbitmq_{name}" for name in ("management", "prometheus", "mqtt", "stomp", "stream"))
         (node.home / "plugins").write_text(f"[{plugins}].\n")
         node.server = [self.binary, "server", "--config", str(node.home / "node.conf"), "--node", node.name]
-        node.tools = {tool: [self.binary, tool] for tool in ("ctl", "queues", "upgrade")}
+        node.tools = {tool: [self.binary, tool] for tool in ("ctl", "queues", "standby", "upgrade")}
         node.environment |= {"WARREN_DATA_DIR": str(node.data), "WARREN_ERLANG_COOKIE": self.secret}
 
 

@@ -1,7 +1,7 @@
 """All flows run through each planned operation. The cases share a cluster, which the last two resize."""
 
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -36,10 +36,12 @@ def faults(run: Run, flows: list[Flow], earlier_drops: int) -> list[str]:
 
 
 @contextmanager
-def traffic(vhost: Vhost, leaving: Iterable[int] = (), restarts: bool = False) -> Iterator[None]:
-    """Runs all flows before, during and after the block, and fails if one of them has a fault."""
+def traffic(
+    vhost: Vhost, leaving: Iterable[int] = (), restarts: bool = False, make_flows: Callable[[Run], Iterable[Flow]] = all_flows
+) -> Iterator[None]:
+    """Runs the flows before, during and after the block, and fails if one of them has a fault."""
     run = Run(vhost, set(leaving), restarts)
-    flows = list(all_flows(run))
+    flows = list(make_flows(run))
     for flow in flows:
         flow.declare()
     wait_for("the queues", lambda: all(map(is_ready, vhost.queues().values())))

@@ -1,0 +1,1 @@
+"""A rehearsal of the upgrade from the previous release."""
