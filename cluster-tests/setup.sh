@@ -7,7 +7,7 @@
 #   setup.sh java      a JDK and RabbitMQ's Java client, for the full-size test of atomic commits
 #   setup.sh browser   Chromium, in which the web UI is tested
 #   setup.sh containers  what builds and runs the image without an engine, and its tests' packages under $WARREN_TEST_ENV
-#   setup.sh hosts     the same, QEMU and Testcontainers; Helm and Prometheus from conda-forge, under $WARREN_TOOLS
+#   setup.sh hosts     the same, QEMU and Testcontainers; Helm, Prometheus, Kubernetes, etcd and CoreDNS under $WARREN_TOOLS
 #   setup.sh registries  etcd from Debian and Consul from conda-forge, under $WARREN_TOOLS
 #   setup.sh dist      dpkg-dev and rpm, on systems that have dpkg
 #   setup.sh docs      mdBook and the link checker lychee, under $WARREN_TOOLS
@@ -95,6 +95,7 @@ missing_for() {
       [ "$(id -u) $(uname -m)" = "0 x86_64" ] || return 0
       have dpkg-shlibdeps || echo dpkg-dev
       have mke2fs || echo e2fsprogs
+      have nft || echo nftables
       have qemu-system-x86_64 || echo qemu-system-x86 ;;
     dist)
       ! have dpkg || have dpkg-shlibdeps || echo dpkg-dev
@@ -223,11 +224,22 @@ registries() {
   if [ ! -x "$tools/bin/consul" ] && has_conda; then attempt conda_tool consul 1.7.3; fi
 }
 
+kubernetes() {
+  conda_tool kube-apiserver 1.34.3 kubernetes
+  ln -sf "$tools"/kube-apiserver/bin/{kube-controller-manager,kube-proxy,kube-scheduler,kubectl,kubelet} "$tools/bin/"
+}
+
 hosts() {
   python_env "$here/hosts" "$env_dir/hosts"
   has_conda || return 0
   PATH=$tools/bin:$PATH have helm || attempt conda_tool helm 4.2.0 kubernetes-helm
   PATH=$tools/bin:$PATH have prometheus || attempt conda_tool prometheus 2.34.0
+
+  # The rest is for the kubelet, which runs only in the guest.
+  [ "$(id -u) $(uname -m)" = "0 x86_64" ] || return 0
+  if [ ! -x "$tools/bin/etcd" ] && have apt-get; then attempt unpack_etcd; fi
+  [ -x "$tools/bin/coredns" ] || attempt conda_tool coredns 1.8.4
+  [ -x "$tools/bin/kubelet" ] || attempt kubernetes
 }
 
 linters() {

@@ -26,9 +26,11 @@ def loopback(port: int) -> pika.ConnectionParameters:
 class Traffic:
     """Publishes to a quorum queue through any of the nodes that run at the time."""
 
-    def __init__(self, nodes: Parameters) -> None:
+    def __init__(self, nodes: Parameters, interval: float = 0.01) -> None:
         self.nodes, self.stopping = nodes, threading.Event()
         self.confirmed: set[bytes] = set()
+        self.received: list[bytes] = []
+        self.interval = interval
         with pika.BlockingConnection(nodes()) as connection:
             connection.channel().queue_declare(QUEUE, durable=True, arguments={"x-queue-type": "quorum"})
         self.thread = threading.Thread(target=self.publish, daemon=True)
@@ -44,7 +46,7 @@ class Traffic:
                     body = str(next(numbers)).encode()
                     channel.basic_publish("", QUEUE, body, mandatory=True)
                     self.confirmed.add(body)
-                    time.sleep(0.01)
+                    time.sleep(self.interval)
 
     def await_progress(self) -> None:
         wanted = len(self.confirmed) + 20
@@ -60,6 +62,7 @@ class Traffic:
         missing = set(self.confirmed)
         with pika.BlockingConnection(self.nodes()) as connection:
             for method, _, body in connection.channel().consume(QUEUE, auto_ack=True, inactivity_timeout=TIMEOUT):
+                self.received.append(body)
                 missing.discard(body)
                 if method is None or not missing:
                     break

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Makes the kernel, initrd and disk of a Debian 13 with systemd and Docker, once: install-guest.sh FOLDER
+# Makes the kernel, initrd and disk of a Debian 13 with systemd, Docker and containerd, once: install-guest.sh FOLDER
 set -euo pipefail
 [ $# = 1 ] || { sed -n 2p "$0"; exit 64; }
 out=$1
@@ -35,7 +35,8 @@ printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
 chmod +x /usr/sbin/policy-rc.d
 apt-get update
 DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends -o Dpkg::Options::=--force-unsafe-io \
-  adduser dbus docker-cli docker-compose docker.io linux-image-cloud-amd64 nftables python3 systemd-sysv udev zstd </dev/null
+  adduser containerd containernetworking-plugins crun dbus docker-cli docker-compose docker.io iproute2 \
+  linux-image-cloud-amd64 nftables python3 systemd-sysv udev zstd </dev/null
 apt-get clean
 rm /usr/sbin/policy-rc.d
 

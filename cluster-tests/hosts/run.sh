@@ -1,14 +1,16 @@
 #!/bin/bash
-# Tests the alert rules in Prometheus, the package under systemd and the image under Docker: run.sh BINARY
-#   STEPS   some of alerts, systemd and docker; default all
-#   GUEST   1 leaves this machine's Docker alone. The package is installed only in a guest, which needs root and x86-64
+# Tests the alert rules in Prometheus, the package under systemd, the image under Docker and the chart under a kubelet: run.sh BINARY
+#   STEPS   some of alerts, systemd, docker and kubernetes; default all
+#   OLD_BIN the previous release's binary, for the upgrade under Kubernetes
+#   GUEST   1 leaves this machine's Docker alone. The package and the kubelet run only in a guest, which needs root and x86-64
 # It needs `setup.sh hosts`. BASE and RABBITMQADMIN are those of `make image`.
 set -euo pipefail
-[ $# = 1 ] || { sed -n 2,5p "$0"; exit 64; }
+[ $# = 1 ] || { sed -n 2,6p "$0"; exit 64; }
 die() { echo "hosts: $*" >&2; exit 1; }
 [[ -f $1 && -x $1 ]] || die "$1 is not a program"
-read -r -a steps <<<"${STEPS:-alerts systemd docker}"
-for step in "${steps[@]}"; do [[ $step =~ ^(alerts|systemd|docker)$ ]] || die "there is no step $step"; done
+[[ -z ${OLD_BIN:-} || -f $OLD_BIN && -x $OLD_BIN ]] || die "$OLD_BIN is not a program"
+read -r -a steps <<<"${STEPS:-alerts systemd docker kubernetes}"
+for step in "${steps[@]}"; do [[ $step =~ ^(alerts|systemd|docker|kubernetes)$ ]] || die "there is no step $step"; done
 
 here=$(cd "$(dirname "$0")" && pwd)
 root=$here/../..
@@ -20,6 +22,9 @@ mkdir "$job"
 strip -o "$work/warren" "$1"
 export PYTHONPATH=$here:$here/../containers PYTHONDONTWRITEBYTECODE=1 WARREN_IMAGE=localhost/warren-test-hosts
 in_guest=() failed=() skipped=()
+previous_release=b83c5860
+# The step docker may point BASE at an image that exists only in its own storage.
+given_base=${BASE:-}
 
 can_make_guest() { [ "$(id -u) $(uname -m)" = "0 x86_64" ]; }
 
@@ -55,6 +60,31 @@ step_docker() {
     in_guest+=(test_docker)
   else
     skipped+=("docker, without Docker or root on x86-64")
+  fi
+}
+
+step_kubernetes() {
+  if ! can_make_guest || ! hash coredns etcd helm kube-{apiserver,controller-manager,proxy,scheduler} kubectl kubelet nft; then
+    skipped+=("kubernetes, without its programs or root on x86-64")
+    return
+  fi
+  local directory=$work/kubernetes old=()
+  mkdir -p "$directory/old"
+  if [ -n "${OLD_BIN:-}" ]; then
+    git -C "$root" archive "$previous_release" | tar -x -C "$directory/old"
+    old=("$directory/old" "$OLD_BIN")
+  else
+    skipped+=("the upgrade under Kubernetes, without OLD_BIN")
+  fi
+
+  # Both download packages, which the tests' network namespace cannot.
+  "$here/install-guest.sh" "$venv-guest"
+  BASE=$given_base "$here/kubernetes-images.sh" "$directory/images.tar" "$work/warren" "${old[@]}"
+
+  if ! TMPDIR=$directory WARREN_TEST_KUBERNETES=$directory WARREN_TEST_TIMEOUT=1800 \
+    unshare --net --pid --fork --kill-child --mount-proc "$venv/bin/python" -m unittest -v test_kubernetes; then
+    tail -n 15 "$directory"/*.log || true
+    failed+=(kubernetes)
   fi
 }
 
