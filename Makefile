@@ -153,7 +153,7 @@ test-times: ## the slowest tests of the last run (COUNT)
 test-full: $(TEST_PREREQUISITES) ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run; SHORT=1, STEPS)
 	@SHORT="$(SHORT)" STEPS="$(STEPS)" cluster-tests/test-full.sh $(SEED)
 
-test-hosts: $(if $(BINARY),,release) ## the package under systemd, the image under Docker, the alerts in Prometheus (BINARY, STEPS, GUEST=1)
+test-hosts: $(if $(BINARY),,release) ## the package under systemd, the image under Docker, the chart under a kubelet, the alerts in Prometheus (BINARY, OLD_BIN, STEPS, GUEST=1)
 	@cluster-tests/setup.sh hosts
 	@cluster-tests/hosts/run.sh "$(or $(BINARY),$(CARGO_TARGET_DIR)/release/warren)" $(ALLOW_SKIPS)
 
