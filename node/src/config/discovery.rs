@@ -50,7 +50,7 @@ pub struct Kubernetes {
     pub seed: Option<Seed>,
     /// The ordinal of the first pod.
     pub ordinal_start: u64,
-    /// How many pods must run, all without data, before the seed forms a cluster.
+    /// How many of the first pods must run, all without data, before the seed forms a cluster.
     pub min_pods: u64,
 }
 
@@ -110,7 +110,13 @@ impl Settings {
                 port: self.peer.port,
                 target_size: usize::try_from(self.cluster.target_size_hint).unwrap_or(usize::MAX),
             },
-            (None, Some(seed)) => Discovery::Seed { name: seed.node.to_string(), min_nodes: self.cluster.min_pods },
+            (None, Some(seed)) => {
+                let others = self.cluster.pods.iter().take(self.cluster.min_pods).skip(1);
+                Discovery::Seed {
+                    name: seed.node.to_string(),
+                    awaited: others.map(|pod| pod.node.to_string()).collect(),
+                }
+            }
             (None, None) => Discovery::Static,
         }
     }

@@ -253,7 +253,7 @@ pub struct Cluster {
     pub seeds: Vec<Seed>,
     /// The nodes that `k8s` discovery asks, the seed first.
     pub pods: Vec<Seed>,
-    /// How many of `pods` must run, all without data, before the seed forms a cluster.
+    /// How many of the first `pods` must run, all without data, before the seed forms a cluster.
     pub min_pods: usize,
     /// The host name behind whose addresses the nodes are, where they are found by DNS.
     pub dns: Option<String>,

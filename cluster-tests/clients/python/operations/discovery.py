@@ -63,9 +63,9 @@ class Pods(contextlib.ExitStack):
         rows = json.loads(self.ctl(0, "metadata_store_status", "--formatter", "json"))
         return sum(row.get("Membership") == "voter" for row in rows)
 
-    def await_log(self, pod: int, text: str) -> None:
+    def await_log(self, pod: int, text: str, times: int = 1) -> None:
         log = self.directory / str(pod) / "log"
-        self.s.check(f"pod {pod} logs {text!r}", eventually(lambda: text in log.read_text(), TIMEOUT), log.read_text())
+        self.s.check(f"pod {pod} logs {text!r}", eventually(lambda: log.read_text().count(text) >= times, TIMEOUT), log.read_text())
 
     def await_cluster(self, *pods: int) -> None:
         def members() -> list[str]:
@@ -104,8 +104,8 @@ def stateful_set(s: Scenario) -> None:
 
 
 def first_pod_starts_alone(s: Scenario) -> None:
-    with Pods(s, "peer_discovery_backend = k8s", "k8s.min_pods = 2") as pods:
-        pods.publish(0, 1, 2)
+    with Pods(s, "peer_discovery_backend = k8s", "k8s.min_pods = 2", "target_cluster_size_hint = 4") as pods:
+        pods.publish(0, 1, 2, 3)
         for pod in [0, 1]:
             pods.start(pod)
         pods.await_cluster(0, 1)
@@ -117,12 +117,15 @@ def first_pod_starts_alone(s: Scenario) -> None:
         for pod in [1, 2]:
             pods.kill(pod)
         pods.lose(0)
+        # A pod that is added meanwhile has no data either, and must not pass for a sign of a new cluster.
+        pods.start(3)
+        pods.await_log(3, "waiting for the other")
         pods.start(0)
-        pods.await_log(0, "waiting for the other")
+        pods.await_log(0, "waiting for the other", times=2)
 
         for pod in [1, 2]:
             pods.start(pod)
-        pods.await_cluster(0, 1, 2)
+        pods.await_cluster(0, 1, 2, 3)
         s.check("the first pod has waited for its cluster", "kept" in pods.ctl(0, "list_vhosts"))
 
 

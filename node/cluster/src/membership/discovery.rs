@@ -29,9 +29,10 @@ pub enum Discovery {
     Seed {
         /// The seed's node name.
         name: String,
-        /// How many listed nodes, the seed included, must be known to be blank first. A seed that reaches nobody cannot
-        /// tell a new cluster from one whose other members are down or not yet in DNS.
-        min_nodes: usize,
+        /// The other nodes that must be known to be blank first. A seed that reaches nobody cannot tell a new cluster
+        /// from one whose members are down or not yet in DNS. Counting any blank nodes would not do, because the nodes
+        /// that are being added to a cluster are blank too.
+        awaited: Vec<String>,
     },
     /// A registry keeps the list up to date, and chooses the node that forms the cluster, alone.
     Registry(watch::Receiver<Listing>),
@@ -121,9 +122,8 @@ impl Candidates<'_> {
 
     /// The other initial members, if this node is to form the cluster now. All `hellos` are of blank nodes.
     pub(super) fn other_initial_members<'h>(&self, me: &Peer, hellos: &'h [Hello]) -> Option<&'h [Hello]> {
-        if let Discovery::Seed { name, min_nodes } = self.discovery {
-            let blank_nodes = hellos.len() + 1;
-            return (*name == me.name && blank_nodes >= *min_nodes).then_some(&[]);
+        if let Discovery::Seed { .. } = self.discovery {
+            return self.missing(me, hellos).is_empty().then_some(&[]);
         }
         if let Discovery::Registry(listing) = self.discovery {
             return listing.borrow().may_form.then_some(&[]);
@@ -146,11 +146,14 @@ impl Candidates<'_> {
 
     /// The nodes that formation waits for.
     pub(super) fn missing<'s>(&'s self, me: &Peer, hellos: &'s [Hello]) -> Vec<&'s str> {
-        if let Discovery::Seed { name, .. } = self.discovery
-            && *name != me.name
-        {
-            return vec![name];
+        if let Discovery::Seed { name, awaited } = self.discovery {
+            if *name != me.name {
+                return vec![name];
+            }
+            let silent = awaited.iter().filter(|node| hellos.iter().all(|hello| hello.name != **node));
+            return silent.map(String::as_str).collect();
         }
+
         let missing = self.peers.iter().filter(|peer| peer.name != me.name && !has_replied(peer, hellos));
         let founders = hellos.iter().filter_map(|hello| other_founder(hello, &me.name, self.peers));
         let mut names: Vec<&str> = missing.map(|peer| peer.name.as_str()).chain(founders).collect();
