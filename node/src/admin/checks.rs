@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use warren_broker::Broker;
+use warren_broker::start::DISCOVERY_PHASE;
 use warren_management::health::{self, Affected, Health, QuorumCheck, Severity};
 use warren_management::node::listeners;
 use warren_management::queues::Selector;
@@ -157,6 +158,11 @@ pub async fn quorum_critical(state: &NodeState) -> CommandResult {
 
 /// One poll of `await_online_quorum_plus_one`.
 pub async fn quorum_plus_one(state: &NodeState, request: &Request) -> CommandResult {
+    // No majority counts on a node that has not found its cluster, so its stop hook has nothing to wait for.
+    if request.flag("stopping") && state.phase() == DISCOVERY_PHASE {
+        return value(json!({"waits_for": [], "warnings": []}));
+    }
+
     let groups = match request.flag("stopping") {
         true => health::announce_stop(state).await?,
         false => health::at_minimum_quorum(state).await?,

@@ -122,6 +122,7 @@ def first_pod_starts_alone(s: Scenario) -> None:
         pods.await_log(3, "waiting for the other")
         pods.start(0)
         pods.await_log(0, "waiting for the other", times=2)
+        pods.ctl(0, "await_online_quorum_plus_one", "--stopping", "-t", str(TIMEOUT))
 
         for pod in [1, 2]:
             pods.start(pod)

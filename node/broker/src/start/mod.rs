@@ -57,6 +57,9 @@ const FLAG_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long shutdown waits for client connections to close. Their commits finish first.
 const CLOSE_TIMEOUT: Duration = CloseReason::COMMIT_GRACE.saturating_add(Duration::from_secs(1));
 
+/// The boot phase in which a node without data waits to form or join a cluster, possibly for ever.
+pub const DISCOVERY_PHASE: &str = "looking for the cluster";
+
 /// Receives the name of each boot phase.
 pub type Progress = Arc<dyn Fn(&str) + Send + Sync>;
 
@@ -155,7 +158,7 @@ impl Broker {
         raft::receive_frames(&boot.transport, &meta_host, &hosts);
         disks::compare(&boot, meta_host.disk(), &hosts);
 
-        progress("looking for the cluster");
+        progress(DISCOVERY_PHASE);
         let member = membership::join(&mut boot, &meta_host).await?;
         boot.clock.joined(member.cluster.id);
         let calls = Arc::clone(&boot.calls);

@@ -22,7 +22,7 @@ pub const COMMANDS: &[Command] = &[
         "stopping",
         "For stop hooks: takes turns with other nodes' hooks, and ends if all nodes are stopping",
     )])
-    .runs(&async |c| checks::quorum_plus_one(c.state, c.request).await),
+    .runs_anytime(&async |c| checks::quorum_plus_one(c.state, c.request).await),
     query(
         "await_online_synchronized_mirror",
         &[],
