@@ -3,6 +3,7 @@
 import json
 import socket
 import subprocess
+from pathlib import Path
 from typing import Any
 
 import pika
@@ -191,6 +192,17 @@ def test_other_queue_types_refuse_the_argument_and_are_named_under_the_policy(ca
         refused(case, 406, "of queue type", BlockingChannel.queue_declare, kind, durable=True, arguments=arguments)
         case.queue(kind, queue_type=kind)
     becomes(lambda: [queues for queues, _ in findings(case, "not_atomic")], [["classic", "stream"]])
+
+
+def test_definitions_with_an_argument_that_release_0_6_ignored_are_imported(case: Case, tmp_path: Path) -> None:
+    values = {"classic": True, "stream": True, "quorum": "yes"}
+    queues = [{"vhost": case.vhost, "name": kind, "type": kind, "arguments": {"x-atomic-commit": value}} for kind, value in values.items()]
+    definitions = tmp_path / "definitions.json"
+    definitions.write_text(json.dumps({"queues": queues}))
+
+    ended = subprocess.run([*case.nodes[0]["ctl"], "import_definitions", definitions], check=True, capture_output=True, text=True)
+    equal((ended.stdout + ended.stderr).count("is imported, but x-atomic-commit has no effect"), len(values))
+    becomes(case.queues, {kind: kind for kind in values})
 
 
 def test_a_small_result_does_not_overtake_one_that_has_no_room(case: Case) -> None:

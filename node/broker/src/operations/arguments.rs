@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::now_ms;
-use warren_cluster::policy::settings::{Argument, Refusal, SETTINGS, Setting, Support, Values};
+use warren_cluster::policy::settings::{Argument, Refusal, Release, SETTINGS, Setting, Support, Values};
 use warren_cluster::policy::{has_message_groups, locator};
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{Hold, QueueKind};
@@ -90,6 +90,19 @@ pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -
         }
     }
     Ok(())
+}
+
+/// Like [`check`], for a queue in a definitions document.
+///
+/// Release 0.6 stored the arguments of later releases with any value and for any queue type. Its backups and exports
+/// must still import, so such an argument is left for [`unusable`] to report.
+pub(crate) fn check_imported(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -> Result<(), BrokerError> {
+    let mut checked = arguments.clone();
+    let newer = SETTINGS.iter().filter(|setting| setting.release >= Some(Release::V0_7));
+    for argument in newer.filter_map(|setting| setting.argument) {
+        checked.remove(argument.name);
+    }
+    check(kind, &checked, queue)
 }
 
 /// Refuses arguments that the queue's node might ignore because it is not upgraded yet.
@@ -193,7 +206,7 @@ fn missing_prerequisite(name: &str, value: &FieldValue, arguments: &FieldTable) 
     }
 }
 
-/// Why some arguments of a new queue, which [`check`] accepted, do not do what they say.
+/// Why some arguments of a new queue, which were accepted, do not do what they say.
 pub(crate) fn unusable(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -> Vec<String> {
     let reason = |(name, value): (&str, &FieldValue)| match support(kind, name)? {
         Support::No => Some(format!("{name} has no effect on {} queues", kind.name())),

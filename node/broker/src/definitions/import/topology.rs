@@ -151,7 +151,7 @@ impl Run<'_> {
         if let Err(error) = arguments::check_flags(kind, &spec.arguments, self.target.flags) {
             return left_out(error.to_string());
         }
-        arguments::check(kind, &spec.arguments, named)?;
+        arguments::check_imported(kind, &spec.arguments, named)?;
         for reason in arguments::unusable(kind, &spec.arguments, named) {
             self.notice(format!("queue '{}' in virtual host '{vhost}' is imported, but {reason}", of.name));
         }
