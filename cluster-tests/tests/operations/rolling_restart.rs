@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Cluster, Load, Node, Setup, amqp, runtime, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, Load, Node, Setup, Stop, amqp, runtime, wait_for, warren_binary};
 
 const SOON: Duration = Duration::from_secs(60);
 const SECRET: &str = ".erlang.cookie";
@@ -309,13 +309,69 @@ fn start_with_next_boot(before_boot: &str) -> Cluster {
     cluster[1].set_binary(&installed);
     cluster.start_all();
 
-    let script = cluster.directory().join("next-release");
     let binary = warren_binary().display().to_string();
-    let text = format!("#!/bin/sh\ncase $* in *--check) ;; server*) {before_boot} ;; esac\nexec '{binary}' \"$@\"\n");
-    fs::write(&script, text).unwrap();
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    install(&script, &installed);
+    let commands = format!("case $* in *--check) ;; server*) {before_boot} ;; esac\nexec '{binary}' \"$@\"");
+    install_script(&commands, &installed);
     cluster
+}
+
+fn install_script(commands: &str, link: &Path) {
+    let script = link.with_file_name("next-release");
+    fs::write(&script, format!("#!/bin/sh\n{commands}\n")).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    install(&script, link);
+}
+
+/// Installs a release whose check reports `version`. Like release 0.6, it reports no machine version.
+fn install_version(version: &str, link: &Path) {
+    let edits = format!(r#"s/"version":"[^"]*"/"version":"{version}"/; s/"machine_version"/"unread"/"#);
+    install_script(&format!("'{}' \"$@\" | sed '{edits}'", warren_binary().display()), link);
+}
+
+#[test]
+fn a_release_that_cannot_take_over_restarts_no_node() {
+    const LIMIT: &str = "quorum_queue.machine_version_limit = 7";
+    let mut cluster = Setup::new().lay_out(3);
+    let installed = cluster.directory().join("warren");
+    install(&warren_binary(), &installed);
+    cluster[1].set_binary(&installed);
+    for index in 0..3 {
+        cluster[index].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.7.0");
+    }
+    cluster.start_all();
+
+    install_version("0.99.0", &installed);
+    assert_fails(&cluster[0], &[], 69, "only adjacent minor versions");
+    install_version("0.6.0", &installed);
+    cluster[0].ctl_ok(&["rolling_restart", "--dry-run"]);
+
+    // A queue of the new machine version rules the downgrade out, and so does the flag.
+    runtime().block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
+        amqp::declare_quorum(&channel, "new").await.unwrap();
+    });
+    wait_for("the queue's replicas", SOON, || {
+        let replicas = cluster[0].ctl_rows(&["versions"])?;
+        (replicas.iter().filter(|replica| replica["effective"] == 8).count() == 3).then_some(())
+    });
+    assert_fails(&cluster[0], &[], 69, "machine version 8, and it would offer only 7");
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.7.0"]);
+    assert_fails(&cluster[0], &[], 69, "release 0.6.0 cannot start, because warren_0.7.0 is enabled");
+
+    // A limit that is set too late has the effect of an old release.
+    install(&warren_binary(), &installed);
+    add_line(&cluster[1], LIMIT);
+    assert_fails(&cluster[0], &[], 69, "machine version 8, and it would offer only 7");
+    assert_eq!(boots(&cluster), [1, 1, 1]);
+
+    // A supervisor makes no check, so the next plan has to name the node.
+    cluster[1].stop(Stop::Terminate);
+    cluster.restart(1);
+    let advice = format!("node {} is too old for some of its replicas", cluster[1].name());
+    wait_for("the advice", SOON, || {
+        let output = cluster[0].ctl(&["rolling_restart", "--dry-run"]);
+        String::from_utf8_lossy(&output.stderr).contains(&advice).then_some(())
+    });
 }
 
 #[test]

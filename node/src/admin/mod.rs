@@ -12,6 +12,7 @@ pub mod history;
 pub mod host;
 pub mod log;
 pub mod metadata;
+mod next_release;
 pub mod node;
 pub mod plugins;
 pub mod policies;

@@ -21,7 +21,7 @@ use warren_proto::ids::NodeId;
 
 use super::response::{CommandResult, reply};
 use super::state::NodeState;
-use super::{OPERATOR, operation_timeout, unavailable};
+use super::{OPERATOR, next_release, operation_timeout, unavailable};
 use crate::server::app;
 use crate::server::check::{self, NextBoot};
 
@@ -118,7 +118,11 @@ pub async fn plan(state: &NodeState, request: &Request) -> Result<Plan> {
     let mut warnings = describe(&fragile, |group| format!("{} has no spare voter, and pauses", group.readable_name));
     if !fragile.is_empty() && !request.flag(ACCEPT_PAUSE) {
         problems.append(&mut warnings);
-        problems.push(format!("A spare voter takes three running replicas. Add some, or use --{ACCEPT_PAUSE}."));
+        let too_old = health.nodes_blocked_on_version();
+        if too_old.is_empty() {
+            problems.push(format!("A spare voter takes three running replicas. Add some, or use --{ACCEPT_PAUSE}."));
+        }
+        problems.extend(too_old);
     }
     refuse_if_any(&problems)?;
 
@@ -152,6 +156,7 @@ pub async fn check(state: &NodeState) -> Result<Member> {
     let broker = state.broker()?;
     let binary = app::INSTALLED.display().to_string();
     let next = check::run_installed().await.map_err(|error| unavailable(format!("{binary} {error}")))?;
+    next_release::check(broker, &next)?;
 
     let directories = check::directories(&state.configuration);
     if let Some((old, new)) = directories.iter().zip(&next.directories).find(|(old, new)| old != new) {

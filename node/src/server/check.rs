@@ -41,6 +41,13 @@ pub struct NextBoot {
     /// What could not be checked. Release 0.6 does not have this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The newest machine version that it would offer. Release 0.6 does not have this field.
+    #[serde(default = "machine_version_of_0_6")]
+    pub machine_version: u16,
+}
+
+fn machine_version_of_0_6() -> u16 {
+    7
 }
 
 /// Why the installed binary would not boot.
@@ -98,6 +105,7 @@ async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError>
         uri_secrets: secret.map(|secret| Fingerprints::new(secret.as_bytes(), previous)),
         directories: directories(configuration),
         warnings,
+        machine_version: settings.queues.machine_version.0,
     })
 }
 

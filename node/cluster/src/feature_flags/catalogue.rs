@@ -1,5 +1,6 @@
 //! The flags of this version, by the names that RabbitMQ's operators and tools know.
 
+use super::inventory::major_and_minor;
 use super::registry::{Entry, Phase, Properties, RequireLevel, Stability};
 
 /// Flags whose behaviour Warren has always had.
@@ -122,6 +123,12 @@ pub const WARREN_0_7: &str = "warren_0.7.0";
 
 /// Warren's own flags, one for each minor version, oldest first. Each depends on the one before it.
 const RELEASES: [&str; 7] = ["warren_0.1.0", WARREN_0_2, WARREN_0_3, WARREN_0_4, WARREN_0_5, WARREN_0_6, WARREN_0_7];
+
+/// Warren's own flags that the release `version` does not have yet.
+pub fn releases_after(version: &str) -> impl Iterator<Item = &'static str> {
+    let release = major_and_minor(version);
+    RELEASES.into_iter().filter(move |flag| major_and_minor(flag.trim_start_matches("warren_")) > release)
+}
 
 /// All flags and deprecated features of the core.
 pub fn core() -> Vec<Entry> {

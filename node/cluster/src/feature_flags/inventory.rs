@@ -147,13 +147,16 @@ pub fn check_compatible(own: &Inventory, theirs: &[Inventory]) -> Result<(), Inc
     Err(Incompatible::Flags(missing.into_iter().map(|(flag, nodes)| (flag, nodes.into_iter().collect())).collect()))
 }
 
+/// The first two numbers of a product version.
+pub(super) fn major_and_minor(version: &str) -> Option<(u32, u32)> {
+    let mut parts = version.split('.').map(|part| part.parse::<u32>().ok());
+    Some((parts.next()??, parts.next()??))
+}
+
 /// Whether two product versions go together: the same minor version, or neighbouring ones of the same major version.
-fn check_versions(one: (&str, &str), other: (&str, &str)) -> Result<(), Incompatible> {
-    let numbers = |version: &str| {
-        let mut parts = version.split('.').map(|part| part.parse::<u32>().ok());
-        Some((parts.next()??, parts.next()??))
-    };
-    let fit = match (numbers(one.1), numbers(other.1)) {
+/// Each argument is a name for the error, and a version.
+pub fn check_versions(one: (&str, &str), other: (&str, &str)) -> Result<(), Incompatible> {
+    let fit = match (major_and_minor(one.1), major_and_minor(other.1)) {
         (Some((major, minor)), Some((their_major, their_minor))) => {
             major == their_major && minor.abs_diff(their_minor) <= 1
         }

@@ -4,6 +4,7 @@ use warren_proto::ids::{GroupId, NodeId};
 
 use super::checks::by_name;
 use super::{Affected, Group, Health, NodeState};
+use crate::groups::RaftState;
 
 /// Whether a group without a spare voter may stop while one of its nodes restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +38,16 @@ impl Health {
         let old =
             self.running().filter(|node| node.signs().is_some_and(|signs| signs.outlook.config.shared.is_empty()));
         old.map(|node| format!("node {} is older than 0.6: restart it with its supervisor", node.name)).collect()
+    }
+
+    /// Describes each node with a replica that needs a newer machine version than the node offers.
+    pub fn nodes_blocked_on_version(&self) -> Vec<String> {
+        let blocked = self.running().filter(|node| {
+            let mut replicas = self.groups.iter().filter_map(|group| group.member(node.id));
+            replicas.any(|replica| replica.state == RaftState::BlockedOnVersion)
+        });
+        let remedy = "upgrade it or remove its quorum_queue.machine_version_limit, and restart it with its supervisor";
+        blocked.map(|node| format!("node {} is too old for some of its replicas: {remedy}", node.name)).collect()
     }
 
     /// The groups with too few online voters to keep a majority without one of them, even if all replicas are up to
