@@ -83,7 +83,8 @@ impl Parameters {
             let needed = setting.machine_version;
             if let Some(node) = nodes.iter().find(|node| (1..needed).contains(&node.machine_version)) {
                 return Err(SetError::Invalid(vec![format!(
-                    "the policy key '{key}' needs machine version {needed}, which node {} does not offer",
+                    "the policy key '{key}' needs machine version {needed}, which node {} does not offer: upgrade \
+                     that node, or restart it without quorum_queue.machine_version_limit",
                     node.name
                 )]));
             }
