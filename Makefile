@@ -189,7 +189,7 @@ simulate: build ## simulate whole clusters, half of them with a standby, under n
 bench: release ## throughput and latency of one node and of three, printed
 	@cluster-tests/bench.sh $(CARGO_TARGET_DIR)/release/warren
 
-figures: release ## measure beside RabbitMQ for up to an hour, and rewrite docs/reference/performance.md (raw results in bench-results/)
+figures: release ## measure beside RabbitMQ for about an hour, and rewrite docs/reference/performance.md (raw results in bench-results/)
 	@cluster-tests/figures/figures.sh $(CARGO_TARGET_DIR)/release/warren
 
 JEPSEN = $(CARGO_TARGET_DIR)/debug/warren-jepsen
