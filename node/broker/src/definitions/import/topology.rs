@@ -163,7 +163,9 @@ impl Run<'_> {
         self.target.check_room("a queue")?;
 
         let queue = self.target.new_queue(vhost, &self.user, kind, &spec);
-        arguments::check_version(&spec.arguments, queue.machine_version, named)?;
+        if kind == QueueKind::Quorum {
+            arguments::check_version(&spec.arguments, queue.machine_version, named)?;
+        }
         let bytes = 2 * (vhost.len() + of.name.len()) + queue.arguments.len() + 50 * queue.members.len() + 80;
         Ok(Some((queue.create_if_absent(), bytes)))
     }
