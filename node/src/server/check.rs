@@ -41,7 +41,7 @@ pub struct NextBoot {
     /// What could not be checked. Release 0.6 does not have this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The newest machine version that it would offer. Release 0.6 does not have this field.
+    /// The newest machine version that the node would offer. Release 0.6 does not have this field.
     #[serde(default = "machine_version_of_0_6")]
     pub machine_version: u16,
 }

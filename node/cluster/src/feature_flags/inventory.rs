@@ -154,7 +154,7 @@ pub(super) fn major_and_minor(version: &str) -> Option<(u32, u32)> {
 }
 
 /// Whether two product versions go together: the same minor version, or neighbouring ones of the same major version.
-/// Each argument is a name for the error, and a version.
+/// Each argument is a pair: what the error calls that side, and the version that it runs.
 pub fn check_versions(one: (&str, &str), other: (&str, &str)) -> Result<(), Incompatible> {
     let fit = match (major_and_minor(one.1), major_and_minor(other.1)) {
         (Some((major, minor)), Some((their_major, their_minor))) => {
