@@ -22,11 +22,11 @@ const PERIOD_MS: u64 = 40;
 const MESSAGES: u32 = 100;
 const QUEUE: &str = "orders";
 
-/// The publish and its confirm, two appends and their responses, a commit notice, and the acknowledgement and its reply
-/// make nine frames. The rest allows for Raft's heartbeats.
-const MAX_FRAMES: f64 = 10.25;
-/// One on each node. The rest allows for the acknowledgements that do not wait because a timer is about to fire.
-const MAX_SYNCS: f64 = 3.5;
+/// The publish and the acknowledgement each take a request, a reply, two appends and their responses. With a commit
+/// notice that makes thirteen frames. The rest allows for Raft's heartbeats.
+const MAX_FRAMES: f64 = 14.25;
+/// Two on each node.
+const MAX_SYNCS: f64 = 6.1;
 
 pub async fn run(world: &World) -> Attempt {
     Queue::new(QUEUE, QueueKind::Quorum, 3).declare_at(0).await?;
@@ -35,7 +35,7 @@ pub async fn run(world: &World) -> Attempt {
     let mut consumer = connect(2).await?;
     consumer.call(BasicConsume { queue: short(QUEUE), ..Default::default() }).await?;
 
-    // A new leader makes all deliveries itself, and has yet to find the traffic steady.
+    // A new leader makes all deliveries itself.
     pass_steadily(&mut sender, &mut consumer).await?;
 
     let before = Counts::of(world)?;
@@ -44,7 +44,13 @@ pub async fn run(world: &World) -> Attempt {
     check("peer frames", after.frames - before.frames, MAX_FRAMES);
     check("syncs", after.syncs - before.syncs, MAX_SYNCS);
 
-    // The saving must not be at the expense of a client that waits for its acknowledgement.
+    // However steady the traffic was, the last acknowledgement does not wait for another publish.
+    let stats = world.operate(0, |broker| async move {
+        let queue = broker.topology().existing_queue("/", QUEUE).expect("the queue was declared");
+        broker.router().queue_stats(&queue, Duration::from_secs(1)).await
+    });
+    assert_eq!(stats.await?.unacknowledged, 0, "a crash would repeat a finished job");
+
     consumer.call(TxSelect {}).await?;
     pass_one(&mut sender, &mut consumer).await?;
     let began = now();

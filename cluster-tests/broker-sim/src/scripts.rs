@@ -124,7 +124,7 @@ pub enum Script {
     Qos0ToSilentNode,
     /// A message for many classic queues on another node crosses the network once
     FanOut,
-    /// A message of a steady trickle takes nine peer frames, and one sync on each node
+    /// A message of a steady trickle takes thirteen peer frames, and two syncs on each node
     OneMessage,
     /// A publisher on a node whose disk stalls waits for none of the declarations meanwhile
     DeclarationsInStall,

@@ -132,7 +132,7 @@ impl Driver {
         Some(events)
     }
 
-    /// Has a replicated queue's leader append the acknowledgements that it holds back for the next publish. Call it
+    /// Has a replicated queue's leader append the acknowledgements that it holds back for the next request. Call it
     /// after they were sent. Any other request ends that wait, so an empty one does, and its loss only costs time.
     pub fn expedite(&self, group: GroupId) {
         let Some(stream) = self.streams.get(&group).filter(|stream| stream.target().is_replicated()) else { return };

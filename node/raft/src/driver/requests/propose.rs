@@ -6,7 +6,6 @@ use raft::eraftpb::{self, MessageType};
 use warren_proto::batch::{BatchBuilder, MAX_COMMANDS};
 use warren_proto::ids::{MachineVersion, NodeId};
 
-use super::cadence::{Cadence, MAX_CYCLE_MS};
 use crate::driver::monitoring::commit_latency::CommitLatency;
 use crate::driver::output::StopReason;
 use crate::driver::replica::Replica;
@@ -39,7 +38,6 @@ pub(crate) struct Proposals<M: StateMachine> {
     uncommitted_bytes: usize,
     /// Since when only deferrable requests have been queued.
     deferred_since_ms: Option<u64>,
-    cadence: Cadence,
     commit_latency: CommitLatency,
     /// The commit index that followers were told.
     announced: u64,
@@ -56,7 +54,6 @@ impl<M: StateMachine> Proposals<M> {
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
             deferred_since_ms: None,
-            cadence: Cadence::default(),
             commit_latency: CommitLatency::default(),
             announced: 0,
             commit_at_tick: 0,
@@ -164,19 +161,10 @@ impl<M: StateMachine> Proposals<M> {
     /// Whether the queued requests should wait, to share an entry with those that follow.
     fn waits_for_more(&mut self, replica: &Replica<M>, shared: &mut Shared) -> bool {
         if !self.has_little_queued() || !self.queue.iter().all(|request| replica.state.machine.is_deferrable(request)) {
-            self.cadence.on_urgent(shared.now_ms);
             return false;
         }
 
-        let mut until_ms = self.linger_ms(shared) + *self.deferred_since_ms.get_or_insert(shared.now_ms);
-        // A timer's command would overtake the requests, and could time out a delivery that was acknowledged in time.
-        if shared.config.linger_ms > 0
-            && let Some(expected_ms) = self.cadence.on_deferrable(shared.now_ms)
-            && replica.state.machine.wake_at().is_none_or(|at| at > replica.now_ms(shared) + MAX_CYCLE_MS)
-        {
-            until_ms = until_ms.max(expected_ms);
-        }
-
+        let until_ms = self.linger_ms(shared) + *self.deferred_since_ms.get_or_insert(shared.now_ms);
         let lingers = shared.now_ms < until_ms;
         if lingers {
             shared.lingering.insert(replica.id, until_ms);
@@ -184,7 +172,7 @@ impl<M: StateMachine> Proposals<M> {
         lingers
     }
 
-    /// The least wait of deferrable requests. Many busy groups share each sync, so the cost per entry dominates and a
+    /// How long deferrable requests wait. Many busy groups share each sync, so the cost per entry dominates and a
     /// longer wait pays. It follows the commit latency, which is about the time until a client's next request.
     fn linger_ms(&self, shared: &Shared) -> u64 {
         let least = shared.config.linger_ms;
