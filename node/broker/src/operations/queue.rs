@@ -333,11 +333,11 @@ impl Topology {
 
         let Ok(target) = self.target(cx, &name) else { return Ok(0) };
         let conditional = if_unused || if_empty;
-        let stats = match self
-            .router
-            .queue_stats(&target, if conditional { STATS_TIMEOUT } else { Duration::from_secs(1) })
-            .await
-        {
+        let counted = match conditional {
+            true => self.router.settled_stats(&target, STATS_TIMEOUT).await,
+            false => self.router.queue_stats(&target, Duration::from_secs(1)).await,
+        };
+        let stats = match counted {
             Ok(stats) => stats,
             // A queue without a leader can be deleted all the same.
             Err(_) if !conditional => {

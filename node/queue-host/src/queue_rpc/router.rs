@@ -234,6 +234,17 @@ impl QueueRouter {
         }
     }
 
+    /// A queue's stats once it has applied the settlements that its leader has received. That takes a log entry if a
+    /// replicated queue has unacknowledged messages, so listings use [`queue_stats`](Self::queue_stats) instead.
+    #[warren_env::boxed]
+    pub async fn settled_stats(&self, target: &QueueTarget, timeout: Duration) -> Result<QueueStats, BrokerError> {
+        let stats = self.queue_stats(target, timeout).await?;
+        if stats.unacknowledged == 0 || !target.is_replicated() {
+            return Ok(stats);
+        }
+        Ok(self.linearizable_stats(target, timeout).await?.map_or(stats, |(_, settled)| settled))
+    }
+
     /// Stats that cover every request which the queue took before this call, with the leader that gave them. `None` if
     /// the leader changed meanwhile.
     #[warren_env::boxed]

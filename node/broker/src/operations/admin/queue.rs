@@ -57,7 +57,11 @@ impl Topology {
         self.check_deletable(&queue.record())?;
         super::check_unprotected(&self.metadata, &queue.record())?;
 
-        let stats = match self.router.queue_stats(&queue, timeout).await {
+        let counted = match conditions.if_empty {
+            true => self.router.settled_stats(&queue, timeout).await,
+            false => self.router.queue_stats(&queue, timeout).await,
+        };
+        let stats = match counted {
             Ok(stats) => stats,
             Err(error) if conditions.if_empty || conditions.if_unused => return Err(error.into()),
             // A queue without a leader can still be deleted unconditionally.

@@ -30,6 +30,8 @@ use crate::{Error, QueueName, Reply};
 /// An idle scan is closed after this time. Its tool may have been killed, and an open scan keeps consumed messages on
 /// disk.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a scan waits for its queue to store acknowledgements.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct Scans {
@@ -80,6 +82,7 @@ impl Node {
             QueueKind::MqttQos0 => return Ok(Reply::new(QueuePart::default())),
             QueueKind::Stream => self.scan_stream(&target).await?,
             QueueKind::Classic | QueueKind::Quorum => {
+                self.await_settlements(&target).await;
                 let scan = self.scan_queue(&target).await?;
                 charge.set(charge.bytes() + scan.inventory().memory());
                 found = Some(scan.inventory().len() as u64);
@@ -118,6 +121,14 @@ impl Node {
 
     pub(super) fn close_scan(&self, id: u64) {
         self.broker.service::<Scans>().close(id);
+    }
+
+    /// Keeps the messages whose acknowledgements have reached the leader out of the scan that follows. A queue that
+    /// cannot write, as on a full disk, is scanned all the same.
+    async fn await_settlements(&self, target: &QueueTarget) {
+        if target.is_replicated() && !self.broker.metadata().is_standby_vhost(&target.vhost) {
+            let _ = self.broker.router().settled_stats(target, SETTLE_TIMEOUT).await;
+        }
     }
 
     pub(super) async fn scan_queue(&self, target: &QueueTarget) -> Result<Scan> {
