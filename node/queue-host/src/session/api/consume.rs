@@ -141,20 +141,12 @@ impl Session {
 
     /// Cancels all consumers and requeues their deliveries, for a client that has left while its publishes still wait.
     /// Deliveries up to the tag `last_kept` stay, so that the settlements behind those publishes can take effect.
+    ///
+    /// A single active consumer with such deliveries stays until the session closes. Its successor would otherwise
+    /// start on later messages while earlier ones may yet be requeued.
     pub fn release_consumers(&mut self, last_kept: u64) {
-        // Cancel first, or a queue would give the requeued messages to the same consumers.
-        let tags: Vec<Bytes> = self.consumed().map(|(tag, _)| tag.clone()).collect();
-        for tag in &tags {
-            self.cancel(tag);
-        }
         self.flush();
-
-        // Requeue what the client has seen before what was still on its way, which keeps the order.
-        self.consuming.requeue_after(&mut self.driver, &mut self.reporting, last_kept);
-        self.flush();
-        for tag in &tags {
-            self.cancelled(tag);
-        }
+        self.consuming.release(&mut self.driver, &mut self.reporting, last_kept);
         self.flush();
     }
 

@@ -7,13 +7,16 @@ pub(super) mod feed;
 pub(super) mod flow;
 mod get;
 mod moved;
+mod release;
 mod resync;
 mod settle;
 mod streams;
 mod subscribe;
 pub mod unacked;
 
+use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::table::{TableRef, ValueRef};
 
 use self::consumers::Consumers;
 use self::flow::overdraft::Overdraft;
@@ -124,4 +127,8 @@ impl Consuming {
         assert_eq!(unsettled, self.unacked.len() + uncommitted, "the consumers miscount their deliveries");
         self.window.check_invariants(in_window);
     }
+}
+
+fn has_single_active_consumer(queue: &QueueTarget) -> bool {
+    TableRef::new(&queue.record().arguments).get("x-single-active-consumer") == Some(ValueRef::Bool(true))
 }

@@ -34,14 +34,20 @@ impl Consuming {
         settled
     }
 
-    /// Requeues the unsettled deliveries whose tags are above `last_kept`, each as a failed delivery.
-    pub fn requeue_after(&mut self, driver: &mut Driver, reporting: &mut Reporting, last_kept: u64) {
+    /// Requeues the unsettled deliveries that `selects` picks by their tag and queue, each as a failed delivery.
+    pub(super) fn requeue_if(
+        &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
+        selects: impl Fn(u64, GroupId) -> bool,
+    ) {
         let requeue = Settlement::Requeue { failed: true };
         self.unacked.retain(|tag, delivery| {
-            if tag > last_kept {
+            let is_selected = selects(tag, delivery.group);
+            if is_selected {
                 settle_one(&mut driver.streams, &mut self.consumers, &mut self.window, reporting, *delivery, requeue);
             }
-            tag <= last_kept
+            !is_selected
         });
     }
 

@@ -120,6 +120,11 @@ impl SendBuffer {
         self.publishes.len()
     }
 
+    /// Whether a publish or an atomic commit with results has no reply.
+    pub fn has_messages(&self) -> bool {
+        self.bytes() > 0
+    }
+
     pub fn has_unsent_publishes(&self) -> bool {
         self.cursor < self.end()
     }
@@ -384,7 +389,7 @@ impl SendBuffer {
 
     /// Gives the oldest publish the first sequence number.
     pub(super) fn restart_sequence(&mut self) {
-        debug_assert!(!self.has_in_flight());
+        debug_assert!(!self.has_publishes_in_flight());
         self.sequence_start = self.head;
     }
 

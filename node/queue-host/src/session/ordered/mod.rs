@@ -314,7 +314,7 @@ impl OrderedStream {
         acks.map(|command| (command.number, command.request.clone())).collect()
     }
 
-    /// Starts the sequence again under a new identity, in answer to [`Event::SequenceBroken`].
+    /// Starts the sequence again under a new identity, as after [`Event::SequenceBroken`].
     pub fn renew(&mut self, enqueuer: SessionRef) {
         self.enqueuer = enqueuer;
         self.buffer.restart_sequence();

@@ -6,16 +6,15 @@ use bytes::Bytes;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_proto::table::{TableRef, ValueRef};
 use warren_queues::MsgIds;
 
 use super::credit::{Credit, CreditEvent, CreditGrant};
 use crate::error::Unavailable;
 use crate::queue_rpc::protocol::{Modification, QueueReply, QueueRequest, Settlement};
 use crate::queue_rpc::router::QUEUE_TIMEOUT;
-use crate::session::consume::Consuming;
 use crate::session::consume::consumer::{ConsumerSpec, SessionConsumer};
 use crate::session::consume::deliver::Output;
+use crate::session::consume::{Consuming, has_single_active_consumer};
 use crate::session::driver::Driver;
 use crate::session::ordered::OrderedStream;
 use crate::session::report::Reporting;
@@ -30,15 +29,8 @@ impl Consuming {
         spec: ConsumerSpec,
         batch: u32,
     ) {
-        let single_active =
-            TableRef::new(&target.record().arguments).get("x-single-active-consumer") == Some(ValueRef::Bool(true));
-        self.subscribe_in_background(
-            driver,
-            reporting,
-            target,
-            spec,
-            Some(Box::new(Credit::new(batch, single_active))),
-        );
+        let credit = Credit::new(batch, has_single_active_consumer(target));
+        self.subscribe_in_background(driver, reporting, target, spec, Some(Box::new(credit)));
     }
 
     pub fn grant(&mut self, tag: &[u8], grant: CreditGrant) {
