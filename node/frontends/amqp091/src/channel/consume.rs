@@ -90,8 +90,7 @@ impl Channel {
                 return Err(from_broker(error));
             }
             tracing::warn!(consumer = consumer_tag.as_str(), reason = error.to_string(), "consumer cancelled");
-            self.session.cancel(consumer_tag.as_bytes());
-            self.session.cancelled(consumer_tag.as_bytes());
+            self.session.unsubscribe(consumer_tag.as_bytes());
             self.reply(BasicCancel { consumer_tag, nowait: true }.into(), context, egress);
         }
         Ok(())

@@ -113,8 +113,7 @@ impl Connection {
     }
 
     fn detach(&mut self, queue: &str) {
-        self.session.cancel(queue.as_bytes());
-        self.session.cancelled(queue.as_bytes());
+        self.session.unsubscribe(queue.as_bytes());
     }
 
     fn needs_storage(&self, share: &MqttShare) -> bool {

@@ -175,11 +175,11 @@ impl Connection {
         let subscription = self.subscriptions.get(&tag).ok_or(Fault::UnknownSubscription)?;
         let durable_topic = subscription.topic.as_ref().filter(|_| arguments::durable(headers) == Some(true));
         let durable_queue = durable_topic.map(|key| arguments::subscription_queue(key, headers)).transpose()?;
-        if let Some(barrier) = self.session.cancel(&tag) {
+
+        // Forget the consumer before waiting. The client has dropped its handler, and needs no error when an
+        // auto-delete queue is deleted as a result.
+        if let Some(barrier) = self.session.unsubscribe(&tag) {
             let is_done = |this: &Self| this.session.has_passed(barrier) || this.socket.has_been_gone(GRACE);
-            // Mark the consumer as cancelled before waiting. The client has dropped its handler, and needs no error
-            // when an auto-delete queue is deleted as a result.
-            self.session.cancelled(&tag);
             self.wait_until(TEARDOWN_TIMEOUT, is_done).await?;
         }
         self.end_subscription(&tag);
@@ -201,8 +201,7 @@ impl Connection {
         });
         for (tag, reason) in refused.collect::<Vec<_>>() {
             tracing::warn!(consumer = &*String::from_utf8_lossy(&tag), reason, "consumer cancelled");
-            self.session.cancel(&tag);
-            self.session.cancelled(&tag);
+            self.session.unsubscribe(&tag);
             self.note_activity();
             self.report_cancelled(&tag, reason);
         }

@@ -129,6 +129,14 @@ impl Session {
         self.consuming.cancelled(&mut self.driver, tag);
     }
 
+    /// [Cancels](Self::cancel) and [forgets](Self::cancelled) a consumer whose client takes no further delivery.
+    pub fn unsubscribe(&mut self, tag: &[u8]) -> Option<Barrier> {
+        self.consuming.remove_if_settled(&mut self.driver, tag);
+        let barrier = self.cancel(tag);
+        self.cancelled(tag);
+        barrier
+    }
+
     /// Ends a consumer, and requeues what it holds in its original order without counting a failure.
     pub fn remove_consumer(&mut self, tag: &[u8]) {
         self.consuming.remove_consumer(&mut self.driver, &mut self.reporting, tag);

@@ -8,10 +8,10 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};
 use warren_queues::{MsgIds, Run};
 
-use super::Consuming;
 use super::consumer::{ConsumerHandle, ConsumerSpec, SessionConsumer};
 use super::deliver::Output;
 use super::flow::credit::{Credit, CreditEvent};
+use super::{Consuming, has_single_active_consumer};
 use crate::budget::Budget;
 use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, Refusal, Unsupported, no_queue};
@@ -164,6 +164,18 @@ impl Consuming {
         let tag = consumer.handle.tag.clone();
         driver.command(group, QueueRequest::Cancel { tag });
         Some(group)
+    }
+
+    /// Has the queue remove a single active consumer whose client holds nothing. Unlike a cancel, that requeues the
+    /// deliveries on their way before the next consumer gets later messages.
+    pub fn remove_if_settled(&self, driver: &mut Driver, tag: &[u8]) {
+        let Some(consumer) = self.consumers.number_of(tag).map(|number| &self.consumers[number as usize]) else {
+            return;
+        };
+        let queue = driver.streams.get(&consumer.group).map(|stream| stream.target());
+        if consumer.unsettled == 0 && queue.is_some_and(|queue| has_single_active_consumer(queue)) {
+            driver.command(consumer.group, QueueRequest::Remove { tag: consumer.handle.tag.clone() });
+        }
     }
 
     /// Ends a subscription, and requeues what has not reached the client.

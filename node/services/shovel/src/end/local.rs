@@ -235,13 +235,10 @@ impl Local {
 
     /// Requeues first, so that a worker's restarts do not count towards a delivery limit.
     fn close_session(&mut self) -> oneshot::Receiver<()> {
-        let consumer = self.consumer.take().unwrap_or_default();
-        self.session.cancel(&consumer);
-        self.session.flush();
-        // Deliveries that have arrived go back before those still on their way, which keeps their order.
+        if let Some(consumer) = self.consumer.take() {
+            self.session.remove_consumer(&consumer);
+        }
         self.session.recover(false);
-        self.session.flush();
-        self.session.cancelled(&consumer);
         let blank = Session::open(self.broker.router(), self.sender.clone());
         std::mem::replace(&mut self.session, blank).close()
     }
@@ -361,8 +358,7 @@ impl End for Local {
     fn unsubscribe(&mut self) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             if let Some(tag) = self.consumer.take() {
-                self.session.cancel(&tag);
-                self.session.cancelled(&tag);
+                self.session.unsubscribe(&tag);
             }
             Ok(())
         })

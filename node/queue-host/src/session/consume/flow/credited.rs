@@ -48,7 +48,14 @@ impl Consuming {
             let consumer = &self.consumers[number as usize];
             driver.command(consumer.group, QueueRequest::Remove { tag: consumer.handle.tag.clone() });
         }
-        self.unacked.retain(|_, delivery| self.consumers.get(delivery.consumer as usize).is_some_and(|c| c.tag != tag));
+
+        self.unacked.retain(|_, delivery| {
+            let Some(consumer) = self.consumers.get(delivery.consumer as usize) else { return false };
+            if consumer.tag == tag && consumer.shares_window {
+                self.window.settled();
+            }
+            consumer.tag != tag
+        });
         self.consumers.remove_if(|consumer| consumer.tag == tag);
         self.forget_all_gone(driver, reporting);
     }
