@@ -157,6 +157,10 @@ pub struct Budget {
     pub intake: Arc<Intake>,
     /// Publishes that wait for a suspected node or for a leader, counted once per queue.
     pub held_publishes: Meter,
+    /// Publishes that wait for an absent node after their channel has closed, and the sessions that stay for them.
+    pub closed_channels: Meter,
+    /// The results of atomic commits that are under way.
+    pub commits: Meter,
     /// Dead letters on their way to their targets.
     pub dead_letters: Pools,
     /// The references to dead letters in the outboxes of unreplicated queues.
@@ -194,6 +198,8 @@ impl Budget {
             deliveries: meter(Part::Deliveries),
             intake: Intake::new(total),
             held_publishes: Meter::new(total),
+            closed_channels: Meter::new(total),
+            commits: Meter::new(total),
             dead_letters: Pools::new(total),
             classic_outboxes: Meter::new(total),
             forwarding: Meter::new(total),
@@ -216,6 +222,8 @@ impl Budget {
         Budget {
             intake: Intake::new(eighth),
             held_publishes: Meter::new(eighth),
+            closed_channels: Meter::new(eighth),
+            commits: Meter::new(eighth),
             dead_letters: Pools::new(eighth),
             classic_outboxes: Meter::new(eighth),
             forwarding: Meter::new(eighth),

@@ -139,6 +139,15 @@ impl QueueRouter {
             && members.iter().filter(|member| may_return(member.node)).count() > members.len() / 2
     }
 
+    /// Whether a queue lacks its node or its majority, for whatever reason.
+    pub(crate) fn is_absent(&self, target: &QueueTarget) -> bool {
+        if let Some(home) = target.sole_node() {
+            return !self.queue_transport.is_up(home) || self.is_expected_back(home);
+        }
+        let members = target.members();
+        members.iter().filter(|member| self.queue_transport.is_up(member.node)).count() <= members.len() / 2
+    }
+
     /// Whether a queue may refuse what is published to it, because it has a limit.
     pub(crate) fn may_refuse_publishes(&self, target: &QueueTarget) -> bool {
         self.locator.may_refuse_publishes(target)

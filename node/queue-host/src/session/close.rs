@@ -14,6 +14,9 @@ use crate::queue_rpc::protocol::{QueueEvent, ToSession};
 
 /// The tick interval of a session that has ended but still has pending operations.
 const LINGER_TICK: Duration = Duration::from_millis(100);
+/// Replaces [`LINGER_TICK`] while the session waits only for nodes that are gone. Thousands of sessions may do so, and
+/// a node's return wakes them.
+const ABSENT_TICK: Duration = Duration::from_secs(1);
 
 impl Session {
     /// Ends the session. Pending publishes are still sent to their queues. As soon as a queue has all of them, it
@@ -53,12 +56,13 @@ impl Session {
 
     /// Runs the session without its connection until its queues have everything, or the time is up.
     async fn linger(mut self, mut receiver: EventReceiver, done: oneshot::Sender<()>) {
-        let mut linger = Linger::new(Instant::now(), done);
-        let mut tick = tokio::time::interval(LINGER_TICK);
+        let mut linger = Linger::new(Instant::now(), done, &self.driver.router.sessions().budget().closed_channels);
+        let mut ticked_at = Instant::now();
 
         self.flush();
         self.driver.streams.values().for_each(|stream| self.driver.expedite(stream.target().group));
         loop {
+            self.park_or_drop(&mut linger);
             self.leave_idle_queues(&mut linger);
             if !self.is_waiting() {
                 break;
@@ -68,18 +72,20 @@ impl Session {
             }
 
             // The caller need not wait for queues whose node is gone, although the session goes on trying them.
-            if !self.publishing.has_unplaced()
-                && self.driver.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost())
-            {
+            let awaits_only_gone_nodes = !self.publishing.has_unplaced()
+                && self.driver.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost());
+            if awaits_only_gone_nodes && !self.must_slow_caller() {
                 linger.release_caller();
             }
 
+            let tick_at = ticked_at + if awaits_only_gone_nodes { ABSENT_TICK } else { LINGER_TICK };
             tokio::select! {
                 event = receiver.recv() => match event {
                     Some(event) => self.handle_while_closing(event),
                     None => break,
                 },
-                _ = tick.tick() => {
+                () = tokio::time::sleep_until(tick_at) => {
+                    ticked_at = Instant::now();
                     self.tick(&mut Vec::new());
                     // Extend the deadline while a queue's node is only suspected, because publishes may be dropped only
                     // once that node counts as gone. A node stays suspected for a bounded time.
@@ -100,6 +106,33 @@ impl Session {
         self.publishing.count_abandoned(&self.driver);
         drop(self);
         linger.release_caller();
+    }
+
+    /// Bounds what closed sessions keep for absent nodes. Flow control cannot, because a client that connects for each
+    /// message is never held. Publishes that were parked once are not dropped for later ones.
+    fn park_or_drop(&mut self, linger: &mut Linger) {
+        let Driver { streams, router, .. } = &self.driver;
+        linger.recount(streams);
+
+        for group in streams.select(|stream| stream.memory_held() > 0 && router.is_absent(stream.target())) {
+            if self.driver.streams.get_mut(&group).is_some_and(|stream| linger.park(stream)) {
+                continue;
+            }
+
+            // Do not stay just to say goodbye. If the queue knows the session, it finds out that it has ended.
+            self.drive(group, Instant::now(), |stream, _, events| stream.abandon_publishes(events));
+            if self.driver.streams.get(&group).is_some_and(|stream| stream.pending().is_empty()) {
+                self.driver.remove_stream(group);
+            }
+        }
+    }
+
+    /// Whether the session has parked publishes in an account that is half spent. A client that waits for its close
+    /// then slows down, and seldom reaches the bound at which publishes are dropped.
+    fn must_slow_caller(&self) -> bool {
+        let account = &self.driver.router.sessions().budget().closed_channels;
+        account.used() >= account.limit() / 2
+            && self.driver.streams.values().any(|stream| stream.is_parked() && !stream.is_decoupled())
     }
 
     fn waits_for_paused_queue(&self) -> bool {

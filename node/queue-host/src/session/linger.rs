@@ -6,12 +6,16 @@ use rustc_hash::FxHashSet;
 use tokio::sync::oneshot;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, SessionRef};
+use warren_raft::meter::{Charge, Meter};
 
+use super::driver::table::StreamTable;
 use super::ordered::OrderedStream;
 use crate::queue_rpc::protocol::QueueRequest;
 
 /// How long an ended session goes on resending what its queues have not applied.
 const LINGER: Duration = Duration::from_secs(60);
+/// The memory of an ended session with its task and its channel of events, rounded up.
+const SESSION_BYTES: usize = 16 << 10;
 
 /// The state of an ended session. It lives in the task that runs it, so an open session does not pay for it.
 ///
@@ -23,11 +27,30 @@ pub(super) struct Linger {
     done: Option<oneshot::Sender<()>>,
     /// The queues that were sent `SessionGone`.
     leaving: FxHashSet<GroupId>,
+    /// The memory that stays in use for absent nodes.
+    parked: Charge,
 }
 
 impl Linger {
-    pub fn new(now: Instant, done: oneshot::Sender<()>) -> Self {
-        Linger { deadline: now + LINGER, done: Some(done), leaving: FxHashSet::default() }
+    pub fn new(now: Instant, done: oneshot::Sender<()>, account: &Meter) -> Self {
+        Linger { deadline: now + LINGER, done: Some(done), leaving: FxHashSet::default(), parked: account.charge(0) }
+    }
+
+    /// Charges the node's account for the parked streams as they are now.
+    pub fn recount(&mut self, streams: &StreamTable) {
+        let parked = streams.values().filter(|stream| stream.is_parked());
+        let bytes: usize = parked.map(|stream| stream.pending().memory()).sum();
+        self.parked.set(if bytes > 0 { bytes + SESSION_BYTES } else { 0 });
+    }
+
+    /// Lets a stream's publishes wait for an absent node. Returns false if the node's account is spent.
+    pub fn park(&mut self, stream: &mut OrderedStream) -> bool {
+        if self.parked.is_spent() {
+            return false;
+        }
+        stream.park();
+        self.parked.set(self.parked.bytes().max(SESSION_BYTES) + stream.pending().memory());
+        true
     }
 
     /// When the session gives up what is still pending.
@@ -74,12 +97,11 @@ impl Linger {
 mod tests {
 
     use super::*;
-    use crate::session::driver::table::StreamTable;
     use crate::session::fixtures::{SESSION, stream};
 
     #[test]
     fn a_queue_hears_of_the_end_of_both_identities() {
-        let mut linger = Linger::new(Instant::now(), oneshot::channel().0);
+        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, &Meter::new(0));
         let mut streams = StreamTable::default();
         stream(&mut streams).renew(SessionRef { id: 2, ..SESSION });
         assert!(!linger.leave(stream(&mut streams), SESSION));
@@ -88,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_deleted_queue_is_left_at_once() {
-        let mut linger = Linger::new(Instant::now(), oneshot::channel().0);
+        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, &Meter::new(0));
         let mut streams = StreamTable::default();
         stream(&mut streams).close();
         assert!(linger.leave(stream(&mut streams), SESSION));

@@ -61,13 +61,13 @@ impl Session {
         if !router.flags.has_warren_0_7() {
             return Err(self.refuse_commit(&source, CommitRefusal::OldVersion));
         }
-        Ok(Some(AtomicCommit::new(source, &router.sessions().budget().held_publishes)))
+        Ok(Some(AtomicCommit::new(source, &router.sessions().budget().commits)))
     }
 
     /// Whether the node has room to read a transaction from disk for an atomic commit. Ask only before the first
     /// publish: commits that waited with some of their publishes in memory could wait for each other.
     pub fn has_room_for_commit(&self) -> bool {
-        !self.driver.router.sessions().budget().held_publishes.is_spent()
+        !self.driver.router.sessions().budget().commits.is_spent()
     }
 
     /// Adds a client's message to a commit. Fails if the commit becomes too large.

@@ -127,6 +127,8 @@ pub(super) struct OrderedStream {
     /// Held while an unreplicated queue on another node has not answered all publishes that it was sent.
     permit: Option<PublishPermit>,
     coupling: Coupling,
+    /// See [`park`](Self::park).
+    is_parked: bool,
 }
 
 impl OrderedStream {
@@ -147,6 +149,7 @@ impl OrderedStream {
             recipient: None,
             in_doubt: InDoubt::Refuse,
             permit: None,
+            is_parked: false,
         }
     }
 
@@ -166,7 +169,18 @@ impl OrderedStream {
 
     /// The memory of the publishes that wait because the queue cannot be reached or has refused them.
     pub fn memory_held(&self) -> usize {
-        if let State::Backoff { .. } | State::HomeRestarting = self.state { self.buffer.memory_unsent() } else { 0 }
+        let is_held = matches!(self.state, State::Backoff { .. } | State::HomeRestarting);
+        if is_held && !self.is_parked { self.buffer.memory_unsent() } else { 0 }
+    }
+
+    /// Prepares the publishes of a closed session for a long wait. The caller accounts for their memory from now on.
+    pub fn park(&mut self) {
+        self.is_parked = true;
+        self.buffer.detach();
+    }
+
+    pub fn is_parked(&self) -> bool {
+        self.is_parked
     }
 
     /// Lets `scale` times the usual amount be in flight, for a queue that is far away, but no more than `max_bytes`.

@@ -1,8 +1,8 @@
 //! When a stream sends again, and when it gives up.
 //!
-//! It gives up on publishes in two cases only: the queue's only node is gone or has [restarted](super::restart), or a
-//! replicated queue has no majority and certainly has none of the publishes. A missing reply alone never makes the
-//! stream give up.
+//! By itself it gives up on publishes in two cases only: the queue's only node is gone or has
+//! [restarted](super::restart), or a replicated queue has no majority and certainly has none of the publishes. A missing
+//! reply alone never makes the stream give up.
 
 use std::time::Duration;
 
@@ -276,6 +276,14 @@ impl OrderedStream {
             contact.waiting_since = None;
             self.give_up(events);
         }
+    }
+
+    /// Drops the publishes of a closed session. Nobody would see a rejection, so those that asked for a confirm are
+    /// counted like the others.
+    pub fn abandon_publishes(&mut self, events: &mut Events) {
+        let confirms = self.buffer.release_publishers();
+        events.extend(confirms.map(|number| Event::Refused { confirm: Some(number), cause: Cause::Unavailable }));
+        self.give_up(events);
     }
 
     /// Refuses all publishes. Commands stay, since nobody can be told that they failed.

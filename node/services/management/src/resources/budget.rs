@@ -48,6 +48,8 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
     let bursts = [
         ("intake", budget.intake.used(), budget.intake.limit()),
         ("held_publishes", budget.held_publishes.used(), budget.held_publishes.limit()),
+        ("closed_channels", budget.closed_channels.used(), budget.closed_channels.limit()),
+        ("commits", budget.commits.used(), budget.commits.limit()),
         ("dead_letters", budget.dead_letters.used(), budget.dead_letters.limit()),
         ("classic_outboxes", budget.classic_outboxes.used(), budget.classic_outboxes.limit()),
         ("forwarding", budget.forwarding.used(), budget.forwarding.limit()),
