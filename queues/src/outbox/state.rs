@@ -85,6 +85,8 @@ pub struct Outbox {
     pub(super) bytes: u64,
     /// See [`passed_on`](Self::passed_on). Snapshots do not store it.
     pub(super) passed_on: u64,
+    /// See [`orphaned`](Self::orphaned). Snapshots do not store it.
+    pub(super) orphaned: u64,
     /// Not state: the first targets since this value was created or decoded, and how many envelopes they were issued.
     pub(super) recipients: BTreeMap<GroupId, u64>,
 }
@@ -250,6 +252,8 @@ impl Outbox {
         let Entry::Occupied(mut routed) = self.routed.entry(id) else { return };
         routed.get_mut().envelopes -= 1;
         routed.get_mut().was_settled |= removal == Removal::Settled;
+        let has_other_target = routed.get().envelopes > 0 || routed.get().was_settled;
+        self.orphaned += u64::from(removal == Removal::TargetDeleted && has_other_target);
         if routed.get().envelopes > 0 {
             return;
         }
@@ -294,6 +298,12 @@ impl Outbox {
     /// Letters whose targets have all replied since this value was created or decoded.
     pub fn passed_on(&self) -> u64 {
         self.passed_on
+    }
+
+    /// Envelopes that were dropped with their deleted target since this value was created or decoded. Their letters had
+    /// other targets, and so were not routed again.
+    pub fn orphaned(&self) -> u64 {
+        self.orphaned
     }
 
     /// The letters that are owed: those with targets, and then the others.

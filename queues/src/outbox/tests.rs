@@ -96,6 +96,19 @@ fn envelopes_of_a_deleted_target_go_to_its_successor_or_are_routed_again() {
 }
 
 #[test]
+fn envelopes_of_a_deleted_target_are_counted_once_unless_they_are_routed_again() {
+    let outbox = &mut filled(3);
+    apply(outbox, route(0, &[A, B]));
+    settle_all(outbox, B);
+    apply(outbox, route(1, &[A, B]));
+    apply(outbox, route(2, &[A]));
+
+    let deleted = Step::Redirect { epoch: EPOCH, target: A, successor: None };
+    drop(outbox.apply(&[deleted.clone(), deleted]));
+    assert_eq!((outbox.orphaned(), outbox.unrouted(0).count()), (2, 1));
+}
+
+#[test]
 fn what_was_passed_on_is_retained_until_the_last_lease_ends() {
     let outbox = &mut filled(1);
     for id in [1, u64::MAX] {

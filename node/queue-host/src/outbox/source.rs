@@ -85,6 +85,7 @@ pub(crate) struct Summary {
     pub len: u64,
     pub next_id: u64,
     pub passed_on: u64,
+    pub orphaned: u64,
     pub leases: BTreeMap<u64, u64>,
 }
 
@@ -121,6 +122,7 @@ impl Call {
                 len: outbox.len() + waiting,
                 next_id: outbox.next_id(),
                 passed_on: outbox.passed_on(),
+                orphaned: outbox.orphaned(),
                 leases: outbox.leases().clone(),
             },
         };

@@ -103,9 +103,9 @@ impl Worker {
         Worker {
             registration: cx.node.workers.register(cx.group),
             link: Link::new(Arc::clone(&cx.source), epoch),
-            // Start `passed_on` at the maximum, so that the first page adds nothing to the metrics. Earlier workers
-            // have already counted its total.
-            outbox: Summary { passed_on: u64::MAX, ..Summary::default() },
+            // Start the totals at the maximum, so that the first page adds nothing to the metrics. Earlier workers
+            // have already counted them.
+            outbox: Summary { passed_on: u64::MAX, orphaned: u64::MAX, ..Summary::default() },
             is_outdated: true,
             progress_at: Instant::now(),
             intake: Intake::default(),
@@ -279,6 +279,7 @@ impl Worker {
         }
 
         self.count_passed_on(summary.passed_on.saturating_sub(self.outbox.passed_on));
+        self.count_orphaned(summary.orphaned.saturating_sub(self.outbox.orphaned));
         self.outbox = summary;
     }
 

@@ -143,6 +143,20 @@ impl Worker {
         self.cx.dropped(&self.outbox, cause, 1);
     }
 
+    /// Counts the copies that were dropped with their deleted target.
+    pub(super) fn count_orphaned(&mut self, count: u64) {
+        if matches!(self.outbox.config.strategy, Strategy::Release(_)) {
+            self.cx.totals.unroutable.fetch_add(count, Ordering::Relaxed);
+            return;
+        }
+
+        self.cx.dropped(&self.outbox, DropCause::Unroutable, count);
+        if count > 0 && self.outbox.config.strategy == Strategy::Result && self.is_warning_due() {
+            let name = &self.cx.name;
+            tracing::warn!(queue = %name.queue, vhost = %name.vhost, count, "dropping results for a deleted queue");
+        }
+    }
+
     /// Counts an at-most-once dead letter, whose treatment is known only after routing. The queue counts all other dead
     /// letters when they die.
     fn count_death(&self, letter: &Letter, treatment: Treatment) {
