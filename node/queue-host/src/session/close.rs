@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 use warren_env::time::Instant;
 
 use super::Session;
+use super::confirms::Cause;
 use super::driver::Driver;
 use super::linger::Linger;
 use super::ordered::OrderedStream;
@@ -52,6 +53,15 @@ impl Session {
         }
         tokio::spawn(self.linger(receiver, done));
         closed
+    }
+
+    /// Ends the session without resending anything, for an owner that keeps its unconfirmed messages. The copies for
+    /// unavailable QoS 0 queues have been confirmed, so they count as dropped.
+    pub(crate) fn abort(self) {
+        for stream in self.driver.streams.values().filter(|stream| stream.is_decoupled()) {
+            let copies = stream.pending().publishes() as u64;
+            self.driver.router.sessions().count_dropped_for(stream.target().group, Cause::Unavailable, copies);
+        }
     }
 
     /// Runs the session without its connection until its queues have everything, or the time is up.

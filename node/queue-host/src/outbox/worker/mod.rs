@@ -162,10 +162,12 @@ impl Worker {
             }
         }
 
-        // Close the session only if nothing is unconfirmed, and otherwise just drop it. A closed session would keep
-        // resending its envelopes alongside the next worker.
+        // Close the session only if nothing is unconfirmed. A closed session would keep resending its envelopes
+        // alongside the next worker.
         if self.tokens.is_empty() {
             drop(self.session.close());
+        } else {
+            self.session.abort();
         }
     }
 
@@ -255,6 +257,11 @@ impl Worker {
         // New letters and targets may depend on metadata that this node has yet to apply.
         if !unrouted.is_empty() || envelopes.iter().any(|(target, _)| !self.pipelines.contains_key(target)) {
             self.fence.invalidate();
+        }
+
+        // Waiting results stop their source's deliveries, and a QoS 0 subscriber must hold up no publisher.
+        if summary.config.strategy == Strategy::Result {
+            self.session.skip_unavailable_qos0();
         }
 
         self.intake.receive(unrouted, summary.next_id);

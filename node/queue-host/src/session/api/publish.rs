@@ -51,6 +51,12 @@ impl Session {
         self.publishing.expect_retries(&self.driver.router.sessions().budget().refusals);
     }
 
+    /// Lets [direct publishes](Self::publish) go on without the unavailable queue of an MQTT QoS 0 subscription, as
+    /// those of clients do. Call it before the session uses a queue.
+    pub(crate) fn skip_unavailable_qos0(&mut self) {
+        self.driver.options.skips_unavailable_qos0 = true;
+    }
+
     /// Exempts the session's publishes from admission control. Use this for messages that are already in the cluster
     /// and whose sender limits how many are in flight. Call it before the session uses a queue.
     pub(crate) fn skip_admission(&mut self) {

@@ -60,6 +60,8 @@ pub(super) struct Options {
     pub in_doubt: InDoubt,
     /// See [`retry_refused`](super::Session::retry_refused).
     pub retries_refused: bool,
+    /// See [`skip_unavailable_qos0`](super::Session::skip_unavailable_qos0).
+    pub skips_unavailable_qos0: bool,
 }
 
 /// Requests that the current call has yet to hand to the transport.
@@ -107,6 +109,7 @@ impl Driver {
                 waits_for_restarts: false,
                 in_doubt: InDoubt::Refuse,
                 retries_refused: false,
+                skips_unavailable_qos0: false,
             },
             events,
             turns: SendAdmission::default(),

@@ -46,8 +46,8 @@ impl OrderedStream {
         self.coupling == Coupling::Decoupled && has_only_qos0_subscribers(&self.target)
     }
 
-    /// Makes publishers wait for the queue from now on. A restore or an outbox needs that, because it deletes its own
-    /// copy of a message upon the confirm.
+    /// Makes publishers wait for the queue from now on. A restore or a source of dead letters needs that, because it
+    /// deletes its own copy of a message upon the confirm.
     #[inline]
     pub fn require_confirms(&mut self) {
         self.coupling = Coupling::Required;

@@ -223,8 +223,9 @@ impl Publishing {
 
     /// Appends a publish to one queue's stream, unless the stream refuses publishes.
     fn enqueue_at(&mut self, driver: &mut Driver, target: &Arc<QueueTarget>, mut publish: PendingPublish) {
+        let needs_confirm = publish.addressing == Addressing::Direct && !driver.options.skips_unavailable_qos0;
         let mut stream = driver.stream_to(target);
-        if publish.addressing == Addressing::Direct {
+        if needs_confirm {
             stream.require_confirms();
         }
 
