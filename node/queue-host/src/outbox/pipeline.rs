@@ -22,6 +22,9 @@ pub(super) const CAPACITY: usize = 3 * BATCH;
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The first pause after a refusal.
 pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(500);
+/// After a refusal, the window starts at one envelope, and grows by one for so many that the target takes. A target
+/// that makes room for one message at a time would otherwise refuse a whole window for each.
+const TAKEN_PER_STEP: usize = 16;
 
 /// How the target has answered lately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +33,8 @@ enum TargetState {
     Flowing,
     /// The target gets nothing more until it has replied.
     Silent,
-    /// The target gets a single envelope after each pause, so that no later envelope overtakes a refused one.
+    /// The target gets a single envelope after each pause or notice of room, so that no later envelope overtakes a
+    /// refused one.
     Refusing { since: Instant, backoff: Duration },
 }
 
@@ -52,6 +56,10 @@ pub(super) struct Pipeline<C> {
     /// The numbers that the next call reports to the source as settled.
     settled: MsgIds,
     state: TargetState,
+    /// Whether the target has reported room since it was last probed. That notice can overtake the refusal before it.
+    has_notice: bool,
+    /// The envelopes that the target has taken since it last refused one, or the maximum if it never has.
+    taken: usize,
     /// When the target last took an envelope, or the pipeline was opened.
     progress_at: Instant,
 }
@@ -65,6 +73,8 @@ impl<C: Clone> Pipeline<C> {
             unconfirmed: BTreeMap::new(),
             settled: MsgIds::new(),
             state: TargetState::Flowing,
+            has_notice: false,
+            taken: usize::MAX,
             progress_at: now,
         }
     }
@@ -121,11 +131,14 @@ impl<C: Clone> Pipeline<C> {
 
     /// How many more envelopes may be sent now, if at most `window` are to be unconfirmed.
     pub fn room(&self, window: usize, now: Instant) -> usize {
+        let window = window.min(1 + self.taken / TAKEN_PER_STEP);
         match self.state {
             TargetState::Flowing => window.saturating_sub(self.unconfirmed.len()),
             TargetState::Silent | TargetState::Refusing { .. } if self.has_unconfirmed() => 0,
             TargetState::Silent => window,
-            TargetState::Refusing { since, backoff } => usize::from(now.duration_since(since) >= backoff),
+            TargetState::Refusing { since, backoff } => {
+                usize::from(self.has_notice || now.duration_since(since) >= backoff)
+            }
         }
     }
 
@@ -153,6 +166,9 @@ impl<C: Clone> Pipeline<C> {
         let first = self.unsent.first_entry()?;
         let content = first.get().content.clone()?;
         let (seq, item) = first.remove_entry();
+        if let TargetState::Refusing { .. } = self.state {
+            self.has_notice = false;
+        }
 
         // The floor is the lowest number in the pipeline. Pages arrive in order, so all lower numbers are settled.
         let floor = self.unconfirmed.first_key_value().map_or(seq, |(lowest, _)| seq.min(*lowest));
@@ -166,6 +182,7 @@ impl<C: Clone> Pipeline<C> {
         if self.unconfirmed.remove(&seq).is_some() {
             self.settled.push(seq);
             self.state = TargetState::Flowing;
+            self.taken = self.taken.saturating_add(1);
             self.progress_at = now;
         }
     }
@@ -175,6 +192,7 @@ impl<C: Clone> Pipeline<C> {
         let Some(Item { envelope, .. }) = self.unconfirmed.remove(&seq) else { return };
         self.drop_unsent_contents();
         self.unsent.insert(seq, Item { envelope, content: None });
+        self.taken = 0;
 
         // The pause doubles with each refused probe.
         let backoff = match self.state {
@@ -184,6 +202,11 @@ impl<C: Clone> Pipeline<C> {
             TargetState::Flowing | TargetState::Silent => MIN_BACKOFF,
         };
         self.state = TargetState::Refusing { since: now, backoff: backoff.min(max_backoff) };
+    }
+
+    /// Ends the pause, because the target may have room now.
+    pub fn notice_room(&mut self) {
+        self.has_notice = true;
     }
 
     /// Shortens the pause to the minimum, because a policy may have changed the target's length limit.
@@ -270,8 +293,28 @@ mod tests {
         assert_eq!(send(pipeline, later), [(5, 5)]);
 
         pipeline.settle(5, later);
-        assert_eq!(send(pipeline, later), [(7, 7), (8, 7), (9, 7)]);
+        assert_eq!(send(pipeline, later), [(7, 7)]);
         assert_eq!(pipeline.take_settled(), Some(MsgIds::from_iter([6, 5])));
+    }
+
+    #[test]
+    fn a_notice_of_room_allows_one_probe_and_the_window_grows_back() {
+        let now = Instant::now();
+        let pipeline = &mut Pipeline::new(now);
+        receive(pipeline, 0..100);
+        send(pipeline, now);
+
+        pipeline.notice_room();
+        (0..3).for_each(|seq| pipeline.retry(seq, Duration::MAX, now));
+        assert_eq!(send(pipeline, now), [(0, 0)]);
+        pipeline.retry(0, Duration::MAX, now);
+        assert!(send(pipeline, now).is_empty());
+
+        pipeline.notice_room();
+        for _ in 0..2 * TAKEN_PER_STEP {
+            send(pipeline, now).into_iter().for_each(|(seq, _)| pipeline.settle(seq, now));
+        }
+        assert_eq!(send(pipeline, now).len(), WINDOW);
     }
 
     #[test]

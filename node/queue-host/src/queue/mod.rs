@@ -18,6 +18,7 @@ mod pins;
 pub mod policies;
 pub mod put;
 pub mod quarantine;
+mod room;
 pub mod scan;
 mod stream;
 

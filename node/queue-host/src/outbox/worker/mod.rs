@@ -28,6 +28,7 @@ use super::registry::{Registration, Status};
 use super::source::{Page, Query, Source, Span, Strategy, Summary};
 use crate::dead_letter::{DeadLetters, DropCause};
 use crate::queue::group::GateTotals;
+use crate::queue_rpc::protocol::QueueEvent;
 use crate::queue_rpc::registry::{EventReceiver, EventSender, SessionEvent};
 use crate::queue_rpc::router::QueueRouter;
 use crate::session::Session;
@@ -191,7 +192,13 @@ impl Worker {
 
     fn handle(&mut self, event: SessionEvent) {
         match event {
-            SessionEvent::Queue(to) => self.session.handle(to, &mut Vec::new()),
+            SessionEvent::Queue(to) => {
+                // A new leader does not know who waits for room, and learns it by refusing another probe.
+                if let QueueEvent::Status { reject: false } | QueueEvent::LeaderChanged = to.event {
+                    self.pipelines.entry(to.group).and_modify(Pipeline::notice_room);
+                }
+                self.session.handle(to, &mut Vec::new());
+            }
             SessionEvent::NodeUp(node) => self.session.node_up(node),
             // The rest concerns consumers and connections.
             _ => {}

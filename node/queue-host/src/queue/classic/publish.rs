@@ -78,6 +78,10 @@ impl ClassicQueue {
                 Published::OutOfSequence { .. } => EnqueueOutcome::OutOfSequence,
                 Published::UnknownEnqueuer => EnqueueOutcome::UnknownEnqueuer,
             };
+            if outcome == EnqueueOutcome::Rejected && stamp.is_some() {
+                let (ready, _) = state.machine.extent();
+                state.room_waiters.add(first.session, ready);
+            }
             match outcomes.last_mut() {
                 Some((_, last_seq, same)) if *same == outcome => *last_seq = seq,
                 _ => outcomes.push((seq, seq, outcome)),

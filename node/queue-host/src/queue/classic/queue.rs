@@ -20,6 +20,7 @@ use super::outbox::Outbound;
 use crate::key_budget::KeyCharge;
 use crate::queue::check_budget::CheckBudget;
 use crate::queue::protocol::{NO_TERM, QueueEvent, ToSession};
+use crate::queue::room::{self, RoomWaiters};
 use crate::queue_rpc::sequencer::Sequencer;
 
 /// A deleted queue with more messages than this is emptied on a blocking thread, so that it does not hold up the
@@ -51,6 +52,7 @@ pub(super) struct State {
     pub sessions: BTreeSet<SessionRef>,
     pub sequencer: Sequencer,
     pub purges: RecentPurges,
+    pub room_waiters: RoomWaiters,
     /// Set while the queue reads the deduplication keys of the messages that it already holds.
     pub loading_keys_since: Option<Instant>,
     pub outbound: Option<Box<Outbound>>,
@@ -158,6 +160,9 @@ impl ClassicQueue {
                 }
             }
         }
+
+        let (ready, _) = state.machine.extent();
+        state.room_waiters.take_due(ready).for_each(|session| self.send(session, room::NOTICE));
 
         if unused && state.phase == Phase::Running {
             state.retire();

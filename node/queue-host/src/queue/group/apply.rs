@@ -2,7 +2,7 @@
 
 use warren_proto::batch::Batch;
 use warren_proto::ids::Reference;
-use warren_queues::quorum::{Command, Decoder, Effect, Enqueue, MV4, MV5, MV6, MV8, Meta, Operation, Reply};
+use warren_queues::quorum::{Command, Decoder, Effect, Enqueue, MV4, MV5, MV6, MV8, Meta, Operation, Reply, Via};
 use warren_queues::{ConsumerRef, Origin};
 use warren_raft::machine::{Applied, GroupCx};
 
@@ -54,7 +54,13 @@ impl QuorumMachine {
                         Operation::Scheduled(publish) => self.replica.note_publish(&publish.enqueue),
                         _ => None,
                     };
-                    self.replica.queue.apply_operation(&meta, operation, &mut self.replica.fx)
+
+                    let outbox = origin.filter(|_| is_envelope(&operation));
+                    let reply = self.replica.queue.apply_operation(&meta, operation, &mut self.replica.fx);
+                    if let (Some(outbox), Reply::NotFound, Some(leader)) = (outbox, &reply, &mut self.leader) {
+                        leader.refused_envelope(&self.replica, outbox.session);
+                    }
+                    reply
                 }
                 Err(error) => {
                     tracing::error!(group = %cx.group, reference = ?meta.reference, %error, "skipping undecodable command");
@@ -97,6 +103,15 @@ impl QuorumMachine {
         if let Some(leader) = &mut self.leader {
             leader.settings().compare_soon();
         }
+    }
+}
+
+/// Whether an operation is a publish from another queue's outbox.
+fn is_envelope(operation: &Operation) -> bool {
+    match operation {
+        Operation::Stamped(_) => true,
+        Operation::Scheduled(publish) => matches!(publish.via, Via::Outbox(_)),
+        _ => false,
     }
 }
 

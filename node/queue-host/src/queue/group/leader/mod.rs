@@ -18,7 +18,7 @@ mod timers;
 
 use std::collections::BTreeMap;
 
-use warren_proto::ids::NodeId;
+use warren_proto::ids::{NodeId, SessionRef};
 use warren_queues::outbox::OutboxKind;
 use warren_queues::quorum::{Command, TimerKey};
 use warren_raft::machine::{Applied, GroupCx, Refusal};
@@ -30,6 +30,7 @@ use self::replies::Replies;
 use self::sessions::SessionMonitor;
 use self::settings::SettingsSync;
 use super::replica::Replica;
+use crate::queue::room::{self, RoomWaiters};
 use crate::queue_rpc::pacing::AckWaits;
 use crate::queue_rpc::sequencer::Sequencer;
 
@@ -48,6 +49,7 @@ pub(super) struct Leader {
     sequencer: Sequencer,
     pending: Pending,
     ack_waits: AckWaits,
+    room_waiters: RoomWaiters,
     sessions: SessionMonitor,
     settings: SettingsSync,
     expiry: Expiry,
@@ -70,6 +72,7 @@ impl Leader {
             sequencer: Sequencer::default(),
             pending: Pending::default(),
             ack_waits: AckWaits::default(),
+            room_waiters: RoomWaiters::default(),
             sessions: SessionMonitor::default(),
             settings: SettingsSync::default(),
             expiry: Expiry::new(cx.now_ms),
@@ -160,7 +163,15 @@ impl Leader {
     pub fn applied(&mut self, replica: &mut Replica, entry: &Applied, replies: Replies<'_>, cx: &GroupCx<'_>) {
         replies.finish(replica, entry, &mut self.ack_waits, cx);
         replica.perform(Some(self), Some((entry.index, &entry.batch)), cx);
+        for session in self.room_waiters.take_due(length(replica)) {
+            replica.send_event(session, cx, room::NOTICE);
+        }
         self.continue_owed_work(replica);
+    }
+
+    /// Notes that the full queue has refused a message from another queue's outbox.
+    pub fn refused_envelope(&mut self, replica: &Replica, session: SessionRef) {
+        self.room_waiters.add(session, length(replica));
     }
 
     /// Schedules a `Continue` command if the queue has unfinished work, since each command does only a bounded amount.
@@ -200,4 +211,9 @@ impl Leader {
             assert!(!replica.queue.work_owed() || self.follow_ups.contains(&Command::Continue), "owed work is left");
         }
     }
+}
+
+/// The messages that no consumer holds.
+fn length(replica: &Replica) -> u64 {
+    replica.queue.message_count() - replica.queue.depth().held
 }
