@@ -22,6 +22,7 @@
 //! | `worker` | the task, with `routing` and `sending` as its two stages |
 //! | `intake`, `pipeline`, `link` | its state, without I/O: letters without targets, the envelopes for one target, and steps for the source |
 //! | `reader`, `quota`, `outgoing`, `released` | a message's content, the memory for it, and its new form |
+//! | `window` | keeps a target with a length limit from being overrun |
 //! | `fence` | waits for metadata before a missing route or queue is believed |
 //! | `registry`, `lease`, `deletion` | outboxes for health checks, for backups, and after their queue is deleted |
 
@@ -37,6 +38,7 @@ mod reader;
 mod registry;
 mod released;
 mod source;
+mod window;
 mod worker;
 
 pub(crate) use deletion::{Deletions, DrainProgress};

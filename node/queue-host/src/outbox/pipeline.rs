@@ -14,6 +14,7 @@ use warren_queues::outbox::{Envelope, Letter, Stamp};
 
 use super::link::BATCH;
 use super::source::Span;
+use super::window::Window;
 
 /// The most envelopes that wait to be sent. Routing stops when one batch is waiting, but two more batches may already
 /// have been routed by then.
@@ -129,8 +130,24 @@ impl<C: Clone> Pipeline<C> {
         self.unsent.insert(envelope.seq, Item { envelope, content });
     }
 
-    /// How many more envelopes may be sent now, if at most `window` are to be unconfirmed.
-    pub fn room(&self, window: usize, now: Instant) -> usize {
+    /// How many more envelopes may be sent now.
+    pub fn room(&self, window: Window, now: Instant) -> usize {
+        let room = self.room_by_count(window.envelopes, now);
+        if window.bytes == Window::WIDE.bytes {
+            return room;
+        }
+
+        let size = |item: &Item<C>| u64::from(item.envelope.letter.size);
+        let mut bytes: u64 = self.unconfirmed.values().map(size).sum();
+        let fitting = self.unsent.values().take(room).take_while(|item| {
+            let fits = bytes <= window.bytes;
+            bytes += size(item);
+            fits
+        });
+        fitting.count()
+    }
+
+    fn room_by_count(&self, window: usize, now: Instant) -> usize {
         let window = window.min(1 + self.taken / TAKEN_PER_STEP);
         match self.state {
             TargetState::Flowing => window.saturating_sub(self.unconfirmed.len()),
@@ -268,7 +285,7 @@ mod tests {
 
     /// Reads and sends all that may go. Returns each number with its floor.
     fn send(pipeline: &mut Pipeline<()>, now: Instant) -> Vec<(u64, u64)> {
-        let room = pipeline.room(WINDOW, now);
+        let room = pipeline.room(Window { envelopes: WINDOW, ..Window::WIDE }, now);
         let contents = pipeline.unread().take(room).map(|_| Some(())).collect();
         pipeline.fill(contents);
         (0..room).filter_map(|_| pipeline.send()).map(|(stamp, ())| (stamp.seq, stamp.floor)).collect()

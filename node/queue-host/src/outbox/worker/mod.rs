@@ -26,6 +26,7 @@ use super::pipeline::{self, Pipeline};
 use super::reader::Reader;
 use super::registry::{Registration, Status};
 use super::source::{Page, Query, Source, Span, Strategy, Summary};
+use super::window::Window;
 use crate::dead_letter::{DeadLetters, DropCause};
 use crate::queue::group::GateTotals;
 use crate::queue_rpc::protocol::QueueEvent;
@@ -87,8 +88,8 @@ struct Worker {
     session: Session,
     /// The target and number of each unconfirmed envelope.
     tokens: FxHashMap<Token, (GroupId, u64)>,
-    /// The window of each target of results. It follows from the metadata, and is forgotten when that changes.
-    result_windows: FxHashMap<GroupId, usize>,
+    /// The window of each target. It follows from the metadata and the strategy, and is forgotten when they change.
+    windows: FxHashMap<GroupId, Window>,
     /// The metadata generation at the last tick.
     generation: u64,
 }
@@ -116,7 +117,7 @@ impl Worker {
             pipelines: BTreeMap::new(),
             session,
             tokens: FxHashMap::default(),
-            result_windows: FxHashMap::default(),
+            windows: FxHashMap::default(),
             generation: 0,
             cx,
         }
@@ -284,6 +285,7 @@ impl Worker {
         // letters do.
         if summary.config != self.outbox.config || summary.address != self.outbox.address {
             self.intake.sweep();
+            self.windows.clear();
             self.progress_at = now;
         }
 

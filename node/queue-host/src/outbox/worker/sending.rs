@@ -4,40 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
-use warren_cluster::metadata::Metadata;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 use warren_queues::outbox::{Letter, Step};
-use warren_queues::quorum::Overflow;
 use warren_raft::defect::Defect;
 
 use super::Worker;
 use crate::dead_letter::DropCause;
-use crate::outbox::link::BATCH;
 use crate::outbox::pipeline::MIN_BACKOFF;
 use crate::outbox::reader::CHUNK;
 use crate::outbox::source::Strategy;
+use crate::outbox::window::Window;
 use crate::queue_rpc::restarts::HomeStatus;
 use crate::session::confirms::{Cause, Token};
-
-/// Unconfirmed envelopes for one target, unless another limit is configured. The quota and the session bound their
-/// bytes.
-const WINDOW: usize = 2 * BATCH;
-
-/// How many results may be unconfirmed at a target.
-///
-/// Some queues decide for each publish whether it fits. They could refuse one result and take the next, so they get one
-/// at a time. Other full queues take all that is in flight, and then block their publishers.
-fn result_window(metadata: &Metadata, target: GroupId) -> usize {
-    let may_skip = metadata.quorum_settings(target).is_some_and(|settings| {
-        let config = &settings.config;
-        let has_limit = config.max_length.or(config.max_length_bytes).is_some();
-        let decides_each = settings.classic_rules.is_some() || settings.options.schedule_ids;
-        has_limit && decides_each && config.overflow == Overflow::RejectPublish
-    });
-    if may_skip { 1 } else { WINDOW }
-}
 
 impl Worker {
     /// Sends each target what it has room for. Returns whether anything changed.
@@ -67,13 +47,11 @@ impl Worker {
         if self.session.is_saturated_for_all_queues() || self.session.is_blocked_at(target) {
             return 0;
         }
-        let window = match self.outbox.config.strategy {
-            Strategy::AtLeastOnce => self.cx.router.settings.dead_letter_prefetch.max(1) as usize,
-            Strategy::AtMostOnce | Strategy::Release(_) => WINDOW,
-            Strategy::Result => {
-                *self.result_windows.entry(target).or_insert_with(|| result_window(self.cx.router.metadata(), target))
-            }
-        };
+        let window = *self.windows.entry(target).or_insert_with(|| {
+            let router = &self.cx.router;
+            let settings = router.metadata().quorum_settings(target);
+            Window::new(self.outbox.config.strategy, router.settings.dead_letter_prefetch, settings.as_ref())
+        });
         self.pipelines.get(&target).map_or(0, |pipeline| pipeline.room(window, Instant::now()))
     }
 
@@ -194,7 +172,7 @@ impl Worker {
         let generation = self.cx.router.metadata().projections().generation();
         let has_changed = std::mem::replace(&mut self.generation, generation) != generation;
         if has_changed {
-            self.result_windows.clear();
+            self.windows.clear();
         }
         let has_unrelated_targets = matches!(self.outbox.config.strategy, Strategy::Release(_) | Strategy::Result);
 

@@ -1,0 +1,52 @@
+//! How much a worker may have unconfirmed at a target, given that target's length limit.
+
+use warren_cluster::policy::QuorumSettings;
+use warren_queues::quorum::Overflow;
+
+use super::link::BATCH;
+use super::source::Strategy;
+
+/// A queue that blocks its publishers takes all that is in flight, so a window is its limit divided by this number.
+const WINDOWS_PER_LIMIT: u64 = 10;
+/// Keeps a very short queue's consumers busy.
+const MIN_ENVELOPES: u64 = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Window {
+    pub envelopes: usize,
+    /// Bytes of bodies. The envelope that passes this number is still sent.
+    pub bytes: u64,
+}
+
+impl Window {
+    /// For a target without a limit. The quota and the session bound the bytes.
+    pub const WIDE: Window = Window { envelopes: 2 * BATCH, bytes: u64::MAX };
+
+    /// `prefetch` is the configured window of at-least-once dead letters.
+    pub fn new(strategy: Strategy, prefetch: u32, target: Option<&QuorumSettings>) -> Self {
+        let envelopes = match strategy {
+            // What a full target refuses is dropped, so a narrow window would only lose more of a burst.
+            Strategy::AtMostOnce => return Window::WIDE,
+            Strategy::AtLeastOnce => prefetch.max(1) as usize,
+            Strategy::Release(_) | Strategy::Result => Window::WIDE.envelopes,
+        };
+        let usual = Window { envelopes, ..Window::WIDE };
+
+        let Some(QuorumSettings { config, classic_rules, options, .. }) = target else { return usual };
+        if config.overflow != Overflow::RejectPublish || config.max_length.or(config.max_length_bytes).is_none() {
+            return usual;
+        }
+
+        // These queues decide for each publish whether it fits. They could refuse one result and take the next, so they
+        // get one at a time.
+        if classic_rules.is_some() || options.schedule_ids {
+            return if strategy == Strategy::Result { Window { envelopes: 1, ..usual } } else { usual };
+        }
+
+        let share = |limit: Option<u64>| limit.map_or(u64::MAX, |limit| limit / WINDOWS_PER_LIMIT);
+        Window {
+            envelopes: share(config.max_length).max(MIN_ENVELOPES).min(envelopes as u64) as usize,
+            bytes: share(config.max_length_bytes),
+        }
+    }
+}
