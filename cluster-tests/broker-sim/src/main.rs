@@ -23,6 +23,7 @@ mod health;
 mod impact;
 mod interruptions;
 mod jobs;
+mod leavers;
 mod ledger;
 mod node;
 mod one_message;

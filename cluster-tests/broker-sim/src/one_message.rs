@@ -45,11 +45,7 @@ pub async fn run(world: &World) -> Attempt {
     check("syncs", after.syncs - before.syncs, MAX_SYNCS);
 
     // However steady the traffic was, the last acknowledgement does not wait for another publish.
-    let stats = world.operate(0, |broker| async move {
-        let queue = broker.topology().existing_queue("/", QUEUE).expect("the queue was declared");
-        broker.router().queue_stats(&queue, Duration::from_secs(1)).await
-    });
-    assert_eq!(stats.await?.unacknowledged, 0, "a crash would repeat a finished job");
+    assert_eq!(world.queue_stats(QUEUE).await?.unacknowledged, 0, "a crash would repeat a finished job");
 
     consumer.call(TxSelect {}).await?;
     pass_one(&mut sender, &mut consumer).await?;

@@ -167,6 +167,7 @@ impl Run {
 
             if now().is_multiple_of(placements::INTERVAL_MS) {
                 self.world.placements.observe(&self.world);
+                crate::leavers::check_bounds(&self.world);
             }
             if now().is_multiple_of(self.world.plan.writeback_ms) {
                 self.world.nodes.iter().for_each(|node| node.borrow().write_back());
@@ -195,6 +196,10 @@ impl Run {
 }
 
 async fn set_up(world: Rc<World>) {
+    if world.plan.is_planned || world.plan.pauses_only {
+        crate::leavers::start(&world).await;
+    }
+
     // Bystanders rely on queues that stay where they are, so planned maintenance has clients of its own instead.
     if world.plan.is_planned {
         tokio::join!(crate::planned::start_clients(&world), workloads::start(Rc::clone(&world)));
@@ -231,6 +236,8 @@ fn held_memory(world: &World) -> Option<String> {
         let accounts = [
             ("connections", if has_shovel { 0 } else { broker.sessions().connection_count() }),
             ("bytes of publishes", budget.publishes.used()),
+            ("bytes of held publishes", budget.held_publishes.used() + budget.closed_channels.used()),
+            ("bytes of commits", budget.commits.used()),
             ("bytes of deliveries", budget.deliveries.used()),
             ("bytes of forwarded messages", budget.forwarding.used()),
             ("bytes of unacknowledged deliveries", budget.unacknowledged.used()),

@@ -22,10 +22,12 @@ use crate::absence;
 use crate::careless;
 use crate::clients::{Queue, connect_without_heartbeats as connect, mqtt, publisher, short};
 use crate::faults::{Fault, Order};
+use crate::leavers;
 use crate::node::{Status, ip, name};
 use crate::routes;
 use crate::system::now;
 use crate::trace::violation;
+use crate::workloads::commits;
 use crate::world::{Attempt, PROGRESS_BOUND_MS, World};
 
 const QUEUE: &str = "held";
@@ -108,6 +110,20 @@ pub enum Script {
     FullChannelReattaches,
     /// Sessions that publish to its queue and close leave nothing behind
     ClosedSessionsEnd,
+    /// The successor of a consumer that dies while its publishes are held gets the messages in order
+    DiesWhileHeld,
+    /// So does the successor of a consumer that unsubscribes while deliveries are on their way
+    UnsubscribesAmidDeliveries,
+    /// A queue counts as empty once its leader has the last acknowledgement
+    DeletionBehindAck,
+    /// What closed channels leave for a restarting node arrives up to a bound, and is counted beyond it
+    ConnectionPerMessage,
+    /// Results and dead letters keep a short queue's consumer busy, and respect its limit
+    FullTargets,
+    /// The waiting results for one of two targets are counted when it is deleted
+    DeletedTarget,
+    /// Results do not wait for a stored QoS 0 subscription on a stopped node
+    UnavailableQos0Target,
     /// A node that has missed the removal of its replica cannot add it again, which would cost the queue its majority
     RemovedReplicaStaysOut,
     /// Beside a node that is drained or has just died, only that node's replica can be removed
@@ -190,6 +206,13 @@ impl Script {
             Script::CrashFreesConsumers => absence::crash_frees_consumers(&world).await,
             Script::FullChannelReattaches => absence::full_channel_reattaches(&world).await,
             Script::ClosedSessionsEnd => absence::closed_sessions_end(&world).await,
+            Script::DiesWhileHeld => leavers::scripts::dies_while_held(&world).await,
+            Script::UnsubscribesAmidDeliveries => leavers::scripts::unsubscribes_amid_deliveries(&world).await,
+            Script::DeletionBehindAck => leavers::scripts::deletion_behind_ack(&world).await,
+            Script::ConnectionPerMessage => leavers::scripts::connection_per_message(&world).await,
+            Script::FullTargets => commits::targets::full(&world).await,
+            Script::DeletedTarget => commits::targets::deleted(&world).await,
+            Script::UnavailableQos0Target => commits::targets::unavailable_qos_0(&world).await,
             Script::RemovedReplicaStaysOut => absence::removed_replica_stays_out(&world).await,
             Script::RemovalKeepsMajority => careless::scripts::removal_keeps_majority(&world).await,
             Script::AdditionAmidRemoval => careless::scripts::addition_amid_removal(&world).await,

@@ -12,6 +12,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use warren_broker::Broker;
 use warren_broker::feature_flags::catalogue::KHEPRI_DB;
+use warren_broker::queue::protocol::QueueStats;
 use warren_net::tcp::simulation::Network;
 use warren_proto::ids::GroupId;
 
@@ -230,6 +231,20 @@ impl World {
     {
         let (broker, runtime) = self.nodes[node].borrow().broker().ok_or("the node is not running")?;
         Ok(tokio::time::timeout(OPERATOR_TIMEOUT, runtime.spawn(command(broker))).await???)
+    }
+
+    /// A queue's counts, as a listing on the first node has them.
+    pub async fn queue_stats(&self, name: &str) -> Attempt<QueueStats> {
+        let (broker, _) = self.nodes[0].borrow().broker().ok_or("the node is not running")?;
+        let queue = broker.metadata().queue_target("/", name).ok_or("no such queue")?;
+        self.operate(0, |broker| async move { broker.router().queue_stats(&queue, OPERATOR_TIMEOUT).await }).await
+    }
+
+    /// The messages that the running nodes have counted as dropped for a reason.
+    pub fn dropped(&self, reason: &str) -> u64 {
+        let brokers = self.nodes.iter().filter_map(|node| node.borrow().broker());
+        let drops = brokers.flat_map(|(broker, _)| broker.sessions().queue_drops().list());
+        drops.filter(|(_, why, _)| *why == reason).map(|(_, _, count)| count.messages).sum()
     }
 
     /// Starts a task that has to end before the run may.

@@ -367,6 +367,29 @@ fn a_node_that_is_away_holds_up_no_client_of_the_others() {
 }
 
 #[test]
+fn the_successor_of_a_consumer_that_leaves_gets_the_messages_in_order() {
+    passes("run 1 --script dies-while-held");
+    passes("run 1 --script unsubscribes-amid-deliveries");
+}
+
+#[test]
+fn a_conditional_deletion_sees_the_last_acknowledgement() {
+    passes("run 1 --script deletion-behind-ack");
+}
+
+#[test]
+fn what_closed_channels_leave_for_a_restarting_node_is_bounded() {
+    passes("run 1 --script connection-per-message");
+}
+
+#[test]
+fn results_wait_only_for_room_and_their_drops_are_counted() {
+    for script in ["full-targets", "deleted-target", "unavailable-qos0-target"] {
+        passes(&format!("run 1 --script {script}"));
+    }
+}
+
+#[test]
 fn an_mqtt_client_of_a_paused_node_connects_when_that_resumes() {
     passes("run 1 --script mqtt-connect-across-pause");
 }

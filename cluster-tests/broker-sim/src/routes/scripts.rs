@@ -20,10 +20,10 @@ use crate::scripts::{confirmed, delivery};
 use crate::world::{Attempt, World};
 
 /// The bytes per second of each connection on a narrow link.
-const NARROW: Option<NonZeroU32> = NonZeroU32::new(30_000);
+pub const NARROW: Option<NonZeroU32> = NonZeroU32::new(30_000);
 
 /// The three nodes, beginning with the metadata's leader.
-fn roles(world: &World) -> Attempt<[usize; 3]> {
+pub fn roles(world: &World) -> Attempt<[usize; 3]> {
     let leader = metadata_leader(world)?;
     Ok([0, 1, 2].map(|place| (leader + place) % 3))
 }
@@ -40,7 +40,7 @@ async fn send(client: &mut Client, queue: &str, bytes: usize) -> Attempt {
 }
 
 /// Declares a new exchange whose record has at least `bytes`, and returns its name.
-async fn declare_exchange(world: &World, client: &mut Client, bytes: usize) -> Attempt<String> {
+pub async fn declare_exchange(world: &World, client: &mut Client, bytes: usize) -> Attempt<String> {
     let name = format!("exchange-{}", world.new_id());
     let arguments = FieldTable::new().with("note", "x".repeat(bytes).as_str());
     let declare = ExchangeDeclare {

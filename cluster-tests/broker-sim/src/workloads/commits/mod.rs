@@ -6,6 +6,7 @@
 
 mod receipts;
 pub mod stories;
+pub mod targets;
 mod worker;
 
 use std::cell::Cell;

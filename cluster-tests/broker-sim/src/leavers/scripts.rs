@@ -1,0 +1,159 @@
+//! Fixed stories of clients that leave.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use warren_broker::operations::Actor;
+use warren_broker::operations::admin::DeleteConditions;
+use warren_metastore::records::QueueKind;
+
+use super::{ARCHIVE, PREFETCH, UPLOADS, die_while_held, fill, number_of};
+use crate::clients::receiver::{Delivery, Mode, Receiver, Settlement};
+use crate::clients::sender::publish;
+use crate::clients::{Queue, connect};
+use crate::drawn::policy;
+use crate::faults::Fault;
+use crate::grey::scripts::{await_repair, inject, unhindered};
+use crate::node::ip;
+use crate::routes::scripts::{NARROW, declare_exchange, roles};
+use crate::world::{Attempt, TICK, World};
+
+const JOBS: u32 = 20;
+
+/// Waits for at least `count` deliveries, and settles none.
+pub async fn take(worker: &mut Receiver, count: u16) -> Attempt<Vec<Delivery>> {
+    let mut jobs = Vec::new();
+    while jobs.len() < count.into() {
+        jobs.extend(worker.exchange(TICK).await?);
+    }
+    Ok(jobs)
+}
+
+/// Acknowledges jobs until it has had `count` of them, and returns their numbers.
+async fn finish(worker: &mut Receiver, count: u32) -> Attempt<Vec<u32>> {
+    let mut numbers = Vec::new();
+    while numbers.len() < count as usize {
+        for job in worker.exchange(TICK).await? {
+            numbers.push(number_of(&job)?);
+            worker.settle(job.tag, Settlement::Ack);
+        }
+    }
+    Ok(numbers)
+}
+
+/// A new queue of each kind that promises its consumers an order.
+async fn ordered_queues(world: &World) -> Attempt<[Queue; 4]> {
+    policy::set(world, "mirrored", json!({"ha-mode": "all"})).await?;
+    let queue = |name, kind| Queue::new(&format!("{name}@{}", world.new_id()), kind, 3);
+    let single_active = |name, kind| queue(name, kind).with("x-single-active-consumer", true);
+    Ok([
+        single_active("quorum", QueueKind::Quorum),
+        single_active("classic", QueueKind::Classic),
+        single_active("mirrored", QueueKind::Classic),
+        queue("groups", QueueKind::Quorum).with("x-message-groups", true).with("x-group-batch-size", 5_i64),
+    ])
+}
+
+pub async fn dies_while_held(world: &World) -> Attempt {
+    let [leader, home, behind] = roles(world)?;
+    Queue::new(ARCHIVE, QueueKind::Classic, 1).declare_at(home).await?;
+
+    for (mode, finished) in [(Mode::Consume, 0), (Mode::Consume, 2), (Mode::Stomp, 0), (Mode::Stomp, 2)] {
+        for queue in ordered_queues(world).await? {
+            fill(home, &queue, JOBS).await?;
+            let mut active = Receiver::open(behind, &queue.name, mode, PREFETCH, 0).await?;
+            let jobs = take(&mut active, PREFETCH).await?;
+            let mut spare = Receiver::open(home, &queue.name, Mode::Consume, PREFETCH, 0).await?;
+
+            // The worker's node holds all publishes until it has this large record.
+            world.network.set_bandwidth(ip(leader), ip(behind), NARROW);
+            declare_exchange(world, &mut connect(home).await?, 60_000).await?;
+            die_while_held(active, 1, &jobs[..finished as usize]).await?;
+
+            let numbers = finish(&mut spare, JOBS - finished).await?;
+            assert_eq!(numbers, Vec::from_iter(finished..JOBS), "{} after a worker with {mode:?}", queue.name);
+            world.network.set_bandwidth(ip(leader), ip(behind), None);
+            sleep(Duration::from_secs(2)).await;
+        }
+    }
+    Ok(())
+}
+
+pub async fn unsubscribes_amid_deliveries(world: &World) -> Attempt {
+    for queue in ordered_queues(world).await? {
+        fill(0, &queue, JOBS).await?;
+        let mut active = Receiver::open(1, &queue.name, Mode::Stomp, PREFETCH, 0).await?;
+        let jobs = take(&mut active, PREFETCH).await?;
+        let mut spare = Receiver::open(0, &queue.name, Mode::Consume, PREFETCH, 0).await?;
+
+        // The acknowledgements bring the worker five more jobs, which it never sees.
+        jobs.iter().for_each(|job| active.settle(job.tag, Settlement::Ack));
+        let Receiver::Stomp(client, _) = &mut active else { unreachable!("it was opened with STOMP") };
+        client.write("UNSUBSCRIBE").header("id", "0").body(&[]);
+        active.exchange(TICK).await?;
+
+        let first = u32::from(PREFETCH);
+        assert_eq!(finish(&mut spare, JOBS - first).await?, Vec::from_iter(first..JOBS), "{}", queue.name);
+    }
+    Ok(())
+}
+
+pub async fn deletion_behind_ack(world: &World) -> Attempt {
+    fill(0, &Queue::new("done", QueueKind::Quorum, 3), 1).await?;
+    let mut worker = Receiver::open(0, "done", Mode::Consume, 1, 0).await?;
+    finish(&mut worker, 1).await?;
+
+    // The leader has the acknowledgement long before it is stored.
+    inject(world, Fault::AllDisksSlow, 0, 2_000).await;
+    worker.exchange(Duration::ZERO).await?;
+    sleep(Duration::from_millis(100)).await;
+    assert_eq!(world.queue_stats("done").await?.unacknowledged, 1);
+
+    let delete = world.operate(0, |broker| async move {
+        let conditions = DeleteConditions { if_empty: true, ..Default::default() };
+        broker.topology().delete_queue_as(&Actor::Operator, "/", "done", conditions, Duration::from_secs(10)).await
+    });
+    delete.await?;
+    await_repair(world).await;
+    Ok(())
+}
+
+pub async fn connection_per_message(world: &World) -> Attempt {
+    const AWAY: usize = 2;
+    const CLIENTS: u64 = 100;
+    const ROUNDS: u64 = 5;
+    const UPLOAD_BYTES: usize = 200_000;
+
+    Queue::new(UPLOADS, QueueKind::Classic, 1).declare_at(AWAY).await?;
+    let orders = Queue::new("orders", QueueKind::Quorum, 3);
+    orders.declare_at(0).await?;
+    let (broker, _) = world.nodes[0].borrow().broker().ok_or("the node is down")?;
+    world.nodes[AWAY].borrow().broker().ok_or("the node is down")?.0.maintenance().expect_back();
+    inject(world, Fault::Stop, AWAY, 35_000).await;
+    sleep(Duration::from_secs(5)).await;
+
+    for _ in 0..ROUNDS {
+        let mut uploads = JoinSet::new();
+        for _ in 0..CLIENTS {
+            uploads.spawn_local(async {
+                let mut client = connect(0).await?;
+                publish(&mut client, "", UPLOADS, &Bytes::from(vec![0; UPLOAD_BYTES]));
+                client.close().await;
+                Attempt::Ok(())
+            });
+        }
+        uploads.join_all().await.into_iter().collect::<Attempt>()?;
+        unhindered("a publish to a healthy queue", fill(0, &orders, 1)).await?;
+    }
+
+    await_repair(world).await;
+    sleep(Duration::from_secs(10)).await;
+    let arrived = world.queue_stats(UPLOADS).await?.ready;
+    assert_eq!(arrived + world.dropped("unavailable"), CLIENTS * ROUNDS);
+    let bound = (broker.sessions().budget().closed_channels.limit() / UPLOAD_BYTES) as u64;
+    assert!((bound * 9 / 10..=bound).contains(&arrived), "{arrived} uploads have waited, and {bound} fit");
+    Ok(())
+}
