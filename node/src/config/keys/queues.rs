@@ -122,7 +122,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "quorum_queue.dead_letter_worker_publisher_confirm_timeout",
         "180s",
-        "longest pause before a full target is tried again; it doubles from 500 ms",
+        "longest pause before a full target that has reported no room is tried again; it doubles from 500 ms",
     )
     .interval(|s| &mut s.queues.dead_letter_retry),
     key("quorum_queue.commands_soft_limit", "32", "no effect; logs a warning")
