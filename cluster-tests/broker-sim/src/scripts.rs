@@ -80,6 +80,8 @@ pub enum Script {
     LeaderSlow,
     /// The clients of a follower do not wait for its disk
     OwnNodeSlow,
+    /// Nor do they if other queues have used up that node's room for entries that are not stored yet
+    QuietQueueInStall,
     /// Disks that are slow together move no leader, and an election among them ends
     AllDisksSlow,
     /// A node with a slow disk routes to queues that were just declared, and paces no declaration
@@ -191,6 +193,7 @@ impl Script {
             Script::LeaderStalls => crate::grey::scripts::leader_stalls(&world).await,
             Script::LeaderSlow => crate::grey::scripts::leader_slow(&world).await,
             Script::OwnNodeSlow => crate::grey::scripts::own_node_slow(&world).await,
+            Script::QuietQueueInStall => crate::grey::scripts::quiet_queue_in_stall(&world).await,
             Script::AllDisksSlow => crate::grey::scripts::all_disks_slow(&world).await,
             Script::RepliesToNewQueues => crate::grey::scripts::replies_to_new_queues(&world).await,
             Script::BusyMetadata => crate::grey::scripts::busy_metadata(&world).await,

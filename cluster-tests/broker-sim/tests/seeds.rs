@@ -373,6 +373,11 @@ fn the_successor_of_a_consumer_that_leaves_gets_the_messages_in_order() {
 }
 
 #[test]
+fn a_quiet_queue_delivers_on_a_node_whose_stalled_disk_other_queues_have_flooded() {
+    passes("run 1 --script quiet-queue-in-stall");
+}
+
+#[test]
 fn a_conditional_deletion_sees_the_last_acknowledgement() {
     passes("run 1 --script deletion-behind-ack");
 }

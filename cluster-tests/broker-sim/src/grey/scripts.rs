@@ -5,12 +5,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::{ExchangeDeclare, FieldTable};
+use warren_proto::amqp091::{ConfirmSelect, ExchangeDeclare, FieldTable};
 
 use super::probes::{self, Messenger, QUEUES};
-use crate::clients::{Queue, connect, short};
+use crate::clients::{Queue, connect, publisher, short};
 use crate::faults::{Fault, Order};
 use crate::node::{self, ip};
+use crate::scripts::confirmed;
 use crate::system::now;
 use crate::trace::note;
 use crate::world::{Attempt, TICK, World};
@@ -80,6 +81,33 @@ pub async fn leader_slow(world: &World) -> Attempt {
 
 pub async fn own_node_slow(world: &World) -> Attempt {
     beside_one_disk(world, Fault::SlowDisk, FOLLOWER, FOLLOWER).await
+}
+
+pub async fn quiet_queue_in_stall(world: &World) -> Attempt {
+    // So many queues reach every shard, and one message of each is more than a shard may apply from memory.
+    const BUSY_QUEUES: usize = 6;
+    const BUSY_BYTES: usize = 3 << 20;
+
+    let mut busy = connect(LEADER).await?;
+    busy.call(ConfirmSelect::default()).await?;
+    let names: Vec<String> = (0..BUSY_QUEUES).map(|number| format!("busy-{number}")).collect();
+    for name in &names {
+        Queue::new(name, QueueKind::Quorum, 3).declare(&mut busy).await?;
+    }
+    let mut messengers = set_up(world, FOLLOWER).await?;
+    sleep(Duration::from_secs(2)).await;
+
+    inject(world, Fault::StalledDisk, FOLLOWER, 8_000).await;
+    for name in &names {
+        publisher::publish(&mut busy, "", name, &vec![0; BUSY_BYTES].into());
+        confirmed(&mut busy).await?;
+    }
+    for (messenger, queue) in messengers.iter_mut().zip(QUEUES) {
+        unhindered(queue, messenger.round_trip(world)).await?;
+    }
+    assert!(!is_sound(world), "the stall ended too soon");
+    await_repair(world).await;
+    Ok(())
 }
 
 pub async fn all_disks_slow(world: &World) -> Attempt {
