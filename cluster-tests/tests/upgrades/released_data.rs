@@ -17,6 +17,7 @@ const RELEASE_0_3: &str = "bb77d24";
 const RELEASE_0_4: &str = "789ff0d";
 const RELEASE_0_5: &str = "6bc8ec8";
 const RELEASE_0_6: &str = "b83c586";
+const RELEASE_0_7: &str = "7eb3187";
 
 fn fixture(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/warren-{release}")).join(file)
@@ -109,7 +110,8 @@ fn check_contents(release: &str, source: &str, cluster: &Cluster) {
         RELEASE_0_3 => "shop,depot",
         RELEASE_0_4 => "shop,depot,yard",
         RELEASE_0_5 => "shop,depot,yard,job_queues",
-        _ => "shop,depot,yard,job_queues,moved",
+        RELEASE_0_6 => "shop,depot,yard,job_queues,moved",
+        _ => "shop,depot,yard,job_queues,moved,results",
     };
     Pytest::new("released", modules)
         .arg("--ports", cluster.ports())
@@ -185,6 +187,16 @@ fn data_of_0_6_is_whole_after_all_feature_flags_are_enabled() {
     isolated(|| check_data(RELEASE_0_6, enable_all_and_restart));
 }
 
+#[test]
+fn data_of_0_7_is_whole() {
+    isolated(|| check_data(RELEASE_0_7, |_| {}));
+}
+
+#[test]
+fn data_of_0_7_is_whole_after_all_feature_flags_are_enabled() {
+    isolated(|| check_data(RELEASE_0_7, enable_all_and_restart));
+}
+
 fn check_backup(release: &str, status: i32, line: &str) {
     let mut cluster = setup().lay_out(3);
     start_on_default_ports(&mut cluster);
@@ -217,6 +229,11 @@ fn a_backup_of_0_5_is_restored_whole() {
 #[test]
 fn a_backup_of_0_6_is_restored_whole() {
     isolated(|| check_backup(RELEASE_0_6, 1, "13 dead letters had not reached their targets"));
+}
+
+#[test]
+fn a_backup_of_0_7_is_restored_whole() {
+    isolated(|| check_backup(RELEASE_0_7, 1, "13 dead letters had not reached their targets"));
 }
 
 /// Starts one of the standby fixture's two clusters, whose ports are the default ones plus `offset`.
@@ -283,4 +300,14 @@ fn a_standby_of_0_6_is_promoted_alone() {
 #[test]
 fn a_standby_of_0_6_goes_on_following() {
     isolated(|| check_standby_follows(RELEASE_0_6));
+}
+
+#[test]
+fn a_standby_of_0_7_is_promoted_alone() {
+    isolated(|| check_standby_alone(RELEASE_0_7));
+}
+
+#[test]
+fn a_standby_of_0_7_goes_on_following() {
+    isolated(|| check_standby_follows(RELEASE_0_7));
 }
