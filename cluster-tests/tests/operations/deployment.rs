@@ -236,7 +236,7 @@ fn rabbitmqadmin_is_served_once_it_is_installed() {
 
 #[test]
 fn a_node_starts_reloads_and_stops_as_its_systemd_unit_expects() {
-    let mut cluster = Setup::new().lay_out(1);
+    let mut cluster = Setup::new().line("shutdown.timeout = 300").lay_out(1);
     let path = cluster.directory().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
     manager.set_read_timeout(Some(LIMIT)).unwrap();
@@ -257,7 +257,7 @@ fn a_node_starts_reloads_and_stops_as_its_systemd_unit_expects() {
     expect(Command::new("sh").args(["-c", reload]).env("MAINPID", pid).output().unwrap(), 0, "");
     cluster[0].ctl_ok(&["check_running"]);
     assert!(cluster[0].stop(Stop::Terminate).success());
-    await_state(b"STOPPING=1");
+    await_state(b"STOPPING=1\nEXTEND_TIMEOUT_USEC=330000000");
 }
 
 /// The whole response to a request by `guest`.

@@ -385,7 +385,7 @@ impl Server {
         };
 
         if !matches!(result, Ok(Transition::Restart(_) | Transition::Upgrade)) {
-            notify::tell("STOPPING=1");
+            notify::stopping(settings.shutdown_timeout);
         }
         state.clear_ready();
         state.set_phase("stopping");
