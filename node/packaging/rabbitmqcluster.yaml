@@ -1,4 +1,4 @@
-# Warren under RabbitMQ's cluster operator. Only the image and min_pods differ from a cluster of RabbitMQ. See docs/guides/kubernetes.md.
+# Warren under RabbitMQ's cluster operator. Only the image and two keys differ from a cluster of RabbitMQ. See docs/guides/kubernetes.md.
 apiVersion: rabbitmq.com/v1beta1
 kind: RabbitmqCluster
 metadata:
@@ -16,6 +16,8 @@ spec:
       default_queue_type = quorum
       # A majority of the replicas, so that a first pod that has lost its volume forms no second cluster.
       cluster_formation.k8s.min_pods = 2
+      # The operator's stop hook runs a plain drain. With this key, the other pods keep messages for a pod that restarts.
+      shutdown.drain_announces_restart = true
   affinity:
     podAntiAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:

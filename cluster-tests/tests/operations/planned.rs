@@ -16,8 +16,8 @@ fn traffic_of_all_protocols_outlasts_each_operation() {
 }
 
 #[test]
-fn a_shared_subscription_waits_for_its_queue() {
-    isolated(|| pass("stops:shared_subscription"));
+fn a_shared_subscription_and_a_dead_letter_wait_for_their_queues() {
+    isolated(|| pass("stops:outlasts_a_restart"));
 }
 
 #[test]

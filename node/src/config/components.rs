@@ -56,6 +56,7 @@ pub fn node_config_of(node: &NodeName, settings: &Settings, node_dir: &Path, sec
         defaults: settings.defaults.clone(),
         disk_stall: settings.disk_stall,
         scrub_rate: settings.scrub_rate,
+        drain_announces_restart: settings.drain_announces_restart,
         net_ticktime: settings.net_ticktime,
         discovery_pause: settings.cluster.retry_interval,
         limits: Limits {

@@ -80,6 +80,8 @@ pub struct Settings {
     pub cpu_cores: Option<usize>,
     /// How long an orderly stop may take.
     pub shutdown_timeout: Duration,
+    /// Whether every drain declares that the node's next orderly stop is a restart.
+    pub drain_announces_restart: bool,
 }
 
 /// Listeners for clients.
@@ -504,6 +506,7 @@ impl Default for Settings {
             disk_stall: Default::default(),
             scrub_rate: Default::default(),
             shutdown_timeout: Default::default(),
+            drain_announces_restart: Default::default(),
         }
     }
 }

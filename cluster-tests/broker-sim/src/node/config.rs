@@ -106,6 +106,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         net_ticktime: Duration::from_millis(plan.net_ticktime_ms),
         disk_stall: Duration::from_secs(10),
         scrub_rate: 4 << 20,
+        drain_announces_restart: false,
         discovery_pause: Duration::from_secs(1),
         limits: Default::default(),
         parameter_limits: Vec::new(),

@@ -26,6 +26,8 @@ COMMIT_GRACE = 5
 HOME = 0
 # MQTT sessions that begin on this node get quorum queues. The other nodes give them classic queues.
 QUORUM_SESSIONS = 1
+# Every drain of this node announces a restart.
+SUPERVISED = 1
 
 
 def wait_for(what: str, condition: Callable[[], object]) -> None:
@@ -80,6 +82,8 @@ class Cluster(ExitStack):
         self.first_port = first_port
         self.secret = secrets.token_hex()
         self.nodes: list[Node] = []
+        # Further lines of configuration, by the node's index.
+        self.extra_settings: dict[int, list[str]] = {}
 
     def grow_to(self, size: int) -> None:
         added = [Node(self.directory, self.first_port, index) for index in range(len(self.nodes), size)]
@@ -109,6 +113,7 @@ class Cluster(ExitStack):
             f"prometheus.tcp.ip = {HOST}",
             f"prometheus.tcp.port = {node.metrics}",
             f"mqtt.durable_queue_type = {'quorum' if node is self.nodes[QUORUM_SESSIONS] else 'classic'}",
+            *self.extra_settings.get(self.nodes.index(node), []),
         )
         plugins = ",".join(f"rabbitmq_{name}" for name in ("management", "prometheus", "mqtt", "stomp", "stream"))
         (node.home / "plugins").write_text(f"[{plugins}].\n")

@@ -24,6 +24,7 @@ from maintenance.cluster import (
     COMMIT_GRACE,
     HOME,
     QUORUM_SESSIONS,
+    SUPERVISED,
     TIMEOUT,
     Cluster,
     Node,
@@ -108,6 +109,22 @@ def test_a_shared_subscription_outlasts_a_restart_of_its_queues_node(cluster: Cl
     with stopped(cluster, HOME):
         received = receive_until(member, "1")
     assert {*received, "1", *receive_until(member, "end")} == set(NUMBERS)
+
+
+def test_a_dead_letter_outlasts_a_restart_that_a_plain_drain_announces(cluster: Cluster, vhost: Vhost, client: Open) -> None:
+    vhost.declare("failed", "classic", SUPERVISED)
+    vhost.declare("jobs", "classic", OTHER, {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "failed"})
+    worker = client(Amqp091, OTHER)
+    worker.publish("jobs", "job")
+    worker.subscribe("jobs")
+    receive_until(worker, "job")
+
+    cluster.nodes[SUPERVISED].run("upgrade", "drain")
+    with stopped(cluster, SUPERVISED):
+        worker.reject()
+        # The confirm shows that the queue has handled the rejection.
+        worker.publish("jobs", "next")
+    await_queue(vhost, "failed", messages=1)
 
 
 class Amqp091LastCommit(Amqp091Transacted):

@@ -83,6 +83,8 @@ pub struct NodeConfig {
     pub disk_stall: Duration,
     /// Bytes a second that the scrubber reads; 0 turns it off.
     pub scrub_rate: u64,
+    /// Whether every drain declares that the node's next orderly stop is a restart.
+    pub drain_announces_restart: bool,
     /// Delay between two attempts to find the cluster.
     pub discovery_pause: Duration,
     /// Limits on what clients may create.

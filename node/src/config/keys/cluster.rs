@@ -192,6 +192,13 @@ pub(super) const STORAGE: &[Key] = &[
     key("shutdown.timeout", "60", "seconds for a graceful shutdown")
         .parsed(|d, _, v| set(&mut d.settings.shutdown_timeout, value::duration(v, std::time::Duration::from_secs(1))))
         .shown(|s| s.shutdown_timeout.as_secs().into()),
+    key(
+        "shutdown.drain_announces_restart",
+        "false",
+        "every `drain` acts as `drain --restarting`, so the next stop is a \
+         [planned restart](cluster-behaviour.md#planned-restarts)",
+    )
+    .boolean(|s| &mut s.drain_announces_restart),
 ];
 
 pub(super) const FLAGS: &[Key] = &[

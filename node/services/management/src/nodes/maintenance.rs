@@ -70,6 +70,11 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
     actor.require_administrator()?;
     process.require_client_listeners()?;
     let broker = process.broker()?;
+    // Declare the restart first, because a stop hook goes on to stop the node even if the drain times out.
+    if broker.config().drain_announces_restart {
+        broker.maintenance().expect_back();
+    }
+
     let mut drained = broker.maintenance().drained().lock().await;
     mark(broker).await?;
     tracing::info!(%actor, "entering maintenance mode");
