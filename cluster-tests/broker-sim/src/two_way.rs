@@ -24,11 +24,15 @@ use crate::scripts::delivery;
 use crate::world::{Attempt, World};
 
 const QUEUE: &str = "orders";
+/// A queue with room for one message, which lives for [`TIGHT_TTL_MS`].
+const TIGHT_QUEUE: &str = "prices";
+/// Longer than the round trips of one batch, and shorter than the interval at which an idle link polls.
+const TIGHT_TTL_MS: i64 = 300;
 const COMPONENT: &str = "federation-upstream";
 const UPSTREAM: &str = "cutover";
 const CLIENTS_NODE: usize = 1;
-const SOURCE: Side = Side { vhost: "old", node: 2 };
-const TARGET: Side = Side { vhost: "/", node: 0 };
+const SOURCE: Side = Side { vhost: "old", node: 2, queue: QUEUE };
+const TARGET: Side = Side { vhost: "/", node: 0, queue: QUEUE };
 /// Several batches of the way back, so that a crash finds messages under way.
 const BACKLOG: u64 = 600;
 /// Several rounds of a link, in which it follows the consumers.
@@ -41,6 +45,7 @@ pub async fn run(world: &World, kind: QueueKind) -> Attempt {
     set_up(world, kind).await?;
     follow_consumer(TARGET, SOURCE, 0..20).await?;
     follow_consumer(SOURCE, TARGET, 20..40).await?;
+    return_within_tight_limits().await?;
     move_consumer_in_alarm(world, 40..60).await?;
 
     let mut next = 60;
@@ -66,7 +71,10 @@ async fn set_up(world: &World, kind: QueueKind) -> Attempt {
     add.await?;
     sleep(SETTLE).await;
     for side in [SOURCE, TARGET] {
-        Queue::new(QUEUE, kind, 3).declare(&mut side.connect(side.node).await?).await?;
+        let mut client = side.connect(side.node).await?;
+        Queue::new(QUEUE, kind, 3).declare(&mut client).await?;
+        let tight = Queue::new(TIGHT_QUEUE, kind, 3).with("x-max-length", 1_i64).with("x-message-ttl", TIGHT_TTL_MS);
+        tight.declare(&mut client).await?;
     }
 
     let upstream = json!({
@@ -85,6 +93,30 @@ async fn follow_consumer(from: Side, to: Side, numbers: Range<u64>) -> Attempt {
     sleep(SETTLE).await;
     assert_eq!(to.ready().await?, 0, "messages have moved without a consumer");
     to.consume_in_order(numbers).await
+}
+
+/// The source's consumer keeps up, so the limits of the target's queue must remove nothing.
+async fn return_within_tight_limits() -> Attempt {
+    let target = Side { queue: TIGHT_QUEUE, ..TARGET };
+    let mut consumer = Side { queue: TIGHT_QUEUE, ..SOURCE }.subscribe().await?;
+    // The first message may expire while the link opens its channels.
+    target.publish(0..1).await?;
+    let _ = timeout(SETTLE, receive(&mut consumer)).await;
+
+    for round in 1..=5 {
+        // The pauses differ, so that the messages meet the idle link at different times between two polls.
+        sleep(SETTLE + Duration::from_millis(100 * round)).await;
+        let numbers = 2 * round..2 * round + 2;
+        for number in numbers.clone() {
+            target.publish(number..number + 1).await?;
+            sleep(Duration::from_millis(150)).await;
+        }
+        for number in numbers {
+            assert_eq!(receive(&mut consumer).await.ok(), Some(number), "a limit has removed a confirmed message");
+        }
+    }
+    consumer.close().await;
+    Ok(())
 }
 
 async fn move_consumer_in_alarm(world: &World, numbers: Range<u64>) -> Attempt {
@@ -134,6 +166,7 @@ struct Side {
     vhost: &'static str,
     /// The first leader of its queue.
     node: usize,
+    queue: &'static str,
 }
 
 impl Side {
@@ -148,7 +181,7 @@ impl Side {
         client.call(ConfirmSelect::default()).await?;
         let count = numbers.end - numbers.start;
         for number in numbers {
-            publisher::publish(&mut client, "", QUEUE, &Bytes::from(number.to_string()));
+            publisher::publish(&mut client, "", self.queue, &Bytes::from(number.to_string()));
         }
 
         // One queue confirms in order.
@@ -164,7 +197,7 @@ impl Side {
 
     async fn subscribe(self) -> Attempt<Client> {
         let mut client = self.connect(CLIENTS_NODE).await?;
-        client.call(BasicConsume { queue: short(QUEUE), ..Default::default() }).await?;
+        client.call(BasicConsume { queue: short(self.queue), ..Default::default() }).await?;
         Ok(client)
     }
 
@@ -181,7 +214,7 @@ impl Side {
 
     async fn ready(self) -> Attempt<u64> {
         let mut client = self.connect(CLIENTS_NODE).await?;
-        match client.call(QueueDeclare { queue: short(QUEUE), passive: true, ..Default::default() }).await? {
+        match client.call(QueueDeclare { queue: short(self.queue), passive: true, ..Default::default() }).await? {
             Method::QueueDeclareOk(declared) => Ok(declared.message_count.into()),
             other => Err(format!("{other:?} in reply to a declare").into()),
         }

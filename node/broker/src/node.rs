@@ -378,6 +378,12 @@ impl Broker {
         self.hosts.peek(queue, offset, count).await
     }
 
+    /// Watches for a queue to have messages and no consumer. The watch is not active unless the queue runs here.
+    #[warren_env::boxed]
+    pub async fn watch_unattended(&self, queue: GroupId) -> crate::queue::unattended::UnattendedWatch {
+        self.hosts.watch_unattended(queue).await
+    }
+
     /// The sizes of up to `count` of a queue's largest message groups, each with a message that has the group's name.
     /// The queue must run here.
     #[warren_env::boxed]

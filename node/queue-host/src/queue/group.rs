@@ -37,6 +37,7 @@ use self::leader::Leader;
 use self::replica::Replica;
 use crate::queue::check_budget::CheckBudget;
 use crate::queue::protocol::ToQueue;
+use crate::queue::unattended::{UnattendedSignal, UnattendedWatch};
 use crate::queue_rpc::small::{SMALL_BYTES, SMALL_ITEMS};
 use crate::standby::Content as _;
 
@@ -85,12 +86,22 @@ pub struct QuorumMachine {
     /// The state that only a leader has. Boxed, since most members on a node are followers.
     leader: Option<Box<Leader>>,
     checks: CheckBudget,
+    unattended: UnattendedSignal,
 }
 
 impl QuorumMachine {
     /// A member that has applied nothing. Its state depends on the arguments alone: policies arrive through the log.
     pub fn new(context: Arc<GroupContext>, arguments: &FieldTable) -> Self {
-        QuorumMachine { replica: Replica::new(context, arguments), leader: None, checks: CheckBudget::default() }
+        QuorumMachine {
+            replica: Replica::new(context, arguments),
+            leader: None,
+            checks: CheckBudget::default(),
+            unattended: UnattendedSignal::default(),
+        }
+    }
+
+    pub(super) fn watch_unattended(&self) -> UnattendedWatch {
+        self.unattended.watch()
     }
 
     /// The replica, and the leader if it may act in this call. The role in `cx` decides: after a fault, or on becoming
@@ -166,6 +177,7 @@ impl StateMachine for QuorumMachine {
         self.replica.charge_keys(cx);
 
         let queue = &self.replica.queue;
+        self.unattended.update(|| queue.depth().ready > 0 && matches!(queue.ready_and_consumers(), (_, 0)));
         if self.checks.is_due(|| queue.message_count() + queue.results().len() + queue.gate_counts().keys) {
             self.check_invariants(place.0, cx);
         }

@@ -21,6 +21,7 @@ pub mod quarantine;
 mod room;
 pub mod scan;
 mod stream;
+pub mod unattended;
 
 pub use crate::queue_rpc::{protocol, queue_transport};
 pub use heads::Head;

@@ -22,6 +22,7 @@ use super::journal::{Journal, Replay};
 use super::queue::{ClassicQueue, State};
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Delivery, QueueEvent, QueueStats, Room, ToQueue};
+use crate::queue::unattended::UnattendedWatch;
 
 /// The queues that were recovered from the store.
 #[derive(Default)]
@@ -297,6 +298,11 @@ impl ClassicHost {
         let held = state.machine.consumers().filter_map(|consumer| oldest(consumer.key)).take(count);
         let held = held.take_while(|(_, message)| room.take(message.entry.size()));
         Some(held.map(|(key, message)| (key, bodies.delivery(message))).collect())
+    }
+
+    /// `None` unless the queue runs here.
+    pub(crate) fn watch_unattended(&self, group: GroupId) -> Option<UnattendedWatch> {
+        Some(self.get(group)?.state.lock().unattended.watch())
     }
 
     /// The messages that a queue has moved to and from the disk. With `None`, the total for all classic queues.

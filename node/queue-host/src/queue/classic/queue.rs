@@ -21,6 +21,7 @@ use crate::key_budget::KeyCharge;
 use crate::queue::check_budget::CheckBudget;
 use crate::queue::protocol::{NO_TERM, QueueEvent, ToSession};
 use crate::queue::room::{self, RoomWaiters};
+use crate::queue::unattended::UnattendedSignal;
 use crate::queue_rpc::sequencer::Sequencer;
 
 /// A deleted queue with more messages than this is emptied on a blocking thread, so that it does not hold up the
@@ -53,6 +54,7 @@ pub(super) struct State {
     pub sequencer: Sequencer,
     pub purges: RecentPurges,
     pub room_waiters: RoomWaiters,
+    pub unattended: UnattendedSignal,
     /// Set while the queue reads the deduplication keys of the messages that it already holds.
     pub loading_keys_since: Option<Instant>,
     pub outbound: Option<Box<Outbound>>,
@@ -173,6 +175,7 @@ impl ClassicQueue {
         self.ensure_worker(state);
         self.arm_timer(state, now_ms);
         self.charge_keys(state);
+        state.unattended.update(|| matches!(state.machine.ready_and_consumers(), (1.., 0)));
 
         if state.checks.is_due(|| state.machine.overview().messages) {
             assert_eq!(state.machine.check_invariants(), Ok(()), "classic queue {}", self.record.name);

@@ -9,6 +9,8 @@
 //!
 //! With `two-way`, it also [returns](way_back) messages while only the upstream has consumers. A message moves only
 //! towards a consumer, so none travels while nobody consumes.
+//! The local queue wakes the link as soon as it has a message and no consumer, since its length limit or time to live
+//! could remove that message before the next poll.
 
 mod alarm_probe;
 mod outgoing;
@@ -21,10 +23,11 @@ mod way_back;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 use warren_broker::error::no_queue;
 use warren_broker::moves::queue_config;
 use warren_broker::publisher::adopt_deaths;
+use warren_broker::queue::unattended::UnattendedWatch;
 use warren_client::amqp091::Connection;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::amqp091::{BasicGet, FieldTable, Method, QueueDeclareOk};
@@ -74,6 +77,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
         connection,
         pump: &mut pumps.forward,
         way_back: WayBack::new(worker, &queue, uri, &tag, &mut pumps.back),
+        unattended: UnattendedWatch::default(),
         is_subscribed: false,
         has_served: false,
         missing_until: now,
@@ -82,9 +86,13 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
     };
     let mut poll = MAX_POLL;
     loop {
+        // Watch the queue before reading its counts, so that no message arrives unnoticed in between.
+        link.watch_queue().await;
         let returned = link.follow_consumers().await?;
-        let brought = link.pump_for(if returned > 0 { MIN_POLL } else { poll }).await?;
-        poll = if brought + returned > 0 { MIN_POLL } else { MAX_POLL.min(poll * 2) };
+
+        // Go on at once after a batch, because the messages that it has left in the queue do not wake the link again.
+        let is_busy = link.pump_for(if returned > 0 { Duration::ZERO } else { poll }).await?;
+        poll = if is_busy || returned > 0 { MIN_POLL } else { MAX_POLL.min(poll * 2) };
     }
 }
 
@@ -97,6 +105,8 @@ struct Link<'a> {
     /// Brings the upstream's messages. It takes a channel, so it is opened only once it is needed.
     pump: &'a mut Option<Pump>,
     way_back: WayBack<'a>,
+    /// Wakes the link when the local queue has messages that may have to go back.
+    unattended: UnattendedWatch,
     is_subscribed: bool,
     /// Whether the local queue has had a consumer. Until then, the upstream's queue is left to its own clients.
     has_served: bool,
@@ -109,6 +119,16 @@ struct Link<'a> {
 }
 
 impl Link<'_> {
+    /// Watches the local queue while the link is two-way, unless a client that polls keeps the messages here.
+    async fn watch_queue(&mut self) {
+        let signals = &self.worker.signals;
+        if !signals.options().is_two_way || signals.is_polled() {
+            self.unattended = UnattendedWatch::default();
+        } else if !self.unattended.is_active() {
+            self.unattended = self.worker.broker.watch_unattended(self.queue.group).await;
+        }
+    }
+
     /// Decides which way messages go now. Returns how many have gone back to the upstream.
     async fn follow_consumers(&mut self) -> Result<u64> {
         self.connection.check()?;
@@ -159,15 +179,19 @@ impl Link<'_> {
         Ok(self.way_back.await_confirms().await)
     }
 
-    /// Brings messages for at most `time`, and returns how many.
-    async fn pump_for(&mut self, time: Duration) -> Result<u64> {
+    /// Brings messages for at most `time`, or until the local queue wakes the link. Returns false if the time has passed
+    /// with neither a message nor a wake-up.
+    async fn pump_for(&mut self, time: Duration) -> Result<bool> {
         let Some(pump) = self.pump.as_mut() else {
-            sleep(time).await;
-            return Ok(0);
+            return Ok(timeout(time, self.unattended.wait()).await.is_ok());
         };
-        let brought = forward(pump, time, self.upstream.prefetch.into()).await?;
+        let is_busy = tokio::select! {
+            biased;
+            brought = forward(pump, time, self.upstream.prefetch.into()) => brought? > 0,
+            () = self.unattended.wait() => true,
+        };
         self.worker.report.progress(pump.progress());
-        Ok(brought)
+        Ok(is_busy)
     }
 
     async fn set_subscribed(&mut self, is_wanted: bool) -> Result {
