@@ -135,7 +135,7 @@ def test_a_message_that_would_change_stays_until_that_is_allowed(home: Site, pee
 
 def test_the_way_back_does_not_overfill_the_source(home: Site, peer: Site, begin: Command, cutover: Command) -> None:
     peer.fill("q", 5, x_max_length=5)
-    begin("--two-way")
+    assert "a burst can exceed these queues' length limit" in begin("--two-way")
     home.publish("q", range(5, 10))
     worker = peer.connect()
     worker.basic_qos(prefetch_count=1)

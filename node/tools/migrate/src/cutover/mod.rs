@@ -19,6 +19,7 @@ mod retained;
 mod stranded;
 mod streams;
 mod tallies;
+mod tight_queues;
 mod undo;
 
 use std::collections::BTreeMap;
@@ -245,6 +246,10 @@ impl Cutover<'_, '_> {
         // Until the drain, which does both anyway, each run brings the streams up to date and checks the target's queues.
         if (Step::Consumers as usize..Step::Drain as usize).contains(&self.state.done) {
             self.refresh_streams()?;
+            // The option may have been added after the preflight.
+            if self.options.two_way {
+                self.tight_queues()?.iter().for_each(|line| self.console.note(&format!("Warning: {line}")));
+            }
             let problems = self.unsafe_links()?;
             if !problems.is_empty() {
                 problems.iter().for_each(|line| self.console.print(&format!("  {line}")));
