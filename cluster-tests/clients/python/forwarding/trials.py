@@ -136,7 +136,11 @@ def test_a_message_that_would_change_stays_until_that_is_allowed(home: Site, pee
 def test_the_way_back_does_not_overfill_the_source(home: Site, peer: Site, begin: Command, cutover: Command) -> None:
     peer.fill("q", 5, x_max_length=5)
     assert "a burst can exceed these queues' length limit" in begin("--two-way")
-    home.publish("q", range(5, 10))
+    # Nobody consumes yet, so the target's queue drops the first two.
+    home.publish("q", range(3, 10))
+    said = cutover("--until", "federation")
+    assert '2 from "q"' in said and "removed 2 by a length limit" in said, said
+
     worker = peer.connect()
     worker.basic_qos(prefetch_count=1)
     first, _, _ = next(worker.consume("q", inactivity_timeout=TIMEOUT))

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use warren_client::{Loss, Receipt};
+use warren_client::{Loss, Receipt, Removed};
 use warren_metastore::records::{DropCounts, QueueMark};
 
-use super::Cutover;
 use super::looks::Backlogs;
+use super::preflight::some_of;
 use super::tallies::{Carried, LinkCounts, Tallies};
+use super::{Cutover, Step};
 use crate::api::Name;
 use crate::transfer::{Moved, ask_for_mark, show};
 
@@ -111,6 +112,22 @@ impl LinkReceipt {
         self.receipt.given().saturating_sub(self.persistent)
     }
 
+    /// What the queue's limits have removed since the last look, beyond the forwarded messages that the receipt covers.
+    fn removed_beyond_receipt(&self, mark: &QueueMark) -> Removed {
+        let before = &self.receipt.before;
+        let Some((old, new)) = before.drops.zip(mark.drops) else { return Removed::default() };
+        // A queue counts from zero if it was declared anew, or is not replicated and has restarted.
+        let is_reset = mark.queue != before.queue
+            || (!mark.is_replicated && !before.is_replicated && self.receipt.spans_restart(mark));
+        let old = if is_reset { DropCounts::default() } else { old };
+
+        let covered = self.receipt.removed(mark);
+        Removed {
+            evicted: new.evicted.saturating_sub(old.evicted) - covered.evicted,
+            expired: new.expired.saturating_sub(old.expired) - covered.expired,
+        }
+    }
+
     /// Begins the next receipt, without the messages that were just named as `unverified`.
     fn carry_over(&mut self, mark: Option<QueueMark>, unverified: u64) {
         let mark = mark.unwrap_or_default();
@@ -137,6 +154,9 @@ impl Cutover<'_, '_> {
             self.state.linked.drain(..).map(|link| (link.source.clone(), link)).collect();
         let names: BTreeSet<Name> = sources.keys().chain(known.keys()).cloned().collect();
 
+        // Leave out the looks of the federation step, which would count what a queue had removed before the cutover.
+        let has_way_back = self.is_two_way() && self.state.done > Step::Federation as usize;
+        let mut limited = Vec::new();
         let mut brought = Brought::default();
         for name in names {
             let to = self.counterpart(&name);
@@ -165,12 +185,24 @@ impl Cutover<'_, '_> {
             brought.moved.insert(name, Moved { counted, uncounted: 0 });
             brought.unverified += unverified;
 
+            if let Some(mark) = mark.filter(|_| has_way_back) {
+                let removed = link.removed_beyond_receipt(&mark);
+                self.state.ledger.note_removed_since(removed);
+                let count = removed.evicted + removed.expired;
+                limited.extend((count > 0).then(|| format!("{count} from {}", show(&to))));
+            }
+
             link.carry_over(mark, unverified);
             if !queue.is_null() || mark.is_some() || links.contains_key(&to) {
                 self.state.linked.push(link);
             }
         }
         self.target.amqp.disconnect();
+
+        if let Some(queues) = some_of(&limited) {
+            let notice = "length limits or times to live have removed messages that were published to the target";
+            self.console.note(&format!("Notice: {notice}: {queues}"));
+        }
         brought
     }
 
@@ -218,5 +250,28 @@ impl Cutover<'_, '_> {
             format!("the target's queue {queue} does not answer, so what its link has brought cannot be checked")
         };
         self.state.linked.iter().filter(|link| link.is_unchecked).map(line).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_removed_message_is_counted_once() {
+        let mark = |evicted, expired| QueueMark {
+            queue: Some(1),
+            drops: Some(DropCounts { evicted, expired, ..DropCounts::default() }),
+            ..QueueMark::default()
+        };
+        let mut link = LinkReceipt::default();
+        link.receipt.before = mark(5, 1);
+        assert_eq!(link.removed_beyond_receipt(&mark(9, 2)), Removed { evicted: 4, expired: 1 });
+        for reset in [QueueMark { process: 2, ..mark(3, 2) }, QueueMark { queue: Some(2), ..mark(3, 2) }] {
+            assert_eq!(link.removed_beyond_receipt(&reset), Removed { evicted: 3, expired: 2 });
+        }
+
+        link.receipt.confirmed = 3;
+        assert_eq!(link.removed_beyond_receipt(&mark(9, 1)), Removed { evicted: 1, expired: 0 });
     }
 }
