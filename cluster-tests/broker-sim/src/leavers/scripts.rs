@@ -16,12 +16,14 @@ use crate::clients::sender::publish;
 use crate::clients::{Queue, connect};
 use crate::drawn::policy;
 use crate::faults::Fault;
-use crate::grey::scripts::{await_repair, inject, unhindered};
+use crate::grey::scripts::{await_repair, inject, is_sound, unhindered};
 use crate::node::ip;
 use crate::routes::scripts::{NARROW, declare_exchange, roles};
 use crate::world::{Attempt, TICK, World};
 
 const JOBS: u32 = 20;
+/// So many results make a node hold their client, and leave room in the socket for its close.
+const BARELY_HELD: usize = 120;
 
 /// Waits for at least `count` deliveries, and settles none.
 pub async fn take(worker: &mut Receiver, count: u16) -> Attempt<Vec<Delivery>> {
@@ -79,6 +81,23 @@ pub async fn dies_while_held(world: &World) -> Attempt {
             sleep(Duration::from_secs(2)).await;
         }
     }
+    dies_beside_absent_archive(world, leader, home).await
+}
+
+/// The successor does not wait for the node that its predecessor's results are for.
+async fn dies_beside_absent_archive(world: &World, node: usize, archive_home: usize) -> Attempt {
+    let [queue, ..] = ordered_queues(world).await?;
+    fill(node, &queue, JOBS).await?;
+    let mut active = Receiver::open(node, &queue.name, Mode::Consume, PREFETCH, 0).await?;
+    let jobs = take(&mut active, PREFETCH).await?;
+    let mut spare = Receiver::open(node, &queue.name, Mode::Consume, PREFETCH, 0).await?;
+
+    inject(world, Fault::Pause, archive_home, 8_000).await;
+    sleep(Duration::from_secs(2)).await;
+    die_while_held(active, BARELY_HELD, &jobs[..2]).await?;
+    assert_eq!(finish(&mut spare, JOBS - 2).await?, Vec::from_iter(2..JOBS));
+    assert!(!is_sound(world), "the successor waited for the archive's node");
+    await_repair(world).await;
     Ok(())
 }
 

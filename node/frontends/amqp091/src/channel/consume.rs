@@ -101,9 +101,11 @@ impl Channel {
         self.session.is_consuming()
     }
 
-    /// Cancels all consumers, and requeues the deliveries whose tags are above `last_kept`.
-    pub fn release_consumers(&mut self, last_kept: u64) {
+    /// Cancels the consumers, and requeues the deliveries whose tags are above `last_kept`. Returns false if a single
+    /// active consumer has to stay until the channel closes.
+    pub fn release_consumers(&mut self, last_kept: u64) -> bool {
         self.session.release_consumers(last_kept);
+        self.session.consumer_count() == 0
     }
 
     /// Runs `basic.get`.

@@ -268,10 +268,7 @@ impl Running {
                     // The socket has ended, but earlier frames still wait for a busy channel or a queue. Keep the
                     // connection until they have taken effect.
                     Err(error) if self.has_unfinished_methods() || self.has_held_frames() => {
-                        self.framed.end();
-                        self.left = Some(error);
-                        self.context.departure.announce();
-                        self.update_holding();
+                        self.end_input(error);
                         self.resume()?;
                     }
                     Err(error) => return Err(error.into()),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use warren_proto::amqp091::{Frame, FrameKind, Method};
 
-use super::{End, Running, Slot};
+use super::{End, FramedError, Running, Slot};
 
 impl Running {
     /// Whether the timer has to look for a hangup. A blocked connection notices one by itself, and ends at once.
@@ -26,19 +26,30 @@ impl Running {
         // Input that is still unread could settle any delivery.
         let is_complete = self.left.is_some() || self.framed.transport.read_rest();
         let settled = self.last_settled_tags();
+        let mut all_released = true;
         for (number, slot) in &mut self.channels {
             if let Slot::Open(channel) = slot {
-                channel.release_consumers(if is_complete {
-                    settled.get(number).copied().unwrap_or(0)
-                } else {
-                    u64::MAX
-                });
+                let last_kept = if is_complete { settled.get(number).copied().unwrap_or(0) } else { u64::MAX };
+                all_released &= channel.release_consumers(last_kept);
             }
+        }
+
+        // A successor waits for this connection to end, so the rest of the input must not wait for a slow queue.
+        if is_complete && !all_released && self.left.is_none() {
+            self.end_input(FramedError::Eof);
         }
 
         // A busy channel gets its turn at a later tick.
         self.has_released = self.operations.is_empty();
         self.received()
+    }
+
+    /// Notes that the socket has ended. The input that is in memory then no longer waits for the queues' back-pressure.
+    pub(super) fn end_input(&mut self, error: FramedError) {
+        self.framed.end();
+        self.left = Some(error);
+        self.context.departure.announce();
+        self.update_holding();
     }
 
     /// For each open channel, the highest delivery tag that an unhandled frame settles.
