@@ -89,7 +89,12 @@ const FAULTS: &[Fault] = &[
         make: |site| {
             site.lead_on(0);
             site.cluster[2].break_disk(DiskFault::Stall);
-            publish(&site.cluster[0], "orders", b"missed", 1);
+
+            // The verdict compares the disk with its peers' latest writes, and a single write may happen to be slow.
+            wait_for("the disk to count as slow", LIMIT, || {
+                publish(&site.cluster[0], "orders", b"missed", 1);
+                site.cluster[2].log().contains("disk is much slower").then_some(())
+            });
         },
         expected: says("warning", &["slow_disk", "replica_behind", "at_risk"], [false, false, true]),
         mend: |site| site.cluster[2].mend_disk(),
