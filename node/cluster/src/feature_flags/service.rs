@@ -127,6 +127,7 @@ struct Known {
     warren_0_5: Option<FlagId>,
     warren_0_6: Option<FlagId>,
     warren_0_7: Option<FlagId>,
+    warren_0_8: Option<FlagId>,
     transient: Option<FlagId>,
     global_qos: Option<FlagId>,
     master_locator: Option<FlagId>,
@@ -221,6 +222,7 @@ impl FeatureFlags {
                 warren_0_5: registry.id(catalogue::WARREN_0_5),
                 warren_0_6: registry.id(catalogue::WARREN_0_6),
                 warren_0_7: registry.id(catalogue::WARREN_0_7),
+                warren_0_8: registry.id(catalogue::WARREN_0_8),
                 transient: registry.id(Feature::TransientNonexclQueues.name()),
                 global_qos: registry.id(Feature::GlobalQos.name()),
                 master_locator: registry.id(Feature::QueueMasterLocator.name()),
@@ -507,6 +509,11 @@ impl FeatureFlags {
     /// Refuses `feature` while a node of Warren 0.6 may be in the cluster.
     pub fn require_warren_0_7(&self, feature: &str) -> Result<(), FlagRequired> {
         require(self.has_warren_0_7(), catalogue::WARREN_0_7, feature)
+    }
+
+    /// Whether every node reads the formats and peer messages of Warren 0.8. The check is one atomic load.
+    pub fn has_warren_0_8(&self) -> bool {
+        self.known.warren_0_8.is_some_and(|id| self.member.states().is_on(id))
     }
 
     fn message(&self, name: &str) -> String {
