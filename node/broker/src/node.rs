@@ -266,6 +266,11 @@ impl Broker {
         &self.flags
     }
 
+    /// The keeper of cluster time, which also knows when the cluster was stopped.
+    pub fn clock(&self) -> &ClusterClock {
+        &self.clock
+    }
+
     /// The metadata tree.
     pub fn metadata(&self) -> &Metadata {
         &self.metadata

@@ -16,8 +16,8 @@ use crate::trace::violation;
 use crate::world::{Attempt, TICK};
 
 const QUEUE: &str = "delayed";
-/// The time that the nodes count after they have saved their clocks at boot, and that the blackout so takes from them.
-const LEAD_MS: u64 = 5_000;
+/// The nodes save their clocks about 8 and 16 s after their boot. The blackout takes the time since then from them.
+const UPTIME_MS: u64 = 10_000;
 /// Longer than a planned promotion takes.
 const DELAY_MS: u64 = 12_000;
 /// A promotion errs towards late deadlines, by up to a round trip between the sites.
@@ -51,7 +51,7 @@ pub fn run(sites: &mut Sites) -> Option<usize> {
 
 /// Has the queue stamp an entry, and then all nodes of the primary boot with wall clocks that are behind.
 fn set_cluster_time_back(sites: &mut Sites) -> Option<()> {
-    sites.pass(LEAD_MS)?;
+    sites.pass(UPTIME_MS)?;
     sites.play(sites.primary, publish(Rc::new(Flow::new(&[QUEUE])), 1, 0))?;
     sites.play(sites.primary, consume_one(now() + LATENESS_MS))?;
 

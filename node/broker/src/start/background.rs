@@ -36,9 +36,10 @@ pub(super) fn follow_peers(broker: &Arc<Broker>) {
     broker.tasks.spawn("announced addresses", Arc::clone(&broker.member), callers::follow_addresses);
 }
 
-/// Needed before the metadata is available: a node whose time is provisional may win an election.
+/// Needed before the metadata is available: a node leads no queue until its peers have confirmed its time.
 pub(super) fn keep_time(broker: &Broker) {
-    broker.tasks.spawn("cluster time", Arc::clone(&broker.clock), ClusterClock::keep_in_step);
+    let state = (Arc::clone(&broker.clock), broker.metadata.clone());
+    broker.tasks.spawn("cluster time", state, |(clock, metadata)| clock.keep_in_step(metadata));
     broker.tasks.spawn("clock file", Arc::clone(&broker.clock), ClusterClock::keep_saved);
     let quarantines = [broker.config.queues_data.join("quarantine"), broker.classic.quarantine_path()];
     broker.tasks.spawn("quarantine ages", quarantines, restart_ages_after_steps);

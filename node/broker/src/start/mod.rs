@@ -81,7 +81,7 @@ impl Broker {
             "waiting for a metadata leader"
         });
         membership::wait_for_metadata(&broker).await?;
-        broker.clock.settle().await;
+        broker.clock.settle(&broker.metadata).await;
         broker.metadata.set_current();
 
         classic::report_corruption(&corruption, &broker.metadata, broker.me);
@@ -283,7 +283,7 @@ impl Boot {
         let founder = config.discovery.founder(&config.name, &config.peers);
         let hello = HelloService::register(&identity, founder, Arc::clone(&flags), &calls);
         let cluster = identity.cluster.as_ref().map(|cluster| cluster.id);
-        let clock = ClusterClock::open(config.data.clone(), cluster, transport.clone(), &calls);
+        let clock = ClusterClock::open(config.data.clone(), cluster, &flags, transport.clone(), &calls);
         transport.on_call(calls.clone());
 
         let sessions = Arc::new(Sessions::new(me, random::id()).with_budget(budget));

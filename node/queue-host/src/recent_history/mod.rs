@@ -176,5 +176,5 @@ fn key_of(exchange: &Stored<Exchange>) -> Key {
 /// not order successive publishes through two nodes.
 fn now_us() -> u64 {
     let wall_us = warren_env::time::since_epoch().as_micros() as u64;
-    clock::from_wall(wall_us / 1000).saturating_mul(1000).saturating_add(wall_us % 1000)
+    clock::from_own_wall(wall_us / 1000).saturating_mul(1000).saturating_add(wall_us % 1000)
 }

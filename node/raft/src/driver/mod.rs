@@ -100,6 +100,7 @@ impl<M: StateMachine> Driver<M> {
                 cache,
                 now_ms: 0,
                 cluster_offset_ms: 0,
+                is_time_unconfirmed: false,
                 tick: 0,
                 stalled: false,
                 disk: Arc::default(),
@@ -168,6 +169,11 @@ impl<M: StateMachine> Driver<M> {
                 true
             });
         }
+    }
+
+    /// Sets whether cluster time may still be far off. Only the metadata's member campaigns meanwhile.
+    pub fn set_time_unconfirmed(&mut self, is_unconfirmed: bool) {
+        self.shared.is_time_unconfirmed = is_unconfirmed;
     }
 
     /// When the first deferred request is due, in the node's time. Set the clock and poll then, even before a tick.

@@ -23,6 +23,8 @@ pub(crate) struct Shared {
     pub now_ms: u64,
     /// Cluster time minus the node's time.
     pub cluster_offset_ms: i64,
+    /// The node is starting, and has not compared its cluster time with enough peers yet.
+    pub is_time_unconfirmed: bool,
     /// Ticks since the driver began.
     pub tick: u64,
     /// The disk has not finished a write for too long.

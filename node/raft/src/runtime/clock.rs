@@ -4,8 +4,9 @@
 //! disk. The entries of all groups carry *cluster time*, which is local time plus an offset that the layer above sets.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use warren_env::time::{Instant, wall_ms};
 
 /// Attempts to read both clocks at the same moment.
@@ -19,6 +20,8 @@ struct Clock {
     max_lag_ms: AtomicU64,
     /// The local time at which an earlier, larger lag has run out.
     lag_ends_ms: AtomicU64,
+    is_unconfirmed: AtomicBool,
+    median_bounds_ms: Mutex<Option<(i64, i64)>>,
 }
 
 fn with_clock<T>(read: impl FnOnce(&Clock) -> T) -> T {
@@ -27,6 +30,8 @@ fn with_clock<T>(read: impl FnOnce(&Clock) -> T) -> T {
         cluster_offset_ms: AtomicI64::new(0),
         max_lag_ms: AtomicU64::new(0),
         lag_ends_ms: AtomicU64::new(0),
+        is_unconfirmed: AtomicBool::new(false),
+        median_bounds_ms: Mutex::new(None),
     };
     #[cfg(feature = "simulation")]
     if let Some(host) = warren_env::simulation::Host::current() {
@@ -49,6 +54,16 @@ pub fn cluster_offset_ms() -> i64 {
 /// Sets cluster time. Each shard follows in its next round.
 pub fn set_cluster_offset_ms(offset_ms: i64) {
     with_clock(|clock| clock.cluster_offset_ms.store(offset_ms, Ordering::Relaxed));
+}
+
+/// Whether cluster time is still a starting node's guess. No queue elects this node as its leader meanwhile.
+pub fn is_unconfirmed() -> bool {
+    with_clock(|clock| clock.is_unconfirmed.load(Ordering::Acquire))
+}
+
+/// Sets [`is_unconfirmed`]. Set cluster time before you confirm it.
+pub fn set_unconfirmed(is_unconfirmed: bool) {
+    with_clock(|clock| clock.is_unconfirmed.store(is_unconfirmed, Ordering::Release));
 }
 
 /// How far cluster time may be behind that of the other nodes, since it was set from a slow reply.
@@ -79,6 +94,18 @@ pub fn wall_offset_ms() -> i64 {
         }
     }
     offset_ms
+}
+
+/// The median of the nodes' wall clocks minus local time, if this node's [`wall_offset_ms`] is `own_ms`.
+pub fn median_wall_offset_ms(own_ms: i64) -> i64 {
+    let bounds = with_clock(|clock| *clock.median_bounds_ms.lock());
+    bounds.map_or(own_ms, |(least_ms, most_ms)| own_ms.max(least_ms).min(most_ms))
+}
+
+/// Sets the range to which the peers' clocks confine [`median_wall_offset_ms`]. Within it, the median follows this
+/// node's clock without delay.
+pub fn set_median_bounds_ms(least_ms: i64, most_ms: i64) {
+    with_clock(|clock| *clock.median_bounds_ms.lock() = Some((least_ms, most_ms)));
 }
 
 #[cfg(all(test, feature = "simulation"))]

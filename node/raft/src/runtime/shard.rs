@@ -219,6 +219,8 @@ impl<M: StateMachine> Core<M> {
     /// Begins a round: mails may be delivered.
     pub fn begin(&mut self) {
         self.driver.set_clock(clock::local_ms());
+        // Read before the offset, so that a confirmation is never paired with the offset that it has replaced.
+        self.driver.set_time_unconfirmed(clock::is_unconfirmed());
         self.driver.set_cluster_offset(clock::cluster_offset_ms());
     }
 

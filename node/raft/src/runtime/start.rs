@@ -140,6 +140,7 @@ fn recover<M: StateMachine>(
         let mut driver = Driver::new(config.driver.clone(), store.clone(), cache.clone());
         driver.join_host(limits.clone(), config.disk.clone());
         driver.set_clock(clock::local_ms());
+        driver.set_time_unconfirmed(clock::is_unconfirmed());
         driver.set_cluster_offset(clock::cluster_offset_ms());
 
         let began = warren_env::time::Instant::now();

@@ -1,5 +1,7 @@
 //! What the host and the timers ask of a group: reads, campaigns, and changes of its members or its version.
 
+use warren_proto::ids::GroupId;
+
 use super::Group;
 use crate::driver::members::alone::{begin_era, remove_others, sole_membership};
 use crate::driver::members::change::promote_learner;
@@ -37,6 +39,9 @@ impl<M: StateMachine> Group<M> {
             && !self.gap.is_open(&self.replica)
             && !self.receiver.is_installing()
             && !shared.stalled
+            // A queue's leader would expire messages by the wrong time. The metadata has no timers, and the node needs
+            // it in order to confirm the time.
+            && (!shared.is_time_unconfirmed || self.replica.id == GroupId::METADATA)
             // Check that this member is a voter. Raft does so when an election times out, but not in an explicit
             // campaign.
             && raft.promotable()
