@@ -45,7 +45,7 @@ impl Publisher {
     /// What to submit on a route of [`route_put`](Self::route_put).
     pub fn put(&self, route: &Route, mut moved: Moved, put: Put) -> QueuedMessage {
         let target = &route.queues[0];
-        let now_ms = warren_env::time::wall_ms();
+        let now_ms = warren_cluster::clock::median_wall_ms();
         // Only a holding queue applies the delay in the headers. A message of any other queue has already waited out
         // its delay.
         if Hold::of_queue(&target.name, target.kind).is_some() {

@@ -210,7 +210,7 @@ impl Worker {
             if !self.spec.dry_run && !self.reserve(&target, message.body_size(), batch).await? {
                 return Ok(Step::Wait);
             }
-            let now_ms = warren_env::time::wall_ms();
+            let now_ms = warren_broker::clock::median_wall_ms();
             let moved = Moved::ready(message).with_asked_delay(&target, now_ms);
             // A target that refuses one copy gets no later one in this job.
             let message = moved.into_put(target.kind, Put::AfterPrevious, self.broker.feature_flags(), now_ms);

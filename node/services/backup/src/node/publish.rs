@@ -59,7 +59,7 @@ impl Node {
         items: &[Item],
         admission: Admission,
     ) -> Result<Published> {
-        let now_ms = warren_env::time::wall_ms();
+        let now_ms = warren_broker::clock::median_wall_ms();
         let put = self.choose_put(target, admission);
         let messages: Vec<_> =
             items.iter().map(|item| self.queued(item, target, put, now_ms, admission)).collect::<Result<_, _>>()?;

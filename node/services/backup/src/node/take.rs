@@ -196,7 +196,7 @@ impl Node {
             // Give each message of a holding queue a due time. Without one, the target would apply the delay header
             // again.
             if target.record().holds_for().is_some() {
-                messages.iter_mut().for_each(|item| _ = item.due_at.get_or_insert_with(warren_env::time::wall_ms));
+                messages.iter_mut().for_each(|item| _ = item.due_at.get_or_insert_with(clock::median_wall_ms));
             }
             let page = Page { messages, ..Page::default() }.encode_to_vec().into();
             taken.cursor = Some(self.park_take(taking));

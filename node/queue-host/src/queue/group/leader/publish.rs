@@ -13,7 +13,7 @@ use warren_queues::quorum::{
 use warren_queues::{Origin, Put, StoredMessage};
 use warren_raft::defect::Defect;
 use warren_raft::machine::GroupCx;
-use warren_raft::runtime::clock::{local_ms, max_lag_ms};
+use warren_raft::runtime::clock::{cluster_offset_ms, local_ms, max_lag_ms};
 
 use super::{Leader, legacy_put};
 use crate::queue::group::replica::Replica;
@@ -83,13 +83,13 @@ impl Leader {
     fn put_handling(&self, replica: &Replica, head: &[u8], due_at_ms: u64, cx: &GroupCx<'_>) -> Handling {
         let asked =
             Directives::of(head).and_then(|directives| self.handling(replica, &directives, cx)).unwrap_or_default();
-        Handling { not_before_ms: Some(due_at_ms).filter(|at| *at > 0), ..asked }
+        Handling { not_before_ms: (due_at_ms > 0).then(|| in_group_time(due_at_ms, cx)), ..asked }
     }
 
     /// What a message's headers ask of this queue; `None` for a plain publish.
     fn handling(&self, replica: &Replica, directives: &Directives<'_>, cx: &GroupCx<'_>) -> Option<Handling> {
         let delay_ms = match replica.declared.hold {
-            None => directives.queue_delay_ms(warren_env::time::wall_ms),
+            None => directives.queue_delay_ms(warren_cluster::clock::median_wall_ms),
             Some(Hold::Delay) => directives.exchange_delay_ms(),
             Some(Hold::Deduplication) => None,
         };
@@ -125,7 +125,7 @@ impl Leader {
         let via = match (stamp, mark) {
             (Some(stamp), _) => Via::Outbox(stamp),
             (None, Some(Mark { due_at_ms, put })) => {
-                handling.not_before_ms = Some(due_at_ms).filter(|at| *at > 0);
+                handling.not_before_ms = (due_at_ms > 0).then(|| in_group_time(due_at_ms, cx));
                 Via::Put(put?)
             }
             (None, None) if is_retried && version >= MV7 => Via::Put(Put::Retried),
@@ -156,4 +156,9 @@ impl Leader {
         let enqueue = Enqueue { origin: Some(origin), delivery_count, priority, ttl_ms, message: stored };
         Some(Operation::Scheduled(Box::new(Scheduled { schedule, via, enqueue, handling })))
     }
+}
+
+/// Converts a cluster time. A queue's own time is ahead of that if a boot has set cluster time back.
+pub(super) fn in_group_time(cluster_ms: u64, cx: &GroupCx<'_>) -> u64 {
+    cluster_ms.saturating_add_signed(cx.offset_ms.saturating_sub(cluster_offset_ms()).max(0))
 }

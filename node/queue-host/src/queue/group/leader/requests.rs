@@ -157,7 +157,11 @@ impl Leader {
                     _ if idempotent => Awaits::Reply,
                     _ => Awaits::ReplyWithoutRetry,
                 };
-                self.append_awaited(replica, &command(from, request), (from, correlation), awaits, out, cx);
+                let mut command = command(from, request);
+                if let Command::Modify(modify) = &mut command {
+                    modify.deliver_at_ms = modify.deliver_at_ms.map(|at| super::publish::in_group_time(at, cx));
+                }
+                self.append_awaited(replica, &command, (from, correlation), awaits, out, cx);
             }
             QueueItem::Stat { correlation, renew: true } if out.effective() >= MV3 && self.may_expire(replica) => {
                 self.append_awaited(replica, &Command::Renew, (from, correlation), Awaits::Stats, out, cx);
