@@ -99,7 +99,7 @@ impl MqttSession {
         tree.node(&layout::mqtt_sessions(vhost)).map_or(0, |all| all.children.len())
     }
 
-    /// When it expires, in ms since 1970.
+    /// When it expires, in ms since 1970, unless the cluster was stopped meanwhile.
     pub fn expires_ms(&self) -> Option<u64> {
         self.disconnected_ms.filter(|_| self.expiry != u32::MAX).map(|since| since + u64::from(self.expiry) * 1000)
     }

@@ -56,7 +56,9 @@ pub async fn run(mqtt: Weak<Mqtt>) {
         // twice.
         let needs_work = |record: &Stored<MqttSession>| match (record.disconnected_ms, sessions::owner(record)) {
             (Some(_), _) if mqtt.expiring.is_busy() => false,
-            (Some(_), _) => leads && due_ms(record).is_some_and(|due| due <= now_ms() + INTERVAL.as_millis() as u64),
+            (Some(_), _) => {
+                leads && mqtt.due_ms(record).is_some_and(|due| due <= now_ms() + INTERVAL.as_millis() as u64)
+            }
             (None, owner) if owner.node == broker.me() => !mqtt.closing.is_busy() && !broker.sessions().contains(owner),
             (None, owner) => leads && is_lost(owner.node),
         };
@@ -90,11 +92,6 @@ pub async fn run(mqtt: Weak<Mqtt>) {
     }
 }
 
-/// A session does not end before its will is published.
-fn due_ms(record: &MqttSession) -> Option<u64> {
-    record.will_due_ms.or(record.expires_ms())
-}
-
 /// Starts the expiry of a session whose connection ended without saying so.
 fn mark_disconnected(Stored { record, mod_revision, .. }: Stored<MqttSession>) -> Write {
     record.require_unchanged(mod_revision).and(MqttSession { disconnected_ms: Some(now_ms()), ..record }.put())
@@ -111,9 +108,19 @@ async fn expire_retained(tree: &Tree, vhost: &str, writes: &mut Vec<Write>) {
 }
 
 impl Mqtt {
+    /// When a session expires. Time in which the cluster was stopped does not count, since no client could connect.
+    pub(crate) fn expires_ms(&self, record: &MqttSession) -> Option<u64> {
+        Some(record.expires_ms()?.saturating_add(self.broker.clock().stopped_ms_since(record.disconnected_ms?)))
+    }
+
+    /// A session does not end before its will is published.
+    fn due_ms(&self, record: &MqttSession) -> Option<u64> {
+        record.will_due_ms.or_else(|| self.expires_ms(record))
+    }
+
     /// Sets a timer for a disconnected session's next deadline, unless a later sweep is in time for it.
     pub(crate) fn schedule(self: &Arc<Self>, record: &MqttSession) {
-        let wait = due_ms(record).map(|due| Duration::from_millis((due + 1).saturating_sub(now_ms())));
+        let wait = self.due_ms(record).map(|due| Duration::from_millis((due + 1).saturating_sub(now_ms())));
         let Some(wait) = wait.filter(|wait| *wait <= INTERVAL * 2) else { return };
         let mqtt = Arc::clone(self);
         let vhost = record.vhost.clone();
@@ -135,7 +142,7 @@ impl Mqtt {
         }
 
         let has_passed = |deadline: Option<u64>| deadline.is_some_and(|at| at <= now_ms());
-        let stored = self.record_of(vhost, client_id)?.filter(|record| has_passed(due_ms(record)));
+        let stored = self.record_of(vhost, client_id)?.filter(|record| has_passed(self.due_ms(record)));
         let Some(Stored { mut record, mod_revision, create_revision, .. }) = stored else { return Ok(()) };
         let mut guard = record.require_unchanged(mod_revision);
         if record.will_due_ms.is_some() {
@@ -156,7 +163,7 @@ impl Mqtt {
             record.will_due_ms = None;
         }
         let mut writes = vec![guard];
-        if has_passed(record.expires_ms()) {
+        if has_passed(self.expires_ms(&record)) {
             writes.push(sessions::delete_record(&record));
             writes.extend(self.queues_of(vhost, client_id).iter().flatten().map(sessions::delete_queue));
         } else {

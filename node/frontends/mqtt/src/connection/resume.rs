@@ -48,7 +48,7 @@ impl Connection {
         let discard = clean_start
             || previous
                 .as_ref()
-                .is_some_and(|record| record.expiry == 0 || record.expires_ms().is_some_and(|at| at <= now_ms()));
+                .is_some_and(|record| record.expiry == 0 || mqtt.expires_ms(record).is_some_and(|at| at <= now_ms()));
         writes.extend(previous.take_if(|_| discard).as_ref().map(sessions::delete_record));
         let mut queues = mqtt.queues_of(&self.caller.vhost, &self.client_id);
         for slot in &mut queues {
