@@ -53,8 +53,13 @@ fn files(node: &Node) -> BTreeMap<PathBuf, Vec<u8>> {
 
 fn await_identical(cluster: &Cluster) {
     wait_for("identical replicas", LIMIT, || {
-        let first = files(&cluster[0]);
-        (!first.is_empty() && first == files(&cluster[1]) && first == files(&cluster[2])).then_some(())
+        let [first, second, third] = [0, 1, 2].map(|index| {
+            // Summaries of timestamps are a cache, which a replica rebuilds only when a search needs them.
+            let mut files = files(&cluster[index]);
+            files.retain(|path, _| path.extension() != Some("times".as_ref()));
+            files
+        });
+        (!first.is_empty() && first == second && first == third).then_some(())
     });
 }
 

@@ -68,6 +68,14 @@ impl QueueRouter {
             let current = self.call_stream(self.nobody(), target, Operation::QueryOffset(String::new())).await?;
             extent = current.extent.unwrap_or(extent);
         }
+
+        // A time after the last chunk means the stream's end, unless a clock went back and an older chunk is later.
+        if let OffsetSpec::Timestamp(ms) = offset
+            && ms > extent.last_timestamp_ms
+            && let Some(first) = self.streams.first_at(target.group, &extent, ms).await
+        {
+            return Ok(OffsetSpec::Offset(first).resolve(&extent));
+        }
         Ok(offset.resolve(&extent))
     }
 

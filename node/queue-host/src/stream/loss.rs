@@ -52,6 +52,14 @@ impl Streams {
         cursor: StreamCursor,
         max_bytes: u64,
     ) -> Result<Chunks, Miss> {
+        // A replica does not know the timestamps in its holes, so a search by time tries the others first.
+        if cursor.timestamp_ms > 0
+            && self.is_incomplete(group)
+            && let Ok(read) = self.search_elsewhere(group, cursor, max_bytes).await
+        {
+            return Ok(read);
+        }
+
         let here = match self.replica(group) {
             Some(replica) => match self.read(&replica, cursor, max_bytes).await {
                 Ok(read) => return Ok(read),

@@ -11,6 +11,7 @@ mod peers;
 mod reader;
 mod repair;
 mod replica;
+mod search;
 
 pub use clients::{ClientInfo, ClientRole, Clients, Endpoint, ListedClient};
 pub use loss::Hole;

@@ -126,7 +126,9 @@ impl Streams {
 
     /// Registers an empty replica.
     pub(crate) fn open(&self, group: GroupId) -> Arc<Replica> {
-        let store = Store::new(self.directory_of(group));
+        let flags = Arc::downgrade(&self.flags);
+        let has_flag = move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_8());
+        let store = Store::new(self.directory_of(group)).saving_times_if(has_flag);
         let replica = Arc::new(Replica {
             group,
             store,

@@ -15,6 +15,8 @@ use warren_proto::stream::Chunk;
 
 pub const SEGMENT: &str = "segment";
 pub const INDEX: &str = "index";
+/// A summary of a full segment's timestamps.
+pub const TIMES: &str = "times";
 /// An empty file that marks its segment for repair.
 pub const REPAIR_MARK: &str = "repair";
 
@@ -32,7 +34,16 @@ impl IndexRecord {
     pub fn read(index: &File, number: u64) -> io::Result<Self> {
         let mut record = [0; INDEX_RECORD_BYTES as usize];
         READS.transfer(record.len(), || index.read_exact_at(&mut record, number * INDEX_RECORD_BYTES))?;
+        Self::decode(&record)
+    }
 
+    pub fn read_many(index: &File, first: u64, count: u64) -> io::Result<Vec<Self>> {
+        let mut records = vec![0; (count * INDEX_RECORD_BYTES) as usize];
+        READS.transfer(records.len(), || index.read_exact_at(&mut records, first * INDEX_RECORD_BYTES))?;
+        records.as_chunks().0.iter().map(Self::decode).collect()
+    }
+
+    fn decode(record: &[u8; INDEX_RECORD_BYTES as usize]) -> io::Result<Self> {
         let (mut fields, mut crc) = record.split_at(24);
         if crc.get_u32() != crc32fast::hash(fields) {
             return Err(io::Error::other("index is corrupt"));

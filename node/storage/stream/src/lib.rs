@@ -24,6 +24,7 @@ mod store;
 mod stub;
 #[cfg(test)]
 mod tests;
+mod times;
 
 pub use read::{Chunks, READ_BYTES};
 pub use repair::{Repair, Scrubbed};

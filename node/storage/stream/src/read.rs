@@ -50,6 +50,7 @@ impl Chunks {
 impl Store {
     /// Reads from the cursor, or from the oldest chunk if retention has passed it. A failure marks the segment.
     pub fn read(&self, cursor: &StreamCursor, max_bytes: u64) -> io::Result<Chunks> {
+        let Some(cursor) = &self.seek(cursor)? else { return Ok(Chunks::none(*cursor)) };
         loop {
             let Some(segment) = self.segment_at(cursor) else { return Ok(Chunks::none(*cursor)) };
             if segment.chunks == 0 {
@@ -81,7 +82,8 @@ impl Store {
 
     pub(crate) fn segment_at(&self, cursor: &StreamCursor) -> Option<StreamSegment> {
         let segments = &self.state.lock().segments;
-        segments.get(segments.partition_point(|s| precedes(s.next_offset, s.last_timestamp_ms, cursor))).copied()
+        let rest = &segments[segments.partition_point(|segment| segment.next_offset <= cursor.offset)..];
+        rest.iter().find(|segment| segment.last_timestamp_ms >= cursor.timestamp_ms).copied()
     }
 }
 

@@ -13,6 +13,7 @@ use warren_proto::stream::Chunk;
 use crate::files::{Files, REPAIR_MARK, if_exists, is_transient};
 use crate::read::READ_BYTES;
 use crate::stub::{self, Blob};
+use crate::times::Summary;
 
 /// One replica's files. One thread appends, trims and restores, one repairs, and any may read.
 pub struct Store {
@@ -24,6 +25,7 @@ pub struct Store {
     /// A sync must not return while an earlier one still works on its files.
     syncing: Mutex<()>,
     links: Mutex<Links>,
+    pub(crate) may_save_times: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// What the next sync has to cover.
@@ -54,6 +56,8 @@ pub(crate) struct State {
     pub stalled: BTreeSet<u64>,
     /// Counts the events that may have added holes to marked segments.
     pub generation: u64,
+    /// What is known of each segment's timestamps, by first offset.
+    pub times: BTreeMap<u64, Summary>,
 }
 
 impl State {
@@ -77,7 +81,13 @@ impl Store {
             unsynced: Mutex::default(),
             syncing: Mutex::default(),
             links: Mutex::default(),
+            may_save_times: Box::new(|| false),
         }
+    }
+
+    /// Caches the summaries of timestamps in files while `is_allowed` returns true. Releases before 0.8 have none.
+    pub fn saving_times_if(self, is_allowed: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Store { may_save_times: Box::new(is_allowed), ..self }
     }
 
     /// Waits for writes under way, and ignores later ones.
@@ -113,6 +123,7 @@ impl Store {
                 None => self.files.write_chunks(after, &chunks)?,
             }
             let segment = self.files.write_index(after, &chunks)?;
+            self.note_time(&segment);
 
             let mut unsynced = self.unsynced.lock();
             unsynced.segments.insert(segment.first_offset);
@@ -182,6 +193,7 @@ impl Store {
         let mut state = self.state.lock();
         state.segments.retain(|segment| segment.first_offset >= offset);
         state.marked.retain(|first, _| *first >= offset);
+        state.times.retain(|first, _| *first >= offset);
         state.stalled.retain(|first| *first >= offset);
     }
 
@@ -228,7 +240,7 @@ impl Store {
             }
 
             let has_marks = !marked.is_empty();
-            *state = State { segments, marked, stalled: BTreeSet::new(), generation: state.generation + 1 };
+            *state = State { segments, marked, generation: state.generation + 1, ..State::default() };
             drop(state);
 
             // The marks must be durable now: after the next append, file sizes no longer reveal a hole.

@@ -4,7 +4,7 @@ use warren_files::simulation::Disk;
 use warren_proto::peer::{StreamCursor, StreamSegment};
 use warren_proto::stream::{Chunk, ChunkBuilder, Entry};
 
-use crate::files::{INDEX, SEGMENT};
+use crate::files::{INDEX, SEGMENT, TIMES};
 use crate::{Blob, READ_BYTES, Repair, Store};
 
 /// Appends chunks of two messages, whose time is ten times their offset.
@@ -57,6 +57,58 @@ fn reads_begin_at_the_chunk_of_an_offset_or_time() {
     }
     store.trim(10);
     assert_eq!([first_read(&store, 3, 0), first_read(&store, 20, 0)], [Some(10), None]);
+}
+
+/// Appends one message for each time, in segments of four.
+fn append_at(store: &Store, times: &[u64]) -> Vec<StreamSegment> {
+    let fill = |(number, times): (u64, &[u64])| {
+        let mut segment = StreamSegment::starting_at(4 * number);
+        for time in times {
+            let mut builder = ChunkBuilder::default();
+            builder.push(Entry::read(&mut &b"\0\0\0\x01m"[..]).unwrap(), b"", 16);
+            let chunk = builder.finish(segment.next_offset, *time, 1).unwrap();
+            store.append(&segment, chunk.clone()).unwrap();
+            segment.push(&chunk);
+        }
+        segment
+    };
+    (0..).zip(times.chunks(4)).map(fill).collect()
+}
+
+#[test]
+fn a_read_by_time_skips_no_chunk_although_timestamps_go_back() {
+    let times = [10, 20, 1, 30, 31, 50, 2, 3, 4, 5, 6, 7, 40, 60, 8];
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::new(directory.path().join("a")).saving_times_if(|| true);
+    let segments = append_at(&store, &times);
+    let check = || {
+        for time in 1..=61 {
+            let first = times.iter().position(|stored| *stored >= time).map(|offset| offset as u64);
+            assert_eq!(first_read(&store, 0, time), first, "from {time}");
+        }
+    };
+    check();
+
+    // After a restart, one summary is missing, one belongs to another segment, and one is intact.
+    let saved = fs::read(store.files.path(4, TIMES)).unwrap();
+    fs::rename(store.files.path(0, TIMES), store.files.path(4, TIMES)).unwrap();
+    store.restore(segments).unwrap();
+    check();
+    assert_eq!(fs::read(store.files.path(4, TIMES)).unwrap(), saved);
+}
+
+#[test]
+fn a_read_by_time_needs_an_earlier_index_only_without_its_summary() {
+    for saves in [true, false] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::new(directory.path().join("a")).saving_times_if(move || saves);
+        store.restore(append_at(&store, &[1, 2, 3, 4, 5, 6])).unwrap();
+        fs::remove_file(store.files.path(0, INDEX)).unwrap();
+
+        assert_eq!(first_read(&store, 0, 6).is_some(), saves);
+        assert_eq!(store.marked().is_empty(), saves);
+        assert_eq!(first_read(&store, 0, 6), Some(5), "a repair does not hold up a reader behind it");
+    }
 }
 
 #[test]
