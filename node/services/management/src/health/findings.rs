@@ -81,6 +81,8 @@ pub enum Problem {
     SlowWrites,
     /// A node cannot resolve a peer's host name. If that cuts the peer off, another finding says so.
     NameUnresolved,
+    /// A node's wall clock differs from the median of all nodes' clocks.
+    WrongClock,
     /// Groups were given too few replicas to survive a failure.
     FewReplicas,
     /// The loss of one node or zone would stop queues whose settings ask for more redundancy.
@@ -111,7 +113,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 37] = [
+    pub const ALL: [Problem; 38] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -136,6 +138,7 @@ impl Problem {
         Problem::StandbyBehind,
         Problem::SlowWrites,
         Problem::NameUnresolved,
+        Problem::WrongClock,
         Problem::FewReplicas,
         Problem::WeakPlacement,
         Problem::ListInBinding,
@@ -178,6 +181,7 @@ impl Problem {
             Problem::StandbyBehind => "standby_behind",
             Problem::SlowWrites => "slow_writes",
             Problem::NameUnresolved => "name_unresolved",
+            Problem::WrongClock => "wrong_clock",
             Problem::FewReplicas => "few_replicas",
             Problem::WeakPlacement => "weak_placement",
             Problem::ListInBinding => "list_in_binding",
@@ -200,6 +204,7 @@ impl Problem {
             Problem::NoMetadataLeader | Problem::Alarm | Problem::Unavailable => Severity::Critical,
             Problem::SlowWrites
             | Problem::NameUnresolved
+            | Problem::WrongClock
             | Problem::FewReplicas
             | Problem::WeakPlacement
             | Problem::ListInBinding

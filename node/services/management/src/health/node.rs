@@ -25,6 +25,8 @@ pub(crate) struct Signs {
     pub unreachable: Vec<String>,
     /// The host names of peers that it cannot resolve, each with the error. Releases before 0.6 report none.
     pub unresolved: BTreeMap<String, String>,
+    /// How far its wall clock is ahead of the median of all nodes. Releases before 0.8 do not report it.
+    pub clock_error_ms: i64,
     pub lacks_metadata_leader: bool,
     pub slow_disk: bool,
     /// The time of a write in ms, if that has been slow for a while. Releases before 0.6 do not report it.
@@ -61,6 +63,7 @@ impl Signs {
         Signs {
             unreachable: peers::names(broker, &unreachable),
             unresolved: transport.unresolved_hosts(),
+            clock_error_ms: warren_broker::clock::wall_error_ms(),
             lacks_metadata_leader: !broker.metadata().reaches_leader(),
             slow_disk: disks().any(|disk| disk.is_outlier()),
             slow_write_ms: disks().filter_map(|disk| disk.slow_latency_ms()).max(),

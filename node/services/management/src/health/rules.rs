@@ -18,6 +18,8 @@ const REDUNDANT: usize = 3;
 const MAX_HOLDERS: usize = 5;
 /// A standby's lag from which it counts as behind. An election on either side takes a few seconds.
 const MAX_STANDBY_LAG_SECONDS: f64 = 30.0;
+/// A clock that is further off is wrong. The nodes compare their clocks in calls that may take up to 2 s.
+const MAX_CLOCK_ERROR_MS: u64 = 5_000;
 
 impl Health {
     /// All findings, the most urgent first.
@@ -36,6 +38,7 @@ impl Health {
         for node in self.running() {
             rules.links(node);
             rules.host_names(node);
+            rules.clock(node);
             rules.replicas(node);
             rules.outboxes(node);
         }
@@ -417,6 +420,23 @@ impl<'a> Rules<'a> {
         let remedy = "Mend the name server or its records before you restart the node. Test a name with:";
         let command = format!("warren diagnostics -n {name} resolve_hostname {}", quoted(first));
         self.add(Problem::NameUnresolved, &[node], &[], reason, remedy, command);
+    }
+
+    fn clock(&mut self, node: &Node) {
+        let error_ms = node.signs().map_or(0, |signs| signs.clock_error_ms);
+        if error_ms.unsigned_abs() <= MAX_CLOCK_ERROR_MS {
+            return;
+        }
+
+        let name = &node.name;
+        let seconds = (error_ms.unsigned_abs() + 500) / 1000;
+        let direction = if error_ms > 0 { "ahead of" } else { "behind" };
+        let reason = format!(
+            "The clock of node {name} is {seconds} s {direction} the median of the nodes' clocks. The node uses it for \
+             timestamps, and to check tokens and certificates."
+        );
+        let remedy = "Correct the clock, which needs no restart. See on its host whether it is synchronised:";
+        self.add(Problem::WrongClock, &[node], &[], reason, remedy, "timedatectl status".to_owned());
     }
 
     fn replicas(&mut self, node: &Node) {

@@ -111,6 +111,20 @@ fn a_shared_key_is_compared_among_the_nodes_that_report_it() {
 }
 
 #[test]
+fn a_wrong_clock_is_a_finding_that_fails_no_check() {
+    let with_error = |error_ms| {
+        let mut nodes = nodes(3, &[]);
+        nodes[1].facts.as_mut().unwrap().signs.clock_error_ms = error_ms;
+        Health::new(nodes, vec![queue(&[100; 3])], Vec::new()).findings()
+    };
+    assert!(with_error(2_000).is_empty());
+
+    let [finding] = &with_error(-90_000)[..] else { panic!("not one finding") };
+    assert!(finding.reason.contains("n2 is 90 s behind"), "{finding:?}");
+    assert!(!finding.fails(Severity::Warning, None));
+}
+
+#[test]
 fn a_relay_is_needed_unless_another_could_take_its_place() {
     assert_eq!(verdict(nodes(3, &[(1, 3)]), queue(&[100; 3])), "n2 link_down sole_relay at_risk");
     assert_eq!(verdict(nodes(4, &[(1, 3), (3, 1)]), queue(&[100; 3])), "link_down");

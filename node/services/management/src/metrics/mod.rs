@@ -125,6 +125,12 @@ fn recent_history(page: &mut Page, broker: &Broker) {
     page.single("warren_recent_history_evicted_total", "Messages that histories had no room for.", usage.evicted);
 }
 
+fn clock(page: &mut Page) {
+    let seconds = warren_broker::clock::wall_error_ms() as f64 / 1000.0;
+    let help = "How far this node's wall clock is ahead of the median of all nodes' clocks.";
+    page.gauge("warren_clock_offset_seconds", help, [("", seconds)]);
+}
+
 fn certificates(page: &mut Page, process: &dyn Process) {
     // Collect the expiry times by file, because several listeners may share a certificate file.
     let mut ends = BTreeMap::new();
@@ -193,6 +199,7 @@ pub fn write(page: &mut Page, process: &dyn Process, databases: &[Database]) -> 
     repairs(page, broker);
     recent_history(page, broker);
     certificates(page, process);
+    clock(page);
     for family in process.frontend_metrics(broker) {
         page.metric(family.name, family.help, family.samples);
     }
