@@ -11,6 +11,7 @@ mod aim;
 mod bystanders;
 mod careless;
 mod clients;
+mod clocks;
 mod controls;
 mod costs;
 mod damage;

@@ -56,6 +56,20 @@ pub enum Script {
     DeadLettersToQos0,
     /// A node that has corrected its clock over slow links delivers no delayed message early, nor does the next leader
     WrongClockBehindSlowLink,
+    /// Through outages of the whole cluster, a wrong clock makes nothing early or late
+    MinorityOfWrongClocks,
+    /// The same with two wrong clocks among five
+    TwoWrongClocksOfFive,
+    /// Clocks that all go back and are then corrected make nothing early
+    ClocksGoBack,
+    /// The same on a single node
+    LoneClockGoesBack,
+    /// Two nodes whose clocks disagree take the earlier time, and the cluster never makes up for it
+    NoMajorityOfClocks,
+    /// Delivery times and replays by time hold while a leader's clock is wrong
+    LeaderWithWrongClock,
+    /// An MQTT session outlasts long outages, and expires although the cluster keeps restarting
+    SessionsAcrossOutages,
     /// A fast publisher is paced for a consumer that acknowledges at once, and not for one that takes its time
     ConsumerComesFirst,
     /// Reading a backlog out of order, keeping a third of it and catching up cost what the guarantees allow
@@ -166,7 +180,11 @@ pub enum Script {
 
 impl Script {
     pub fn nodes(self) -> usize {
-        if matches!(self, Script::ChainOfRelays | Script::FiveToThree | Script::FiveToThreeAtOnce) { 5 } else { 3 }
+        match self {
+            Script::ChainOfRelays | Script::FiveToThree | Script::FiveToThreeAtOnce | Script::TwoWrongClocksOfFive => 5,
+            Script::LoneClockGoesBack => 1,
+            _ => 3,
+        }
     }
 
     pub async fn run(self, world: Rc<World>) {
@@ -179,6 +197,13 @@ impl Script {
             Script::PublishesAcrossPause => crate::pauses::publishes_across_pause(&world).await,
             Script::ShovelSourceRestarts => shovel_source_restarts(&world).await,
             Script::WrongClockBehindSlowLink => wrong_clock_behind_slow_link(&world).await,
+            Script::MinorityOfWrongClocks => crate::clocks::minority_of_wrong_clocks(&world).await,
+            Script::TwoWrongClocksOfFive => crate::clocks::minority_of_wrong_clocks(&world).await,
+            Script::ClocksGoBack => crate::clocks::clocks_go_back(&world).await,
+            Script::LoneClockGoesBack => crate::clocks::clocks_go_back(&world).await,
+            Script::NoMajorityOfClocks => crate::clocks::no_majority_of_clocks(&world).await,
+            Script::LeaderWithWrongClock => crate::clocks::leader_with_wrong_clock(&world).await,
+            Script::SessionsAcrossOutages => crate::clocks::sessions_across_outages(&world).await,
             Script::SparseBacklog => crate::costs::sparse_backlog(&world).await,
             Script::DeadLettersToQos0 => dead_letters_to_qos_0(&world).await,
             Script::HomeRestarts => home_restarts(&world).await,

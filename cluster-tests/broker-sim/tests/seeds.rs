@@ -231,6 +231,25 @@ fn no_delayed_message_is_early_after_a_boot_with_a_wrong_clock_behind_a_slow_lin
 }
 
 #[test]
+fn a_minority_of_wrong_clocks_makes_nothing_early_or_late() {
+    passes("run 1 --script minority-of-wrong-clocks");
+    passes("run 2 --script two-wrong-clocks-of-five");
+    passes("run 1 --script leader-with-wrong-clock");
+}
+
+#[test]
+fn correcting_clocks_that_were_behind_makes_nothing_early() {
+    passes("run 1 --script clocks-go-back");
+    passes("run 2 --script lone-clock-goes-back");
+    passes("run 1 --script no-majority-of-clocks");
+}
+
+#[test]
+fn an_mqtt_session_ages_only_while_the_cluster_runs() {
+    passes("run 1 --script sessions-across-outages");
+}
+
+#[test]
 fn a_publisher_makes_way_for_a_fast_consumer_and_not_for_a_slow_one() {
     passes("run 1 --script consumer-comes-first");
 }

@@ -21,7 +21,7 @@ use crate::trace::{note, violation};
 use crate::world::{Attempt, Phase, TICK, World};
 
 pub const VERSION: Version = Version::V5;
-const EXPIRES_IN_A_DAY: [u8; 5] = [SESSION_EXPIRY, 0, 1, 0x51, 0x80];
+const DAY_SECONDS: u32 = 86_400;
 const PING_AFTER_MS: u64 = 1_500;
 /// A new connection may wait five seconds for the one that it replaces.
 const SILENCE_TIMEOUT_MS: u64 = 8_000;
@@ -42,12 +42,18 @@ pub struct Connection {
 
 impl Connection {
     pub async fn open(node: usize, client_id: &str, persists: bool, will: Option<Will<'_>>) -> Attempt<Self> {
+        Self::open_with(node, client_id, persists.then_some(DAY_SECONDS), will).await
+    }
+
+    /// With an `expiry` in seconds, it resumes a session.
+    pub async fn open_with(node: usize, client_id: &str, expiry: Option<u32>, will: Option<Will<'_>>) -> Attempt<Self> {
         let socket = uri(node, MQTT_PORT, "guest").dial().await?;
         let (input, mut output, early) = Default::default();
-        let properties = Properties(if persists { &EXPIRES_IN_A_DAY } else { &[] });
+        let encoded = expiry.map(|seconds| [&[SESSION_EXPIRY][..], &seconds.to_be_bytes()].concat());
+        let properties = Properties(encoded.as_deref().unwrap_or_default());
         let user_name = Some("guest");
         let password = Some(&b"guest"[..]);
-        let clean_start = !persists;
+        let clean_start = expiry.is_none();
         let connect =
             Connect { version: VERSION, clean_start, keep_alive: 0, properties, client_id, will, user_name, password };
         write::connect(&mut output, &connect);

@@ -243,6 +243,11 @@ impl Node {
         }
     }
 
+    /// Puts the wall clock so far ahead of virtual time.
+    pub fn set_clock(&mut self, offset_ms: i64) {
+        self.step_clock(offset_ms - self.clock_offset_ms);
+    }
+
     pub fn fill_memory(&self, is_full: bool) {
         self.memory.0.store(is_full, Ordering::Relaxed);
     }
