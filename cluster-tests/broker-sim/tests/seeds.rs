@@ -30,7 +30,8 @@ fn seeds_from_17() {
 
 #[test]
 fn planned_maintenance_loses_nothing() {
-    passes("sweep --from 1 --count 6 --jobs 1 --planned");
+    let count = if is_full_size() { 6 } else { 3 };
+    passes(&format!("sweep --from 1 --count {count} --jobs 1 --planned"));
 }
 
 #[test]
@@ -135,7 +136,8 @@ fn a_promotion_keeps_the_deadlines_of_a_queue_whose_time_is_ahead() {
 
 #[test]
 fn a_seed_gives_the_same_trace_in_two_processes() {
-    passes("sweep --from 61 --count 2 --jobs 1 --twice");
+    let count = if is_full_size() { 2 } else { 1 };
+    passes(&format!("sweep --from 61 --count {count} --jobs 1 --twice"));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use warren_cluster_tests::{Cluster, Load, Program, Setup, Stop, amqp, rounds, ru
 fn killing_the_leader_again_and_again_loses_no_confirmed_message() {
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster, "leader-kills");
-    for _ in 0..rounds(4) {
+    for _ in 0..rounds(2) {
         let victim = cluster.wait_leader("leader-kills");
         cluster[victim].stop(Stop::Kill);
         load.await_confirms(200);

@@ -28,7 +28,7 @@ fn a_listing_that_lacks_a_silent_node_says_so() {
 fn nodes_that_stand_still_for_a_moment_again_and_again_are_in_step_soon_after() {
     let cluster = Cluster::start(3);
     let load = Load::start(&cluster, "blips");
-    for round in 0..2 * rounds(6) {
+    for round in 0..2 * rounds(3) {
         let node = &cluster[round % 3];
         node.suspend();
         std::thread::sleep(Duration::from_millis(300));

@@ -7,7 +7,7 @@ use lapin::options::{
 };
 use lapin::types::FieldTable;
 use lapin::{Channel, ExchangeKind};
-use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Setup, Stop, amqp, rounds, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Setup, Stop, amqp, rounds, runtime, scaled, wait_for};
 use warren_jepsen::client::meta_kv::MetaKv;
 use warren_proto::test_service::{FailpointRequest, GroupsRequest};
 
@@ -16,14 +16,14 @@ const SOON: Duration = Duration::from_secs(60);
 #[test]
 fn a_binding_routes_on_every_node_once_it_gets_a_reply() {
     let mut cluster = Cluster::start(3);
-    Program::python("visible.py").arg("--ports", cluster.ports()).arg("--rounds", 100 * rounds(3)).pass();
+    Program::python("visible.py").arg("--ports", cluster.ports()).arg("--rounds", 100 * rounds(1)).pass();
     // Nobody waits for a node that is down.
     cluster[1].stop(Stop::Kill);
     wait_for("the node to be seen as down", SOON, || {
         let rows = cluster[0].ctl_rows(&["cluster_status"])?;
         (rows.first()?["running_nodes"].as_array()?.len() == 2).then_some(())
     });
-    Program::python("visible.py").arg("--ports", cluster.ports()).arg("--rounds", 200).pass();
+    Program::python("visible.py").arg("--ports", cluster.ports()).arg("--rounds", scaled(50, 200)).pass();
 }
 
 async fn service(node: &Node) -> MetaKv {

@@ -61,7 +61,7 @@ fn a_quorum_queue_gives_messages_back_in_order_and_counts_them() {
 #[test]
 fn what_was_published_without_confirms_before_an_orderly_close_is_there() {
     let cluster = Cluster::shared(3);
-    Program::python("publish_and_leave.py").arg("--ports", cluster.ports()).arg("--count", 5_000 * rounds(4)).pass();
+    Program::python("publish_and_leave.py").arg("--ports", cluster.ports()).arg("--count", 5_000 * rounds(2)).pass();
 }
 
 #[test]

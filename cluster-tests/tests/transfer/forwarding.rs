@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Pytest, Setup, Stop, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Pytest, Setup, Stop, scaled, wait_for, warren_binary};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_features::{Features, Scale};
 
@@ -256,7 +256,7 @@ fn drawn_queues_come_back_from_each_tool_as_their_twins_are() {
     let seed = std::env::var("WARREN_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("WARREN_TEST_SEED={seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
-    let queues: Value = (0..16).map(|number| draw_queue(&mut rng, &format!("q{number}"))).collect();
+    let queues: Value = (0..scaled(8, 16)).map(|number| draw_queue(&mut rng, &format!("q{number}"))).collect();
 
     let home = start("home", 1);
     let peer = start("peer", 1);

@@ -105,7 +105,7 @@ def test_work_is_linear_and_memory_returns(scenario: Scenario, node: Node, name:
     scale = scenario.options.scale
     count = row.quick_count if scale == 1 and row.quick_count else row.count * scale
     scenario.equal(f"the steps of {name} that take more than linear work", superlinear_steps(scenario, node, name, row, count), [])
-    if row.floods:
+    if row.floods and (row.quick_flood or scale > 1):
         flood(scenario, node, name, row)
 
 

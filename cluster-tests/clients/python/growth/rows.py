@@ -408,6 +408,8 @@ class Row(NamedTuple):
     floods: bool = False
     # The count on the smallest node, where a lower one shows the same.
     quick_count: int | None = None
+    # Whether an ordinary run floods too, and not only a run at full size.
+    quick_flood: bool = True
 
 
 ROWS = {
@@ -430,7 +432,7 @@ ROWS = {
     "fanout mqtt": Row(partial(fanout, "mqtt"), 1300),
     "fanout stomp": Row(partial(fanout, "stomp"), 1300),
     "fanout takeover": Row(partial(fanout, "takeover"), 1300),
-    "links": Row(links, 2000, True, quick_count=1000),
+    "links": Row(links, 2000, True, quick_count=1000, quick_flood=False),
     "sessions": Row(sessions, 500, True, quick_count=200),
     "filters": Row(filters, 5000, True, quick_count=2000),
     "retained": Row(retained, 30_000, quick_count=10_000),

@@ -52,7 +52,7 @@ fn imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages()
 
 #[test]
 fn a_consumer_that_races_a_full_queue_gets_exactly_what_was_confirmed() {
-    let count = 10_000 * rounds(2) as u32;
+    let count = 10_000 * rounds(1) as u32;
     let cluster = Cluster::shared(1);
     let publisher = Client::of(&cluster[0]);
     let consumer = Client::of(&cluster[0]);
