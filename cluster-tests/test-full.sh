@@ -35,7 +35,7 @@ step_tests() {
   [ -n "${SHORT:-}" ] || export WARREN_SEEDS=2000 WARREN_TEST_ROUNDS=20 WARREN_TEST_FRAMES=10000000 \
     WARREN_TEST_BACKLOG=5000000 WARREN_TEST_PASSING=5000000 WARREN_TEST_FULL_SIZE=1 WARREN_TEST_CONNECTIONS=10000 \
     WARREN_TEST_QUEUES=10000 WARREN_TEST_IMPORT=10000 WARREN_TEST_BINDINGS=100000
-  cluster-tests/runners/run-tests.sh
+  cluster-tests/runners/run-tests.sh --full
 }
 
 # The tests are found by the reason in their `ignore` attribute, so that none can be forgotten here.
@@ -43,14 +43,14 @@ step_ignored() {
   local names
   mapfile -t names < <(grep -rhA2 --include='*.rs' '^ *#\[ignore = ".*make test-full"\]' cluster-tests jepsen metastore node proto queues |
     sed -nE 's/.*fn ([a-z0-9_]+).*/\1/p')
-  WARREN_TEST_SEED=$seed WARREN_TEST_SECONDS=$(size 600 10) cluster-tests/runners/run-tests.sh --run-ignored only "${names[@]}"
+  WARREN_TEST_SEED=$seed WARREN_TEST_SECONDS=$(size 600 10) cluster-tests/runners/run-tests.sh --full --run-ignored only "${names[@]}"
 }
 
 # A faster node fills its buffers faster.
 step_memory() {
   build_binary
   [ -n "${SHORT:-}" ] || export WARREN_TEST_FULL_SIZE=1
-  WARREN_BIN=$binary cluster-tests/runners/run-tests.sh memory_budget:: growth::
+  WARREN_BIN=$binary cluster-tests/runners/run-tests.sh --full memory_budget:: growth::
 }
 
 step_power() {
