@@ -30,7 +30,7 @@ export ROCKSDB_STATIC ?= 1
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full test-hosts semver lint advisories rustdoc fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build build-tests release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full test-hosts semver lint lint-shipped advisories rustdoc fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -79,9 +79,17 @@ setup-nextest: setup-build
 setup-lint: setup-build
 	@cluster-tests/setup.sh lint
 
-# One set of features: a second would compile nearly every crate again. `make test-full` also tests a build without them.
+# Cargo's options for the packages and features of a profile.
+packages = $(shell cluster-tests/runners/packages.sh $(1))
+
 build: setup-build ## build everything, tests included, lightly optimised
-	$(CARGO) build --locked --workspace --features warren/tested --bins --tests
+	$(CARGO) build --locked $(call packages,dev) --bins --tests
+
+BUILD_TESTS = CARGO="$(CARGO)" cluster-tests/runners/build-tests.sh
+
+# The same build, and all that its tests need.
+build-tests: setup-build
+	@$(BUILD_TESTS) dev
 
 BUILD_RELEASE = ROCKSDB_LIB_DIR="$(ROCKSDB_COMPILED)" $(CARGO) build --locked --release
 
@@ -131,26 +139,28 @@ migration-demo: setup-clients release ## migrate three local nodes from the lega
 check: setup-nextest lint ## lint, unit and property tests: starts no cluster
 	@cluster-tests/runners/run-tests.sh --quick
 
-TEST_PREREQUISITES = setup-clients setup-browser setup-jepsen setup-nextest build
-# nextest runs no doctests, so cargo does, with the features of `make build`.
-DOCTESTS = $(CARGO) test --quiet --locked --workspace --features warren/tested --doc
+# The build that `make test` extends: trial is that of `make run`, and dev that of `make build`.
+TEST_PROFILE ?= trial
+# nextest runs no doctests, so cargo does.
+doctests = $(CARGO) test --quiet --locked --profile $(1) $(call packages,$(1)) --doc
 
-test: $(TEST_PREREQUISITES) ## unit tests, some simulations, and real clients of every protocol and queue type
-	$(DOCTESTS)
-	@cluster-tests/runners/run-tests.sh --fast
-	@echo '"make test-slow" runs the other tests: scale, memory and the long scenarios.'
+test: setup-build ## unit tests, and real clients of every protocol and queue type, on the build of make run (TEST_PROFILE)
+	@$(BUILD_TESTS) $(TEST_PROFILE)
+	$(call doctests,$(TEST_PROFILE))
+	@WARREN_TEST_PROFILE=$(TEST_PROFILE) cluster-tests/runners/run-tests.sh --fast
+	@echo '"make test-slow" runs the simulations, and the tests of scale, memory and long scenarios.'
 
-test-slow: $(TEST_PREREQUISITES) ## the other tests: scale, memory and the long scenarios
+test-slow: build-tests ## the simulations, and the tests of scale, memory and long scenarios
 	@cluster-tests/runners/run-tests.sh --slow
 
-test-all: $(TEST_PREREQUISITES) ## test and test-slow in one run, with one summary
-	$(DOCTESTS)
+test-all: build-tests ## test and test-slow in one run, with one summary
+	$(call doctests,dev)
 	@cluster-tests/runners/run-tests.sh
 
 test-times: ## the slowest tests of the last run (COUNT)
 	@cluster-tests/runners/test-times.sh $(COUNT)
 
-test-full: $(TEST_PREREQUISITES) ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run; SHORT=1, STEPS)
+test-full: build-tests ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run; SHORT=1, STEPS)
 	@SHORT="$(SHORT)" STEPS="$(STEPS)" cluster-tests/test-full.sh $(SEED)
 
 test-hosts: $(if $(BINARY),,release) ## the package under systemd, the image under Docker, the chart under a kubelet, the alerts in Prometheus (BINARY, OLD_BIN, STEPS, GUEST=1)
@@ -164,9 +174,11 @@ semver: setup-build ## check the three public crates against the last release (B
 lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences and sources of dependencies
 	$(CARGO) fmt --all --check
 	@cluster-tests/lint/scripts.sh
-	$(CARGO) clippy --locked --workspace --exclude warren-broker-sim --bin warren --test command_line -- -D warnings
 	$(CARGO) clippy --locked --workspace --all-targets --features warren/tested,libfuzzer -- -D warnings
 	$(CARGO) deny --log-level error check licenses bans sources
+
+lint-shipped: setup-lint ## clippy on the program without its test features
+	$(CARGO) clippy --locked --workspace --exclude warren-broker-sim --bin warren --test command_line -- -D warnings
 
 advisories: setup-lint ## check the dependencies for security advisories (needs the network)
 	$(CARGO) deny --locked check advisories

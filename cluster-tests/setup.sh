@@ -16,6 +16,7 @@
 #   setup.sh semver    cargo-semver-checks, under $WARREN_TOOLS
 #   setup.sh linters   shellcheck, and ruff, eslint and TypeScript under $WARREN_TOOLS
 #   setup.sh lint      those, and cargo-deny under $WARREN_TOOLS
+# Before the parts, --only-packages installs just Debian's packages, and --no-packages just the rest.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
@@ -291,6 +292,11 @@ lint() {
 }
 
 [ $# -gt 0 ] || { sed -n '2,/^set /s/^#//p' "$0"; exit 64; }
+stage=all
+case $1 in
+  --only-packages | --no-packages) stage=$1; shift ;;
+esac
+
 required=() optional=()
 for part in "$@"; do
   read -r -d '' -a missing < <(missing_for "$part") || true
@@ -299,8 +305,11 @@ for part in "$@"; do
     *) required+=("${missing[@]}") ;;
   esac
 done
-packages "${required[@]}"
-attempt packages "${optional[@]}"
+if [ "$stage" != --no-packages ]; then
+  packages "${required[@]}"
+  attempt packages "${optional[@]}"
+fi
+[ "$stage" != --only-packages ] || exit 0
 
 for part in "$@"; do
   case $part in

@@ -16,6 +16,9 @@ jobs:
       fail-fast: false
       matrix:
         target:
+          # CI makes only the build with test features. These two check the others.
+          - test
+          - lint-shipped
           - test-full
           - jepsen-full PART=1/3
           - jepsen-full PART=2/3

@@ -2,17 +2,17 @@
 # Builds as little as three nodes need, and runs them until Ctrl-C. Run it through `make run`.
 set -euo pipefail
 cargo=${CARGO:-cargo}
-# The README puts this folder on the PATH, whichever profile has built its programs.
+read -r -a packages < <("$(dirname "$0")/packages.sh" trial)
+# Scripts may look for the programs in this folder, whichever profile has built them.
 programs=$CARGO_TARGET_DIR/debug
 
 tests_are_built() { [ -e "$programs/warren-tested" ]; }
 
 # build PROGRAM: builds it unoptimised, and puts it among the programs
 build() {
-  # Naming both packages gives their dependencies one set of features, so that the second program reuses them.
-  $cargo build --locked --profile trial -p warren -p warren-jepsen --bin "$1" || return
+  $cargo build --locked --profile trial "${packages[@]}" --bin "$1" || return
 
-  # The tests may have been built meanwhile, and must keep their own programs.
+  # The tests of `make build` must keep their own programs.
   local built=$CARGO_TARGET_DIR/trial/$1
   if tests_are_built || [ "$built" -ef "$programs/$1" ]; then return 0; fi
 
@@ -54,12 +54,7 @@ relay_output() {
 
 if [ "${1:-}" = --harness ]; then
   build_harness
-elif tests_are_built; then
-  # These are the packages and features of `make build`, so only what has changed since then is compiled.
-  $cargo build --locked --workspace --features warren/tested --bin warren --bin warren-jepsen
-  echo "warren-jepsen is ready."
-  exec "$programs/warren" local-cluster
 else
   build warren
-  exec "$programs/warren" local-cluster > >(relay_output)
+  exec "$CARGO_TARGET_DIR/trial/warren" local-cluster > >(relay_output)
 fi
