@@ -85,6 +85,17 @@ pub struct ConnectionInfo {
     pub traffic: Arc<Traffic>,
 }
 
+impl ConnectionInfo {
+    /// What the client calls itself: its connection name, or else its AMQP 1.0 container id or MQTT client id.
+    pub fn given_name(&self) -> Option<&str> {
+        let client_id = || match TableRef::new(&self.client_properties).get("client_id")? {
+            ValueRef::LongStr(id) => std::str::from_utf8(id).ok(),
+            _ => None,
+        };
+        self.client_name.as_deref().or(self.container_id.as_deref()).or_else(client_id)
+    }
+}
+
 /// A channel's modes and counters, as listings show them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ChannelStats {

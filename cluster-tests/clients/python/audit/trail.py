@@ -3,6 +3,7 @@
 import json
 import shutil
 import signal
+from unittest.mock import ANY
 
 import pika
 import pytest
@@ -11,6 +12,7 @@ from audit.nodes import AWKWARD, wait
 
 ADA = "ada:hunter2"
 ALL = {"configure": ".*", "write": ".*", "read": ".*"}
+ONE_BY_A_CLIENT = {"messages": 1, "peer_host": "127.0.0.1", "peer_port": ANY}
 
 
 def summary(entries):
@@ -77,7 +79,7 @@ def test_changes_name_their_user_and_hold_no_secret(node):
 
     options = ["--category", "deletion", "--user", "ada", "--in-vhost", "/", "--since", "1h", "--formatter", "json"]
     assert names(json.loads(node.ctl("list_history", *options).stdout)) == ["orders"]
-    assert node.history(event="queue.purged")[0]["details"] == {"messages": 1}
+    assert node.history(event="queue.purged")[0]["details"] == ONE_BY_A_CLIENT
     assert names(node.history(search="MAX-LENGTH")) == names(node.history(event="policy")) == ["cap"]
     assert node.history(until=everything[-2]["time"], limit=2) == everything[-4:-2][::-1]
     for nothing in [{"event": "pol"}, {"vhost": "other"}, {"until": "2001-01-01"}, {"node": "other@host"}, {"until": "4000000000d"}]:
@@ -120,7 +122,7 @@ def test_every_change_is_recorded_and_routine_has_room_of_its_own(node):
     for _ in range(2):
         node.api("POST", "queues/%2F/orders/get", {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"})
     taken = node.history(event="queue.taken", vhost="/", user="guest")
-    assert [(entry["category"], entry["details"]) for entry in taken] == [("routine", {"messages": 1}), ("deletion", {"messages": 1})]
+    assert [(entry["category"], entry["details"]) for entry in taken] == [("routine", ONE_BY_A_CLIENT), ("deletion", ONE_BY_A_CLIENT)]
     assert [entry["category"] for entry in node.history(event="operation.get_messages")] == ["routine", "admin"]
     assert names(node.history(event="operation.take")) == ["orders"]
     node.api("POST", "queues/%2F/orders/get", {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"})

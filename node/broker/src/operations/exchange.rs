@@ -1,6 +1,6 @@
 //! Declaring and deleting exchanges.
 
-use warren_cluster::events::Attributed;
+use warren_cluster::events::{Attributed, RequestDetails};
 use warren_cluster::metadata::WriteError;
 use warren_metastore::projections::HashOn;
 use warren_metastore::records::CreateOrGet;
@@ -152,7 +152,8 @@ impl Topology {
         self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
 
         let mode = if if_unused { DeleteExchange::IfUnused } else { DeleteExchange::Always };
-        match self.metadata.write(Exchange::delete(&cx.vhost, &name, mode)).by(&cx.user.name).await {
+        let deleting = self.metadata.write(Exchange::delete(&cx.vhost, &name, mode));
+        match deleting.by(&cx.user.name).with_details(RequestDetails::of(self.requester(cx), [])).await {
             Ok(_) => Ok(()),
             Err(WriteError::Refused(MetaError::Aborted { code: AbortCode::NoSuchExchange })) => Ok(()),
             Err(WriteError::Refused(MetaError::Aborted { code: AbortCode::InUse })) => {

@@ -28,6 +28,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use warren_cluster::alarms::Alarms;
+use warren_cluster::events::Requester;
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::tree::MetaError;
@@ -114,6 +115,12 @@ pub struct Topology {
 }
 
 impl Topology {
+    /// The client behind `cx`, for the history. An HTTP request has no connection, and its task names the client.
+    fn requester(&self, cx: &Context) -> Option<Requester> {
+        let Some(connection) = self.connections.get(cx.connection) else { return Requester::current() };
+        Some(Requester { peer: connection.info.peer, connection_name: connection.info.given_name().map(str::to_owned) })
+    }
+
     /// Refuses the arguments of a new queue, exchange or binding if they could not be listed, or not be read by every
     /// node.
     fn check_arguments(&self, arguments: &FieldTable) -> Result<(), BrokerError> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use warren_cluster::events::{Attributed, Importance};
+use warren_cluster::events::{Attributed, Importance, RequestDetails, Requester};
 use warren_cluster::metadata::WriteError;
 use warren_cluster::metadata::batch::{FEW, Item, write_all};
 use warren_cluster::policy;
@@ -278,7 +278,8 @@ impl Topology {
     #[warren_env::boxed]
     pub async fn queue_purge(&self, cx: &Context, name: &str) -> Result<u64, BrokerError> {
         let target = self.queue_to_read(cx, name).await?;
-        let messages = self.purge(&target, &cx.user.name).await?;
+        let details = RequestDetails::of(self.requester(cx), []);
+        let messages = self.purge(&target, &cx.user.name).with_details(details).await?;
         if messages > 0 {
             tracing::info!(actor = %Actor::User(Arc::clone(&cx.user)), queue = name, vhost = &*cx.vhost, messages, "queue purged");
         }
@@ -295,10 +296,13 @@ impl Topology {
         let purged = self.router.purge(target).await;
 
         // A purge that timed out may have happened, so it is recorded too.
-        let fields = match &purged {
+        let mut fields = match &purged {
             Ok(messages) => json!({"vhost": &*target.vhost, "name": &*target.name, "messages": messages}),
             Err(error) => json!({"vhost": &*target.vhost, "name": &*target.name, "error": error.to_string()}),
         };
+        for (name, value) in Requester::current().iter().flat_map(Requester::fields) {
+            fields[name] = value;
+        }
         let importance = Importance::of_queue_change(&target.record(), user);
         self.metadata.events().history.record_as(importance, "queue.purged", Some(user), fields);
         purged
@@ -337,6 +341,7 @@ impl Topology {
             true => self.router.settled_stats(&target, STATS_TIMEOUT).await,
             false => self.router.queue_stats(&target, Duration::from_secs(1)).await,
         };
+        let depth = counted.as_ref().ok().map(|stats| (target.group, stats.messages()));
         let stats = match counted {
             Ok(stats) => stats,
             // A queue without a leader can be deleted all the same.
@@ -362,12 +367,14 @@ impl Topology {
         check(&stats)?;
 
         recheck_unprotected(&self.metadata, &queue, stats.messages()).await?;
+        let details = RequestDetails::of(self.requester(cx), depth);
         if if_empty {
             self.delete_queue_if::<BrokerError>(&target, Deletion::IfEmpty, STATS_TIMEOUT, &check)
                 .by(&cx.user.name)
+                .with_details(details)
                 .await?;
         } else {
-            self.delete_queue(&queue).by(&cx.user.name).await?;
+            self.delete_queue(&queue).by(&cx.user.name).with_details(details).await?;
         }
         Ok(stats.ready)
     }

@@ -1,7 +1,7 @@
 //! What the history keeps, and the entries that wait to be stored. The management service stores and reads them.
 
 use parking_lot::Mutex;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tokio::sync::Notify;
 use warren_metastore::records::Queue;
 
@@ -54,7 +54,7 @@ impl Category {
     fn of(event: &str) -> Self {
         match event.split_once('.').unwrap_or((event, "")) {
             ("user", "authentication.failure" | "access.refused") => Self::Login,
-            ("queue" | "exchange", "deleted" | "purged" | "taken") => Self::Deletion,
+            ("queue" | "exchange", "deleted" | "purged" | "taken" | "messages.deleted") => Self::Deletion,
             ("queue" | "exchange" | "binding", _) | ("operation", "bind") => Self::Topology,
             ("user" | "permission" | "topic" | "vhost" | "policy" | "parameter" | "operation", _) => Self::Admin,
             _ => Self::Cluster,
@@ -119,9 +119,12 @@ impl History {
         self.push(category, event, user, bounded(fields));
     }
 
-    pub(super) fn record_event(&self, importance: Importance, event: &Event) {
+    pub(super) fn record_event(&self, importance: Importance, event: &Event, details: &Map<String, Value>) {
         let mut fields = field_json::encoded(&event.fields);
         let user = fields.as_object_mut().and_then(|fields| fields.remove(ACTOR));
+        if let Some(fields) = fields.as_object_mut() {
+            fields.extend(details.clone());
+        }
         self.record_as(importance, event.kind.routing_key(), user.as_ref().and_then(Value::as_str), fields);
     }
 

@@ -9,6 +9,7 @@ mod deletions;
 mod history;
 mod kind;
 mod records;
+mod request;
 mod watchers;
 
 use std::cell::LazyCell;
@@ -17,6 +18,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use serde_json::{Map, Value};
 use warren_proto::table::{FieldTable, FieldValue};
 
 pub use attribution::{Attributed, acting_user};
@@ -24,6 +26,7 @@ pub use bounded_queue::BoundedQueue;
 pub use deletions::Deletions;
 pub use history::{Category, History, Importance, PendingEntry};
 pub use kind::EventKind;
+pub use request::{RequestDetails, Requester};
 pub use watchers::Watcher;
 use watchers::Watchers;
 
@@ -93,18 +96,34 @@ impl Events {
 
     /// Reports an event. `fields` runs only if the event is kept.
     pub fn emit(&self, kind: EventKind, fields: impl FnOnce() -> FieldTable) {
-        self.report(kind, Some(Importance::Notable), fields);
+        self.emit_with_details(kind, &Map::new(), fields);
+    }
+
+    /// Like [`emit`](Self::emit), with `details` that only the history gets. The event keeps RabbitMQ's fields.
+    pub fn emit_with_details(
+        &self,
+        kind: EventKind,
+        details: &Map<String, Value>,
+        fields: impl FnOnce() -> FieldTable,
+    ) {
+        self.report(kind, Some(Importance::Notable), details, fields);
     }
 
     /// Without an `importance`, the event stays out of the history.
-    fn report(&self, kind: EventKind, importance: Option<Importance>, fields: impl FnOnce() -> FieldTable) {
+    fn report(
+        &self,
+        kind: EventKind,
+        importance: Option<Importance>,
+        details: &Map<String, Value>,
+        fields: impl FnOnce() -> FieldTable,
+    ) {
         let event = LazyCell::new(|| {
             let at_ms = warren_env::time::wall_ms();
             Event { kind, at_ms, fields: fields().to_bytes() }
         });
 
         if let Some(importance) = importance.filter(|_| kind.is_in_history()) {
-            self.history.record_event(importance, &event);
+            self.history.record_event(importance, &event, details);
         }
         if self.watchers.any() {
             self.watchers.push(&event);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use warren_metastore::projections::{Applied, QueueTarget};
 use warren_metastore::records::{
     BindingNode, Delta, DestinationKind, Exchange, FeatureFlags, MaintenanceStatus, Parameter, Permission, Policy,
@@ -12,15 +12,16 @@ use warren_metastore::tree::Changes;
 use warren_proto::table::FieldTable;
 
 use super::EventKind::{self, *};
-use super::{ACTOR, Events, INTERNAL_USER, Importance, UNKNOWN_USER, table, texts};
+use super::{ACTOR, Events, INTERNAL_USER, Importance, RequestDetails, Requester, UNKNOWN_USER, table, texts};
 use crate::field_json;
 use crate::identity::queue_type;
 
 impl Events {
     /// Reports what one command of `user` did.
-    pub(crate) fn metadata_changed(&self, changes: &Changes, user: &str) {
+    pub(crate) fn metadata_changed(&self, changes: &Changes, user: &str, request: Option<&RequestDetails>) {
         let report = |change: RecordChange| {
-            Command { events: self, user, importance: importance(&change, user) }.report(&change);
+            let details = request.map(|request| details(&change, request)).unwrap_or_default();
+            Command { events: self, user, importance: importance(&change, user), details }.report(&change);
         };
         if self.is_enabled() {
             record_differences(changes).for_each(report);
@@ -37,7 +38,7 @@ impl Events {
             return;
         }
         let kind = if *now == Applied::default() { QueuePolicyCleared } else { QueuePolicyUpdated };
-        Command { events: self, user: INTERNAL_USER, importance: None }.emit(kind, || {
+        Command { events: self, user: INTERNAL_USER, importance: None, details: Map::new() }.emit(kind, || {
             let mut fields = named(&queue.vhost, &queue.name).with("type", queue_type(queue.kind));
             for (name, policy) in [("policy", &now.policy), ("operator_policy", &now.operator_policy)] {
                 if let Some(policy) = policy {
@@ -84,16 +85,35 @@ fn importance(change: &RecordChange, user: &str) -> Option<Importance> {
     }
 }
 
+/// What the history adds to a change that can destroy messages: the client, and the depth of a deleted queue.
+fn details(change: &RecordChange, request: &RequestDetails) -> Map<String, Value> {
+    let client = || request.requester.as_ref().map(Requester::fields).unwrap_or_default();
+    match change {
+        RecordChange::Queue(Delta { old: Some(queue), new: None, .. }) => {
+            let mut details = client();
+            details.extend(request.depths.get(&queue.group).map(|depth| ("messages".to_owned(), json!(depth))));
+            details
+        }
+        RecordChange::Exchange(Delta { new: None, .. })
+        | RecordChange::Vhost(Delta { new: None, .. })
+        | RecordChange::Policy(_)
+        | RecordChange::OperatorPolicy(_) => client(),
+        _ => Map::new(),
+    }
+}
+
 struct Command<'a> {
     events: &'a Events,
     user: &'a str,
     /// `None` keeps its events out of the history.
     importance: Option<Importance>,
+    /// Fields that only the history gets.
+    details: Map<String, Value>,
 }
 
 impl Command<'_> {
     fn emit(&self, kind: EventKind, fields: impl FnOnce() -> FieldTable) {
-        self.events.report(kind, self.importance, || fields().with(ACTOR, self.user));
+        self.events.report(kind, self.importance, &self.details, || fields().with(ACTOR, self.user));
     }
 
     fn report(&self, change: &RecordChange) {

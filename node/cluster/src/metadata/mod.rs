@@ -42,7 +42,7 @@ use pending::Pending;
 use resend::Resends;
 use visibility::Visibility;
 
-use crate::events::{Attributed, INTERNAL_USER, acting_user};
+use crate::events::{Attributed, INTERNAL_USER, RequestDetails, acting_user};
 use crate::feature_flags::FeatureFlags;
 
 /// Shortest pause before a command that was not applied yet is sent again. The machine applies it once.
@@ -370,7 +370,8 @@ impl Metadata {
         if user.is_some() && !is_copied(&write) && Standby::forbids(self.shared.projections.peek().tree(), &write) {
             return Err(WriteError::Standby);
         }
-        let commit = Box::pin(self.clone().commit(write, deadline).by(user.as_deref().unwrap_or(INTERNAL_USER)));
+        let commit = self.clone().commit(write, deadline).with_details(RequestDetails::current());
+        let commit = Box::pin(commit.by(user.as_deref().unwrap_or(INTERNAL_USER)));
         self.shared.window.run(deadline, commit).await.unwrap_or(Err(WriteError::Timeout))
     }
 

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use warren_metastore::machine::Reply;
 use warren_metastore::tree::MetaError;
 
-use crate::events::{INTERNAL_USER, acting_user};
+use crate::events::{INTERNAL_USER, RequestDetails, acting_user};
 
 /// The size at which abandoned writes are pruned. It is twice the limit on writes in flight, so a pass removes at least
 /// half of the entries.
@@ -32,6 +32,7 @@ struct Writing {
     /// Whether to reply without waiting for other nodes.
     skips_wait: bool,
     user: Option<Arc<str>>,
+    details: Option<Arc<RequestDetails>>,
 }
 
 impl Pending {
@@ -42,13 +43,19 @@ impl Pending {
             self.writes.retain(|_, writing| !writing.reply.is_closed());
         }
         let (reply, replied) = oneshot::channel();
-        self.writes.insert(seq, Writing { reply, done: None, skips_wait: false, user: acting_user() });
+        let details = RequestDetails::current();
+        self.writes.insert(seq, Writing { reply, done: None, skips_wait: false, user: acting_user(), details });
         replied
     }
 
     /// Who asked for a write; `None` once it has timed out.
     pub fn user(&self, seq: u64) -> Option<Arc<str>> {
         Some(self.writes.get(&seq)?.user.clone().unwrap_or_else(|| INTERNAL_USER.into()))
+    }
+
+    /// What the history says of a write's request; `None` once the write has timed out.
+    pub fn details(&self, seq: u64) -> Option<Arc<RequestDetails>> {
+        self.writes.get(&seq)?.details.clone()
     }
 
     /// Forgets a write whose caller no longer waits.

@@ -30,7 +30,7 @@ impl Metadata {
     pub(super) fn report_legacy(&self, changes: &Changes) {
         let Shared { events, node, .. } = &*self.shared;
         if !self.shared.others().iter().any(|other| other < node && self.is_up(*other)) {
-            events.metadata_changed(changes, UNKNOWN_USER);
+            events.metadata_changed(changes, UNKNOWN_USER, None);
         }
     }
 }
@@ -40,7 +40,8 @@ impl Shared {
     pub(super) fn report_own(&self, outcome: &Outcome) {
         if let Some(request) = outcome.request.filter(|request| request.origin == self.origin) {
             let user = self.pending.lock().user(request.seq);
-            self.events.metadata_changed(&outcome.changes, user.as_deref().unwrap_or(UNKNOWN_USER));
+            let details = self.pending.lock().details(request.seq);
+            self.events.metadata_changed(&outcome.changes, user.as_deref().unwrap_or(UNKNOWN_USER), details.as_deref());
         }
     }
 

@@ -9,6 +9,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 use warren_broker::Broker;
+use warren_broker::events::{Attributed, RequestDetails, Requester};
 use warren_management::{Code, Error, Process};
 use warren_net::Handler;
 
@@ -134,7 +135,8 @@ async fn run(api: &Arc<Api>, route: &Route, peer: Peer, segments: &[&str], reque
     let missing = Arc::clone(&call.missing_nodes);
     let operation = Operation::of(route, &call);
     let (_waiting, caller) = tokio::sync::oneshot::channel();
-    let running = tokio::spawn(turns::handler(route, call, caller).inspect(move |outcome| {
+    let details = RequestDetails::of(Some(Requester { peer: peer.address, connection_name: None }), []);
+    let running = tokio::spawn(turns::handler(route, call, caller).with_details(details).inspect(move |outcome| {
         drop(inflow);
         if let Some(operation) = operation {
             operation.record(outcome);

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
 use warren_broker::access::{Account, Permission, Principal, Resource};
+use warren_broker::events::Requester;
 use warren_management::Actor;
 use warren_metastore::projections::QueueTarget;
 
@@ -20,6 +21,8 @@ pub struct Owner {
     account: Option<Account>,
     /// When its token expires, by the wall clock in ms. The same goes for this.
     expires_at: Option<u64>,
+    /// The client that started the job, for the history. Nodes before 0.8 neither send nor read it.
+    pub requester: Option<Requester>,
 }
 
 impl Owner {
@@ -29,6 +32,7 @@ impl Owner {
             name: actor.name().to_owned(),
             is_administrator: actor.require_administrator().is_ok(),
             is_internal,
+            requester: Requester::current(),
             expires_at: actor.expires_at(),
             account: actor.account(broker.metadata()),
         }

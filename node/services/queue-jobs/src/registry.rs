@@ -95,6 +95,11 @@ impl Running {
         self.0.job.send_modify(change);
     }
 
+    /// The number of messages that the job has moved or deleted so far.
+    pub fn processed(&self) -> u64 {
+        self.0.job.borrow().processed
+    }
+
     pub fn is_cancelled(&self) -> bool {
         self.0.is_cancelled.load(Ordering::Relaxed)
     }

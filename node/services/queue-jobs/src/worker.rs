@@ -12,6 +12,7 @@ use warren_broker::defect::Defect;
 use warren_broker::moves::{Moved, Mover, Put, Room};
 use warren_broker::operations::admin::check_unprotected;
 use warren_broker::queue::cursor::Cursor;
+use warren_management::history::Operation;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::message::Message;
 
@@ -75,6 +76,7 @@ pub async fn spawn(broker: &Arc<Broker>, queue: Arc<QueueTarget>, owner: Owner, 
     tokio::spawn(async move {
         let outcome = worker.run().await;
         let outcome = worker.conclude(outcome).await;
+        worker.record_deletion(outcome.as_ref().err());
         worker.sender.close();
         worker.running.end(outcome);
     });
@@ -112,6 +114,20 @@ struct Worker {
 }
 
 impl Worker {
+    /// Lists a job that deleted messages among the history's deletions, since it can empty a queue as a purge does.
+    fn record_deletion(&self, error: Option<&JobError>) {
+        if self.spec.action != Action::Delete || self.spec.dry_run {
+            return;
+        }
+        Operation::event("queue.messages.deleted", &self.owner.name)
+            .with("vhost", &*self.queue.vhost)
+            .with("name", &*self.queue.name)
+            .with("messages", self.running.processed())
+            .with("error", error.map(JobError::to_string))
+            .with_requester(self.owner.requester.as_ref())
+            .record(&self.broker);
+    }
+
     async fn run(&mut self) -> Result<State, JobError> {
         // Catch up, because an earlier job may have moved messages after the cursor was opened and before this job took
         // ownership.

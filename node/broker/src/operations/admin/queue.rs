@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use warren_cluster::events::Attributed;
+use warren_cluster::events::{Attributed, RequestDetails, Requester};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_queue_host::queue::protocol::QueueStats;
@@ -61,6 +61,7 @@ impl Topology {
             true => self.router.settled_stats(&queue, timeout).await,
             false => self.router.queue_stats(&queue, timeout).await,
         };
+        let depth = counted.as_ref().ok().map(|stats| (queue.group, stats.messages()));
         let stats = match counted {
             Ok(stats) => stats,
             Err(error) if conditions.if_empty || conditions.if_unused => return Err(error.into()),
@@ -90,11 +91,15 @@ impl Topology {
         check(&stats)?;
 
         super::recheck_unprotected(&self.metadata, &queue.record(), stats.messages()).await?;
+        let details = RequestDetails::of(Requester::current(), depth);
         if conditions.if_empty {
             let deletion = if conditions.counts_all { Deletion::Prune } else { Deletion::IfEmpty };
-            self.delete_queue_if::<AdminError>(&queue, deletion, timeout, &check).by(actor.name()).await?;
+            self.delete_queue_if::<AdminError>(&queue, deletion, timeout, &check)
+                .by(actor.name())
+                .with_details(details)
+                .await?;
         } else {
-            self.delete_queue(&queue.record()).by(actor.name()).await?;
+            self.delete_queue(&queue.record()).by(actor.name()).with_details(details).await?;
         }
         tracing::info!(%actor, queue = name, vhost, messages = stats.ready, "queue deleted");
         Ok(stats.ready)

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use warren_broker::events::Requester;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::queue::cursor::Cursor as QueueCursor;
 use warren_broker::queue::protocol::QueueStats;
@@ -152,7 +153,7 @@ impl Node {
             Err(error) if deletes => entry("queue.taken").with("error", error.code.word()),
             _ => return,
         };
-        taken.record_in_series(&self.broker, Repeats::Routine);
+        taken.with_requester(Requester::current().as_ref()).record_in_series(&self.broker, Repeats::Routine);
     }
 
     pub(super) async fn take_here(&self, queue: &QueueName, take: Take) -> Result<Reply> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 use warren_broker::Broker;
-use warren_broker::events::{History, Importance};
+use warren_broker::events::{History, Importance, Requester};
 use warren_env::time::Instant;
 
 /// An argument with one of these words in its name may hold a secret or a part of a message.
@@ -69,6 +69,12 @@ impl Operation {
         {
             omitted.push(name.into());
         }
+        self
+    }
+
+    /// Names the client that asked for the operation, if there is one.
+    pub fn with_requester(mut self, requester: Option<&Requester>) -> Self {
+        self.fields.extend(requester.into_iter().flat_map(Requester::fields));
         self
     }
 

@@ -3,17 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 use warren_broker::definitions::export::limits;
+use warren_broker::events::{Attributed, RequestDetails, Requester};
 use warren_broker::quota::{self, MAX_BYTES};
 use warren_broker::{Broker, CloseReason};
 use warren_metastore::records::Vhost;
+use warren_proto::ids::GroupId;
 
 use crate::connections::{self, Filter};
 use crate::wire::Request;
 use crate::{Actor, Code, Error, Result, peers};
+
+/// How long the deletion of a virtual host waits to count its messages, and how many queues it asks at a time.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+const CONCURRENT_COUNTS: usize = 64;
 
 /// Interval between polls of nodes that lag behind.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -104,8 +111,23 @@ fn info(broker: &Broker, vhost: &Vhost) -> VhostInfo {
 /// Deletes a virtual host and closes its connections on all nodes.
 #[warren_env::boxed]
 pub async fn delete(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
-    broker.accounts().delete_vhost(actor, name, false).await?;
+    let details = RequestDetails::of(Requester::current(), queue_depths(broker, name).await);
+    broker.accounts().delete_vhost(actor, name, false).with_details(details).await?;
     close_connections(broker, actor, name).await
+}
+
+/// The number of messages in each queue of a virtual host that answers in time.
+async fn queue_depths(broker: &Broker, vhost: &str) -> Vec<(GroupId, u64)> {
+    let view = broker.metadata().projections().load();
+    let queues: Vec<_> = view.vhost(vhost).map(|vhost| vhost.queues().cloned().collect()).unwrap_or_default();
+    let queues = &queues;
+    let count = |at: usize| async move {
+        let stats = broker.router().queue_stats(&queues[at], COUNT_TIMEOUT).await.ok()?;
+        Some((queues[at].group, stats.messages()))
+    };
+
+    let counts = futures_util::stream::iter(0..queues.len()).map(count).buffer_unordered(CONCURRENT_COUNTS);
+    counts.take_until(tokio::time::sleep(COUNT_TIMEOUT)).filter_map(std::future::ready).collect().await
 }
 
 /// Closes the connections to a virtual host that was deleted.
