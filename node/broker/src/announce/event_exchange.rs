@@ -4,7 +4,8 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use warren_cluster::alarms::{Resource, Resources};
+use serde_json::{Map, Value};
+use warren_cluster::alarms::{Resource, ResourceStats, Resources};
 use warren_cluster::events::{Event, EventKind, INTERNAL_USER, table};
 use warren_metastore::records::{Exchange, ExchangeKind};
 use warren_proto::amqp091::Properties;
@@ -88,7 +89,24 @@ fn report_alarms(broker: &Broker, before: Resources) -> Resources {
     let now = broker.alarms.own();
     for resource in [Resource::Memory, Resource::Disk].into_iter().filter(|r| now.contains(*r) != before.contains(*r)) {
         let kind = if now.contains(resource) { EventKind::AlarmSet } else { EventKind::AlarmCleared };
-        broker.metadata.events().emit(kind, || FieldTable::new().with("source", resource.name()));
+        let figures = alarm_figures(resource, &broker.alarms.stats());
+        broker
+            .metadata
+            .events()
+            .emit_with_details(kind, &figures, || FieldTable::new().with("source", resource.name()));
     }
     now
+}
+
+/// The measurement and the limit that set or cleared an alarm.
+fn alarm_figures(resource: Resource, stats: &ResourceStats) -> Map<String, Value> {
+    let figures = match resource {
+        Resource::Memory => vec![("used_bytes", stats.memory_used), ("limit_bytes", Some(stats.memory_limit))],
+        Resource::Disk => vec![
+            ("free_bytes", stats.disk_free),
+            ("reserved_bytes", Some(stats.disk_reserved)),
+            ("limit_bytes", Some(stats.disk_limit)),
+        ],
+    };
+    figures.into_iter().filter_map(|(name, bytes)| Some((name.to_owned(), bytes?.into()))).collect()
 }

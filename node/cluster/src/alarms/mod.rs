@@ -40,6 +40,8 @@ pub struct ResourceStats {
     pub memory_setting: MemoryLimit,
     /// The watermark in bytes.
     pub memory_limit: u64,
+    /// The bytes in use at the last check, or `None` if they could not be read.
+    pub memory_used: Option<u64>,
     /// The free disk space that there must be, as it was set.
     pub disk_setting: DiskLimit,
     /// The required free disk space in bytes.
@@ -83,6 +85,7 @@ impl Alarms {
             memory_limit: settings.memory.bytes(available),
             disk_setting: settings.disk,
             disk_limit: settings.disk.bytes(available),
+            memory_used: None,
             disk_free: None,
             disk_reserved: 0,
         };
@@ -150,6 +153,7 @@ impl Alarms {
         {
             let (stats, short) = &mut *self.own.lock();
             stats.memory_limit = stats.memory_setting.bytes(available);
+            stats.memory_used = used;
             // A failed measurement leaves the alarm as it is.
             if let Some(used) = used {
                 *short = short.with(Resource::Memory, used > stats.memory_limit);

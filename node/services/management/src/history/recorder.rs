@@ -10,7 +10,7 @@ use warren_broker::events::{Category, Events, History, Importance};
 use warren_broker::symptoms::UnroutablePublishes;
 use warren_broker::{Broker, Tasks, identity};
 
-use super::store::Store;
+use super::store::{PreviousRun, Store};
 use super::{Entry, Filter, Operation, failovers, nodes};
 use crate::{Code, Error, Result};
 
@@ -66,11 +66,14 @@ impl Recorder {
             readers: Arc::new(Semaphore::new(MAX_READERS)),
         });
         let _ = broker.service::<Registered>().set(Arc::clone(&shared));
-        shared.events.history.record(
-            "node.started",
-            None,
-            || json!({"name": shared.node, "version": identity::VERSION}),
-        );
+
+        let previous_run = warren_env::blocking::in_place(|| shared.store.previous_run()).ok();
+        let mut started = json!({"name": shared.node, "version": identity::VERSION});
+        if previous_run == Some(PreviousRun::Crashed) {
+            tracing::warn!("the previous run ended without an orderly stop");
+            started["after_crash"] = true.into();
+        }
+        shared.events.history.record("node.started", None, || started);
 
         let tasks = Tasks::default();
         tasks.spawn("history of nodes", Arc::clone(broker), nodes::watch);

@@ -13,6 +13,15 @@ const MIN_SEGMENTS: u64 = 4;
 /// The largest segment. It is small because a reader loads a whole segment into memory.
 const MAX_SEGMENT_BYTES: u64 = 1 << 20;
 
+/// How the node's previous run ended, according to its history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PreviousRun {
+    /// The node has not run before.
+    Absent,
+    Stopped,
+    Crashed,
+}
+
 struct Segment {
     number: u64,
     bytes: u64,
@@ -110,6 +119,23 @@ impl Store {
         Ok(())
     }
 
+    /// Looks for the last start or stop. It goes by the order in the files, since the clock may have been set back.
+    pub fn previous_run(&self) -> io::Result<PreviousRun> {
+        let segments = self.segments(Category::Cluster)?;
+        for segment in &segments {
+            for entry in newest_first(&fs::read(self.path(Category::Cluster, segment.number))?) {
+                match entry.event.as_str() {
+                    "node.stopped" => return Ok(PreviousRun::Stopped),
+                    "node.started" => return Ok(PreviousRun::Crashed),
+                    _ => {}
+                }
+            }
+        }
+
+        // A long run can displace the entry of its start, but the entry of its stop would be among the newest.
+        Ok(if segments.is_empty() { PreviousRun::Absent } else { PreviousRun::Crashed })
+    }
+
     /// The latest entries that match, newest first. It may run beside the writer, and skips lines that are not whole.
     pub fn read(&self, filter: &Filter) -> io::Result<Vec<Entry>> {
         let mut found = Vec::new();
@@ -121,13 +147,16 @@ impl Store {
                     break;
                 }
                 let bytes = unless_missing(fs::read(self.path(category, segment.number)))?.unwrap_or_default();
-                let lines = bytes.rsplit(|byte| *byte == b'\n');
-                let entries = lines.filter_map(|line| serde_json::from_slice::<Entry>(line).ok());
-                found.extend(entries.filter(|entry| filter.matches(entry)).take(wanted));
+                found.extend(newest_first(&bytes).filter(|entry| filter.matches(entry)).take(wanted));
             }
         }
         Ok(filter.latest(found))
     }
+}
+
+/// The entries of a segment, without lines that are not whole.
+fn newest_first(segment: &[u8]) -> impl Iterator<Item = Entry> {
+    segment.rsplit(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok())
 }
 
 /// Whether a crash or a full disk has cut off the last line, which would spoil the next one too.

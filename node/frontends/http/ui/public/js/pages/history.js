@@ -39,9 +39,10 @@ const author = (user) => `by ${user}${BUILT_IN_USERS.has(user) ? ` (${BUILT_IN_U
 /** @param {Api.HistoryEntry} entry */
 function item({ time, node, event, user, vhost, name, details }) {
   const fields = Object.entries(details).filter(([, value]) => JSON.stringify(value) !== "{}");
+  const tone = details.after_crash ? "bad" : TONES.find(([, pattern]) => pattern.test(event))?.[0];
   return html`<li>
     <div><time datetime=${time} title=${time}>${dateTime(Date.parse(time))}</time>${note(node)}</div>
-    <div>${badge(event, TONES.find(([, pattern]) => pattern.test(event))?.[0])}${note(user && author(user))}</div>
+    <div>${badge(event, tone)}${note(user && author(user))}</div>
     <div>
       ${name} <span class="muted">${when(vhost && !event.startsWith("vhost."), `in ${vhost}`)}</span>
       ${note(fields.map(([key, value]) => `${key}: ${textOrJson(value) || '""'}`).join(" · "))}
