@@ -403,7 +403,7 @@ impl Server {
                 return result.map(|_| Transition::Exit);
             }
         }
-        history.finish().await;
+        history.finish(&broker).await;
         result
     }
 

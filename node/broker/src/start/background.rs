@@ -10,6 +10,7 @@ use warren_cluster::events::Deletions;
 use warren_cluster::membership::{callers, contacts, removal, voters};
 use warren_cluster::metadata::leader_watch;
 use warren_proto::ids::GroupId;
+use warren_queue_host::dead_letter::DeletedQueueNames;
 use warren_queue_host::queue::{key_eviction, policies};
 use warren_queue_host::symptoms::UnroutableCleanup;
 
@@ -90,6 +91,7 @@ pub(super) fn spawn(
     tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));
     let state = (Arc::clone(&broker.hosts), broker.transport.clone(), Arc::clone(&broker.flags));
     tasks.spawn("key eviction", state, |(hosts, transport, flags)| key_eviction::run(hosts, transport, flags));
+    broker.metadata.observe(Arc::new(DeletedQueueNames(Arc::clone(&broker.sessions))));
     broker.metadata.observe(Arc::new(UnroutableCleanup(Arc::clone(broker.stats()))));
     tasks.spawn("removed nodes", (Arc::downgrade(&broker.node_removal), reports.unreachable), |(removal, nodes)| {
         forget::run(removal, nodes)

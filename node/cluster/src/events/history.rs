@@ -32,12 +32,14 @@ pub enum Category {
     Login,
     /// What programs do all day: expiry, clients' work on their own temporary queues, and repeated requests.
     Routine,
+    /// Messages that queues dropped.
+    Drop,
 }
 
 impl Category {
     /// In the order of their discriminants.
-    pub const ALL: [Category; 6] =
-        [Self::Cluster, Self::Admin, Self::Deletion, Self::Topology, Self::Login, Self::Routine];
+    pub const ALL: [Category; 7] =
+        [Self::Cluster, Self::Admin, Self::Deletion, Self::Topology, Self::Login, Self::Routine, Self::Drop];
 
     /// Its name in entries, filters and file names.
     pub fn name(self) -> &'static str {
@@ -48,6 +50,7 @@ impl Category {
             Self::Topology => "topology",
             Self::Login => "login",
             Self::Routine => "routine",
+            Self::Drop => "drop",
         }
     }
 
@@ -55,6 +58,7 @@ impl Category {
         match event.split_once('.').unwrap_or((event, "")) {
             ("user", "authentication.failure" | "access.refused") => Self::Login,
             ("queue" | "exchange", "deleted" | "purged" | "taken" | "messages.deleted") => Self::Deletion,
+            ("queue", "messages.dropped") => Self::Drop,
             ("queue" | "exchange" | "binding", _) | ("operation", "bind") => Self::Topology,
             ("user" | "permission" | "topic" | "vhost" | "policy" | "parameter" | "operation", _) => Self::Admin,
             _ => Self::Cluster,
@@ -75,10 +79,18 @@ impl Importance {
     /// The importance of a change that `user` makes to a queue. It is routine if the queue is temporary and the user's
     /// own.
     pub fn of_queue_change(queue: &Queue, user: &str) -> Self {
-        let is_generated = ["amq.gen-", "mqtt-subscription-"].iter().any(|prefix| queue.name.starts_with(prefix));
-        let is_temporary = queue.exclusive_owner.is_some() || queue.auto_delete || is_generated;
-        if is_temporary && (*queue.user == *user || user == UNKNOWN_USER) { Self::Routine } else { Self::Notable }
+        if is_temporary(queue) && (*queue.user == *user || user == UNKNOWN_USER) {
+            Self::Routine
+        } else {
+            Self::Notable
+        }
     }
+}
+
+/// Whether a queue belongs to one client: it is exclusive, auto-delete or server-named, or holds an MQTT session.
+pub fn is_temporary(queue: &Queue) -> bool {
+    let is_generated = ["amq.gen-", "mqtt-subscription-"].iter().any(|prefix| queue.name.starts_with(prefix));
+    queue.exclusive_owner.is_some() || queue.auto_delete || is_generated
 }
 
 /// An entry that is not stored yet.

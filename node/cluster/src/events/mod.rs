@@ -24,7 +24,7 @@ use warren_proto::table::{FieldTable, FieldValue};
 pub use attribution::{Attributed, acting_user};
 pub use bounded_queue::BoundedQueue;
 pub use deletions::Deletions;
-pub use history::{Category, History, Importance, PendingEntry};
+pub use history::{Category, History, Importance, PendingEntry, is_temporary};
 pub use kind::EventKind;
 pub use request::{RequestDetails, Requester};
 pub use watchers::Watcher;

@@ -24,7 +24,7 @@ use crate::queue_rpc::router::QueueRouter;
 
 pub(crate) use drops::WARNING_INTERVAL;
 pub use drops::{DropCause, Drops};
-pub use queue_drops::{DropCount, QueueDrops};
+pub use queue_drops::{DeletedQueueNames, DropCount, DroppingQueue, NewDrops, QueueDrops};
 
 /// How long shutdown waits for the targets of outboxes to reply.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -182,23 +182,23 @@ impl DeadLetters {
         &self.drops
     }
 
-    fn count_for_queue(&self, group: GroupId, reason: &'static str, count: u64) {
+    fn count_for_queue(&self, group: GroupId, name: Option<&SourceName>, reason: &'static str, count: u64) {
         if count > 0
             && let Some(router) = self.router()
         {
-            router.sessions().queue_drops().add(group, reason, count);
+            router.sessions().queue_drops().add_named(group, name, reason, count);
         }
     }
 
     /// Counts messages that died in a queue without a dead-letter exchange.
     pub(crate) fn discarded(&self, group: GroupId, kind: QueueKind, reason: DeadReason, count: u64) {
         self.count(kind, reason, Treatment::Disabled, count);
-        self.count_for_queue(group, reason.name(), count);
+        self.count_for_queue(group, None, reason.name(), count);
     }
 
     /// Counts and logs dropped dead letters of the group's queue. Only the caller knows the `name` of a deleted one.
     pub(crate) fn dropped(&self, group: GroupId, name: Option<&SourceName>, cause: DropCause, count: u64) {
-        self.count_for_queue(group, cause.name(), count);
+        self.count_for_queue(group, name, cause.name(), count);
         if count > 0
             && let Some(cause) = self.drops.add(cause, count)
         {
@@ -216,7 +216,7 @@ impl DeadLetters {
             DropCause::Unreadable => "result_unreadable",
             _ => "result_abandoned",
         };
-        self.count_for_queue(group, reason, count);
+        self.count_for_queue(group, Some(name), reason, count);
 
         // Unroutable results are logged with the other unroutable messages of their exchange.
         if count > 0 && cause != DropCause::Unroutable {

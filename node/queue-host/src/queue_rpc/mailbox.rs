@@ -13,6 +13,7 @@ use warren_queues::outbox::Stamp;
 use warren_raft::meter::{Charge, Meter};
 
 use super::mailbox_receipts::MailboxReceipts;
+use crate::dead_letter::QueueDrops;
 
 /// Bytes beyond which a mailbox drops its oldest messages even though its subscriber reads.
 pub const MAX_BYTES: usize = 32 << 20;
@@ -56,7 +57,6 @@ struct State {
     /// Charges `bytes` to the node's budget if the subscriber was stalled when the last batch arrived.
     charge: Option<Charge>,
     deleted: bool,
-    drops: crate::dead_letter::DropCount,
     /// Boxed, because few subscribers ever get a message from an outbox.
     receipts: Option<Box<MailboxReceipts>>,
     waker: Option<Waker>,
@@ -159,9 +159,7 @@ impl Mailbox {
         if !state.stalled {
             state.wake();
         }
-        let dropped = before - state.messages;
-        state.drops.add(dropped as u64);
-        dropped
+        before - state.messages
     }
 }
 
@@ -198,11 +196,6 @@ impl Mailboxes {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    /// What one mailbox has dropped, if anything.
-    pub fn drops(&self, group: GroupId) -> Option<crate::dead_letter::DropCount> {
-        self.open.read().get(&group).map(|mailbox| mailbox.state.lock().drops).filter(|drops| drops.messages > 0)
-    }
-
     /// The queues that have a mailbox here.
     pub fn groups(&self) -> Vec<GroupId> {
         self.open.read().keys().copied().collect()
@@ -222,7 +215,7 @@ impl Mailboxes {
         }
     }
 
-    pub(super) fn deliver(&self, groups: impl Iterator<Item = GroupId>, batch: &MailBatch) {
+    pub(super) fn deliver(&self, groups: impl Iterator<Item = GroupId>, batch: &MailBatch, drops: &QueueDrops) {
         let mut count = 0;
         let mut has_stamps = false;
         for message in batch.iter() {
@@ -234,12 +227,14 @@ impl Mailboxes {
         }
 
         let open = self.open.read();
-        let dropped = groups.filter_map(|group| open.get(&group)).map(|mailbox| {
-            if has_stamps {
+        let dropped = groups.filter_map(|group| open.get_key_value(&group)).map(|(group, mailbox)| {
+            let dropped = if has_stamps {
                 mailbox.push_stamped(batch, &self.budget)
             } else {
                 mailbox.push(batch.clone(), count, &self.budget)
-            }
+            };
+            drops.add(*group, "slow_subscriber", dropped as u64);
+            dropped
         });
         self.count_dropped(dropped.sum());
     }
@@ -257,7 +252,7 @@ mod tests {
         mailbox.hold_back();
         let batch = MailBatch(vec![0, 0, 0, 1, 7].into());
         for kept in [500, 200] {
-            (0..500).for_each(|_| mailboxes.deliver([GroupId(1)].into_iter(), &batch));
+            (0..500).for_each(|_| mailboxes.deliver([GroupId(1)].into_iter(), &batch, &QueueDrops::default()));
             assert_eq!(std::iter::from_fn(|| mailbox.pop()).count(), kept);
         }
     }
@@ -275,7 +270,7 @@ mod tests {
         message.resize(PREFIX + 50_000, 0);
         let batch = MailBatch(message.into());
         for _ in 0..100 {
-            mailboxes.deliver(groups.into_iter(), &batch);
+            mailboxes.deliver(groups.into_iter(), &batch, &QueueDrops::default());
             assert!((1..budget.limit() + 3 * RESERVE_BYTES).contains(&budget.used()));
         }
         let kept = open.map(|mailbox| std::iter::from_fn(|| mailbox.pop()).count() as u64);

@@ -305,7 +305,7 @@ impl QueueTransport {
     /// Sends messages to MQTT QoS 0 queues of `node`, at most once.
     pub(crate) fn to_mailboxes(&self, node: NodeId, groups: impl Iterator<Item = GroupId>, batch: &MailBatch) {
         if node == self.me {
-            self.mailboxes.deliver(groups, batch);
+            self.mailboxes.deliver(groups, batch, self.sessions.queue_drops());
         } else {
             let mail = peer::Mail { groups: groups.map(|group| group.0).collect(), batch: batch.0.clone() };
             self.to_node(node, peer::broker_message::Kind::Mail(mail));
@@ -344,7 +344,7 @@ impl QueueTransport {
                     // Copy the batch. A slice would keep the whole frame in memory, while the mailbox counts only the
                     // batch's size.
                     let batch = MailBatch(Bytes::copy_from_slice(&mail.batch));
-                    self.mailboxes.deliver(mail.groups.into_iter().map(GroupId), &batch);
+                    self.mailboxes.deliver(mail.groups.into_iter().map(GroupId), &batch, self.sessions.queue_drops());
                     Ok(())
                 }
                 Some(Kind::MqttClaim(claim)) => {

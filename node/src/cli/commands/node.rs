@@ -156,7 +156,7 @@ pub const COMMANDS: &[Command] = &[
     .about("Lists what happened to the cluster and who changed what")
     .example("--category deletion --since 2h")
     .meanings(&[
-        ("category", "One of cluster, admin, deletion, topology, login and routine"),
+        ("category", "One of cluster, admin, deletion, drop, topology, login and routine"),
         ("event", "An event such as queue.purged, or its first words"),
         ("user", "Only what this user did"),
         ("in-vhost", "Only what happened in this virtual host"),

@@ -52,11 +52,15 @@ pub(super) const KEYS: &[Key] = &[
         .boolean(|s| &mut s.log.exchange.enabled),
     key("log.syslog", "false", "sends the log to a [syslog server](../guides/logging.md#syslog)")
         .boolean(|s| &mut s.log.syslog.output.enabled),
-    key("history.max_size", "20MiB", "disk space for this node's [history](../guides/history.md); at least 256KiB")
-        .parsed(|d, _, v| match value::bytes(v)? {
-            ..history::MIN_SIZE => Err(ValueError::Must { rule: "be at least 256KiB" }),
-            bytes => set(&mut d.settings.log.history_size, Ok(bytes)),
-        }),
+    key(
+        "history.max_size",
+        "20MiB",
+        "disk space for this node's [history](../guides/history.md), without its drops; at least 256KiB",
+    )
+    .parsed(|d, _, v| match value::bytes(v)? {
+        ..history::MIN_SIZE => Err(ValueError::Must { rule: "be at least 256KiB" }),
+        bytes => set(&mut d.settings.log.history_size, Ok(bytes)),
+    }),
     key(
         "log.audit.file",
         "false",

@@ -8,7 +8,7 @@ use crate::{ApiError, Call, Result, Role, Route, ok};
 
 pub fn routes() -> Vec<Route> {
     vec![Route::new("GET /history", Role::Monitoring, "List what happened and who changed what", list).query(&[
-        "category:cluster|admin|deletion|topology|login?",
+        "category:cluster|admin|deletion|drop|topology|login|routine?",
         "event:string?",
         "user:string?",
         "vhost:string?",

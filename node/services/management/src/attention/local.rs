@@ -51,11 +51,7 @@ pub async fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)])
         })
     };
     warren_env::blocking::in_place(|| {
-        led.iter()
-            .filter_map(row)
-            .chain(drops::rows(broker, query, led))
-            .chain([node_row(broker, query, led)])
-            .collect()
+        led.iter().filter_map(row).chain(drops::rows(broker, query)).chain([node_row(broker, query, led)]).collect()
     })
 }
 

@@ -3,6 +3,7 @@
 //! Each node stores what it saw and what was done through it, and [`list`] merges the entries of all nodes. They are
 //! not replicated: the history matters most when there is no majority.
 
+mod drops;
 mod entry;
 mod failovers;
 mod filter;

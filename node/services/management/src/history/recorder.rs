@@ -10,6 +10,7 @@ use warren_broker::events::{Category, Events, History, Importance};
 use warren_broker::symptoms::UnroutablePublishes;
 use warren_broker::{Broker, Tasks, identity};
 
+use super::drops::{self, Drops, Flush};
 use super::store::{PreviousRun, Store};
 use super::{Entry, Filter, Operation, failovers, nodes};
 use crate::{Code, Error, Result};
@@ -32,6 +33,7 @@ pub type AuditSink = Box<dyn Fn(&str) + Send + Sync>;
 /// Keeps this node's history until it is stopped.
 pub struct Recorder {
     shared: Arc<Shared>,
+    drops: Arc<Mutex<Drops>>,
     tasks: Tasks,
 }
 
@@ -88,7 +90,15 @@ impl Recorder {
                 tokio::time::sleep(BATCH_DELAY).await;
             }
         });
-        Recorder { shared, tasks }
+
+        let drops = Arc::<Mutex<Drops>>::default();
+        tasks.spawn("history of drops", (Arc::clone(broker), Arc::clone(&drops)), |(broker, drops)| async move {
+            loop {
+                drops.lock().await.record(&broker, Flush::Due);
+                tokio::time::sleep(drops::POLL_INTERVAL).await;
+            }
+        });
+        Recorder { shared, drops, tasks }
     }
 
     /// Stops the background tasks, because during a shutdown every peer would be recorded as down. Later entries stay
@@ -100,7 +110,8 @@ impl Recorder {
 
     /// Records that the node has stopped, and stores what is left.
     #[warren_env::boxed]
-    pub async fn finish(&self) {
+    pub async fn finish(&self, broker: &Broker) {
+        self.drops.lock().await.record(broker, Flush::All);
         self.shared.events.history.record("node.stopped", None, || json!({"name": self.shared.node}));
         if tokio::time::timeout(DISK_TIMEOUT, self.shared.flush()).await.is_err() {
             tracing::warn!("timed out writing the history");

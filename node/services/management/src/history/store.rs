@@ -1,4 +1,5 @@
 //! A node's history on disk: for each category a few numbered segments of JSON Lines, of which the oldest is deleted.
+//! Drops have a single segment, which is compacted instead.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -6,12 +7,17 @@ use std::path::{Path, PathBuf};
 use warren_broker::events::Category;
 use warren_files::{self as fs, File};
 
+use super::drops::compaction::compact;
 use super::{Entry, Filter};
 
 /// A category has at least so many segments, so that deleting one loses a quarter of it at most.
 const MIN_SEGMENTS: u64 = 4;
 /// The largest segment. It is small because a reader loads a whole segment into memory.
 const MAX_SEGMENT_BYTES: u64 = 1 << 20;
+/// The categories that divide `history.max_size` among them. Drops get one such share on top.
+const SHARES: u64 = Category::ALL.len() as u64 - 1;
+/// The most room for drops, since a compaction loads them all.
+const MAX_DROP_BYTES: u64 = 4 << 20;
 
 /// How the node's previous run ended, according to its history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +43,7 @@ pub(super) struct Store {
 
 impl Store {
     pub fn new(directory: PathBuf, max_bytes: u64) -> Self {
-        Store { directory, category_bytes: max_bytes / Category::ALL.len() as u64, syncs: true }
+        Store { directory, category_bytes: max_bytes / SHARES, syncs: true }
     }
 
     /// The same store, for a writer that must not wait for the disk.
@@ -72,7 +78,10 @@ impl Store {
     /// size limit.
     pub fn append(&self, category: Category, lines: &[String]) -> io::Result<()> {
         fs::create_private_dir_all(&self.directory)?;
-        let segment_bytes = (self.category_bytes / MIN_SEGMENTS).min(MAX_SEGMENT_BYTES);
+        let segment_bytes = match category {
+            Category::Drop => u64::MAX,
+            _ => (self.category_bytes / MIN_SEGMENTS).min(MAX_SEGMENT_BYTES),
+        };
         let mut segment = self.segments(category)?.into_iter().next().unwrap_or(Segment { number: 0, bytes: 0 });
 
         let mut text = String::new();
@@ -89,7 +98,11 @@ impl Store {
             text.push('\n');
         }
         self.write(category, &segment, &text)?;
-        self.trim(category)
+        if category == Category::Drop {
+            self.compact_drops(&self.path(category, segment.number))
+        } else {
+            self.trim(category)
+        }
     }
 
     fn write(&self, category: Category, segment: &Segment, text: &str) -> io::Result<()> {
@@ -99,13 +112,25 @@ impl Store {
 
         // Skip the sync for categories that clients produce constantly, since it would compete with the syncs of
         // messages.
-        if self.syncs && !matches!(category, Category::Topology | Category::Login | Category::Routine) {
+        if self.syncs && !matches!(category, Category::Topology | Category::Login | Category::Routine | Category::Drop)
+        {
             file.sync_data()?;
             if segment.bytes == 0 {
                 fs::sync_dir(&self.directory)?;
             }
         }
         Ok(())
+    }
+
+    fn compact_drops(&self, path: &Path) -> io::Result<()> {
+        let limit = self.category_bytes.min(MAX_DROP_BYTES);
+        if fs::metadata(path)?.len <= limit {
+            return Ok(());
+        }
+
+        // Free a quarter of the room, so that compactions are rare.
+        let entries = newest_first(&fs::read(path)?).collect();
+        fs::replace(path, compact(entries, limit as usize / 4 * 3).as_bytes())
     }
 
     fn trim(&self, category: Category) -> io::Result<()> {

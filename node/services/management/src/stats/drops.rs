@@ -6,7 +6,6 @@ use serde_json::json;
 use warren_broker::Broker;
 use warren_broker::clock::to_wall;
 use warren_broker::dead_letter::DropCount;
-use warren_broker::queue::protocol::QueueStats;
 use warren_proto::ids::GroupId;
 
 use super::{Kind, Query, Reading, Row};
@@ -25,16 +24,14 @@ pub struct Dropped {
     pub last_at: u64,
 }
 
-pub fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Vec<Row> {
-    let mailboxes = broker.queue_transport().mailboxes();
-    let slow = led.iter().filter_map(|(group, _)| Some((*group, "slow_subscriber", mailboxes.drops(*group)?)));
+pub fn rows(broker: &Broker, query: &Query) -> Vec<Row> {
     let row = |(group, reason, count): (GroupId, &str, DropCount)| {
         let key = Some(group.0.to_string()).filter(|key| query.wants(key))?;
         let changed_at = to_wall(count.last_at_ms) / 1000;
         let reading = Reading { value: count.messages, changed_at, ..Reading::default() };
         Some(Row { key, readings: [(format!("{PREFIX}{reason}"), reading)].into(), ..Row::default() })
     };
-    broker.sessions().queue_drops().list().into_iter().chain(slow).filter_map(row).collect()
+    broker.sessions().queue_drops().list().into_iter().filter_map(row).collect()
 }
 
 /// The drops in a queue's merged row.

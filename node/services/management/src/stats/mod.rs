@@ -243,7 +243,7 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
         };
         rows.extend(heads);
         if matches!(query.kind, Kind::Queues | Kind::QueueDetails) {
-            rows.extend(drops::rows(&broker, &query, &led));
+            rows.extend(drops::rows(&broker, &query));
         }
         rows.extend(metered(&broker, &query));
         rows

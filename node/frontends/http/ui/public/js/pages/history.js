@@ -16,6 +16,7 @@ const CATEGORIES = Object.entries({
   cluster: "Nodes, links and alarms",
   admin: "Users, policies and commands",
   deletion: "Deletions and purges",
+  drop: "Dropped messages",
   topology: "Declarations and bindings",
   login: "Refused logins",
   routine: "Expiry and temporary queues",
