@@ -94,8 +94,12 @@ class Alerts(unittest.TestCase):
         until("silence", lambda: firing() <= {"WarrenDiskFilling"})
 
         with pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1")) as connection:
-            connection.channel().basic_publish("amq.direct", "unbound", b"")
-        self.expect("WarrenUnroutableMessages")
+            channel = connection.channel()
+            channel.basic_publish("amq.direct", "unbound", b"")
+            channel.queue_declare("poisoned", durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
+            channel.basic_publish("", "poisoned", b"")
+            channel.basic_reject(next(channel.consume("poisoned"))[0].delivery_tag)
+        self.expect("WarrenUnroutableMessages", "WarrenDeliveryLimitDrops")
 
         self.ctl("set_vm_memory_high_watermark", "0")
         self.ctl("set_disk_free_limit", "900000GB")

@@ -73,6 +73,7 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, led: Vec<(
     if selection.has_family("queue_metrics") {
         write_capacity(page, selection, broker, &led);
         write_disk_traffic(page, selection, broker, &led);
+        write_drops(page, selection, broker);
     }
     let view = broker.metadata().projections().load();
     let rows = labelled(selection, broker, led);
@@ -106,6 +107,20 @@ pub async fn heads(selection: &Selection, broker: &Broker, led: &[(GroupId, Queu
     let waiting = led.iter().filter(|(_, stats)| stats.ready > 0).map(|(group, _)| (*group, *group)).collect();
     let selected = labelled(selection, broker, waiting).into_iter().map(|(_, group)| group).collect();
     Some(labelled(selection, broker, broker.head_timestamps(selected).await))
+}
+
+/// Only by queue: a sum would fall whenever a queue is deleted, and the node has totals of its own.
+fn write_drops(page: &mut Page, selection: &Selection, broker: &Broker) {
+    if selection.is_aggregated() {
+        return;
+    }
+
+    let view = broker.metadata().projections().load();
+    let rows = broker.sessions().queue_drops().list().into_iter().filter_map(|(group, reason, count)| {
+        let queue = view.queue_of_group(group).filter(|queue| selection.has_queue(&queue.vhost, &queue.name))?;
+        Some((labels(&[("vhost", &queue.vhost), ("queue", &queue.name), ("reason", reason)]), count.messages))
+    });
+    page.metric("queue_messages_dropped_total", "Messages that reached no consumer and no dead-letter queue.", rows);
 }
 
 /// The aggregate includes deleted queues, so that it never falls.

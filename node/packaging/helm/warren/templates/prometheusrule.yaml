@@ -70,4 +70,9 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: Node {{ $pod }} dropped messages that matched no binding.
+        - alert: WarrenDeliveryLimitDrops
+          expr: increase(rabbitmq_global_messages_dead_lettered_delivery_limit_total{{ trimSuffix "}" $own }},dead_letter_strategy="disabled"}[5m]) > 0
+          labels: { severity: warning }
+          annotations:
+            summary: Node {{ $pod }} dropped messages at a delivery limit. `warren ctl list_history --category drop` names the queue.
 {{- end }}
