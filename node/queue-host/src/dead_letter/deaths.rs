@@ -1,11 +1,15 @@
 //! The record of a message's deaths (`x-death`). It is kept in annotations, or in the legacy formats in headers.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use warren_proto::amqp091::{Properties, ShortStr};
 use warren_proto::message::{Format, KeysHeader, Message, annotations};
 use warren_proto::table::{FieldTable, FieldValue, ValueRef};
 use warren_queues::outbox::Address;
 use warren_queues::quorum::DeadReason;
+
+use crate::symptoms::Rejections;
 
 const DEATHS: &str = "x-death";
 const FIRST: [&str; 3] = ["x-first-death-queue", "x-first-death-reason", "x-first-death-exchange"];
@@ -48,6 +52,12 @@ impl Death {
         })
     }
 
+    fn as_rejections(&self, now_ms: u64) -> Option<Rejections> {
+        let FieldValue::Timestamp(first_s) = self.time else { return None };
+        let span = Duration::from_secs((now_ms / 1000).saturating_sub(first_s));
+        Some(Rejections { count: self.count.try_into().ok()?, span })
+    }
+
     fn write(self) -> FieldValue {
         let mut table = FieldTable::new()
             .with("count", self.count)
@@ -69,6 +79,8 @@ pub(crate) struct Rewritten {
     pub message: Message,
     /// The keys to route it by.
     pub keys: Vec<Bytes>,
+    /// The message's rejections in the queue that it leaves, if a rejection is why it leaves.
+    pub rejections: Option<Rejections>,
     /// The queues that the message has died in since it was last rejected. Routing it to one of them would form a
     /// cycle.
     died_in: Vec<Bytes>,
@@ -114,6 +126,7 @@ pub(crate) fn rewrite(
     let is_renewed = |death: &Death| *death.queue == *queue.as_bytes() && *death.reason == *reason.name().as_bytes();
     let handled = deaths.iter().rev().take(handled_deaths(original)).filter(|death| !is_renewed(death)).count();
     record(&mut deaths, queue, reason, message, &own_keys, expiration, now_ms);
+    let rejections = deaths[0].as_rejections(now_ms).filter(|_| reason == DeadReason::Rejected);
     let died_in = since_rejected(&deaths, handled);
     if handled_deaths(original) > 0 {
         records.set(annotations::HANDLED_DEATHS, handled as i64);
@@ -148,7 +161,7 @@ pub(crate) fn rewrite(
         Message::dead_lettered(&to.exchange, &keys[0], &Properties::to_bytes(&properties), message.body().clone())
     });
     let message = if annotated { message.with_annotations(&annotations) } else { message };
-    Some(Rewritten { message, keys, died_in })
+    Some(Rewritten { message, keys, rejections, died_in })
 }
 
 /// The routing key of an AMQP 0-9-1 message, and the keys in `CC` unless a dead-letter routing key has replaced them.

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_env::time::Instant;
 use warren_metastore::projections::{QueueTarget, Routed};
+use warren_proto::ids::GroupId;
 use warren_proto::message::{KeysHeader, Message};
 use warren_queues::outbox::{Letter, SourceName};
 use warren_queues::quorum::Attributes;
@@ -16,6 +18,7 @@ use crate::dead_letter::deaths::{Rewritten, public_keys, rewrite};
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::queue_rpc::router::QueueRouter;
 use crate::recent_history::{self, Passed};
+use crate::symptoms::{RetryLoops, describe};
 
 /// A message in memory, shared by the pipelines of its targets.
 pub(super) struct Outgoing {
@@ -50,6 +53,13 @@ impl Outgoing {
             }
         };
         Some(Outgoing { form, delivery_count: letter.delivery_count, _memory: memory })
+    }
+
+    /// Reports a dead letter of the group's queue that has been rejected there again and again.
+    pub fn check_for_retry_loop(&self, router: &QueueRouter, group: GroupId) {
+        if let Form::Dead(Rewritten { message, rejections: Some(rejections), .. }) = &self.form {
+            router.stats.totals::<RetryLoops>().add(group, *rejections, Instant::now(), || describe(message.clone()));
+        }
     }
 
     pub fn message(&self) -> &Message {

@@ -68,8 +68,9 @@ impl Reader {
                 Body::Gone if is_only_copy => None,
                 Body::Gone | Body::Unreadable | Body::InLog(..) | Body::InStore(..) => break,
             };
-            if content.is_none() {
-                cx.dropped(outbox, DropCause::Unreadable, 1);
+            match &content {
+                Some(content) => content.check_for_retry_loop(&cx.router, cx.group),
+                None => cx.dropped(outbox, DropCause::Unreadable, 1),
             }
             contents.push(content.map(Arc::new));
         }

@@ -1,11 +1,12 @@
-//! Events that a node records for later diagnosis: publishes without a route, messages that keep being requeued,
-//! refused commits, and queues whose leadership it took over.
+//! Events that a node records for later diagnosis: publishes without a route, messages that keep being requeued or
+//! retried, refused commits, and queues whose leadership it took over.
 //!
 //! A message that is routed, delivered once and acknowledged touches none of this. The tables are bounded, because
 //! clients control what goes into them.
 
 mod commits;
 mod loops;
+mod retry_loops;
 mod takeovers;
 mod unroutable;
 
@@ -15,6 +16,8 @@ use warren_proto::message::Message;
 pub use commits::{AtomicCommits, RefusedCommits};
 pub use loops::{Loop, Loops};
 pub(crate) use loops::{MIN_RETURNS, Return, fingerprint};
+pub(crate) use retry_loops::Rejections;
+pub use retry_loops::{RetryLoop, RetryLoops};
 pub use takeovers::Takeovers;
 pub(crate) use unroutable::remember_key;
 pub use unroutable::{Unroutable, UnroutableCleanup, UnroutablePublishes};

@@ -62,7 +62,7 @@ fn is_recent(drops: &Unroutable, thresholds: Thresholds) -> bool {
 }
 
 /// The items of one field of all nodes' rows.
-fn reported<T: DeserializeOwned>(report: &Report, field: &str) -> Vec<T> {
+pub fn reported<T: DeserializeOwned>(report: &Report, field: &str) -> Vec<T> {
     let items = report.rows.values().filter_map(|row| row.fields.get(field)?.as_array()).flatten();
     items.filter_map(|item| serde_json::from_value(item.clone()).ok()).collect()
 }

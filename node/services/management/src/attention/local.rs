@@ -14,7 +14,9 @@ use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::ids::GroupId;
 
 use super::rules::{Evidence, GROWTH_STEPS};
-use super::{CONSUMED, FINDINGS, Finding, LED, LOOPS, MAY_BE_RETRY, Problem, UNROUTABLE, clients};
+use super::{
+    CONSUMED, FINDINGS, Finding, LED, LOOPS, MAY_BE_RETRY, Problem, RETRY_LOOPS, UNROUTABLE, clients, retries,
+};
 use crate::queues::session_pid;
 use crate::stats::{Query, Row, ages, drops};
 
@@ -69,7 +71,9 @@ fn node_row(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Ro
 
     let loops = clients::local_loops(broker, query);
     let unroutable = clients::local_unroutable(broker, query);
-    query.row(broker.name().to_owned(), json!({LED: led, CONSUMED: consumed, LOOPS: loops, UNROUTABLE: unroutable}))
+    let retries = retries::local_loops(broker, query);
+    let fields = json!({LED: led, CONSUMED: consumed, LOOPS: loops, RETRY_LOOPS: retries, UNROUTABLE: unroutable});
+    query.row(broker.name().to_owned(), fields)
 }
 
 /// Whether a backlog is normal for this queue: it is a stream, an MQTT QoS 0 queue, the holding queue of an exchange,

@@ -5,6 +5,7 @@
 
 mod clients;
 mod local;
+mod retries;
 mod rules;
 mod verdict;
 
@@ -32,6 +33,8 @@ const CONSUMED: &str = "consumed";
 /// The fields of a node's row that list its consumers' redelivery loops and its publishers' unroutable messages.
 const LOOPS: &str = "loops";
 const UNROUTABLE: &str = "unroutable";
+/// The field of a node's row that lists the retry loops of its queues.
+const RETRY_LOOPS: &str = "retry_loops";
 
 /// What is wrong, the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,6 +48,8 @@ pub enum Problem {
     Dropping,
     /// Consumers keep returning one message.
     RedeliveryLoop,
+    /// Consumers keep rejecting one message, and dead-lettering keeps bringing it back.
+    RetryLoop,
     /// A consumer has held a delivery for long.
     NotAcknowledging,
     /// The queue's backlog keeps rising.
@@ -88,7 +93,7 @@ pub struct Finding {
     pub problem: Problem,
     /// The evidence, in a sentence or two.
     pub reason: String,
-    /// The queue's depth, except for `Unavailable`, `Dropping` and `RedeliveryLoop`.
+    /// The queue's depth, except for `Unavailable`, `Dropping` and the loops.
     pub messages: Option<u64>,
     /// The session of the consumer at fault.
     pub channel_pid: Option<String>,
@@ -195,7 +200,11 @@ pub async fn list(
         warren_env::blocking::in_place(|| targets.iter().flat_map(|queue| verdict.on(queue)).collect());
 
     let loops = clients::loops(&report);
+    let retry_loops = retries::loops(&report);
     for queue in &targets {
+        if let Some(found) = retry_loops.get(&queue.group.0) {
+            items.push(retries::finding(found, queue, may_read(&queue.vhost, Resource::Queue(&queue.name))));
+        }
         if let Some(found) = loops.get(&queue.group.0) {
             items.push(found.finding(queue, may_read(&queue.vhost, Resource::Queue(&queue.name))));
         }

@@ -26,7 +26,7 @@ import { explainRoute } from "./route.js";
 
 /** The overview shows this many findings, the most urgent. */
 const ON_OVERVIEW = 8;
-const URGENT = ["unavailable", "quota_reached", "dropping", "redelivery_loop", "not_acknowledging"];
+const URGENT = ["unavailable", "quota_reached", "dropping", "redelivery_loop", "retry_loop", "not_acknowledging"];
 
 /** @param {Api.Finding} finding */
 const tone = ({ problem }) => (URGENT.includes(problem) ? "bad" : "warn");
