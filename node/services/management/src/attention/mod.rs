@@ -66,6 +66,24 @@ pub enum Problem {
     Unroutable,
 }
 
+impl Problem {
+    /// Every problem, the most urgent first.
+    pub const ALL: [Problem; 12] = [
+        Self::Unavailable,
+        Self::QuotaReached,
+        Self::Dropping,
+        Self::RedeliveryLoop,
+        Self::RetryLoop,
+        Self::NotAcknowledging,
+        Self::Growing,
+        Self::Paused,
+        Self::DeadLetters,
+        Self::NoConsumers,
+        Self::OldMessages,
+        Self::Unroutable,
+    ];
+}
+
 /// What a finding is about.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

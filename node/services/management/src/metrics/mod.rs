@@ -1,5 +1,6 @@
 //! This node's metrics in Prometheus' text format.
 
+mod attention;
 pub mod page;
 
 use std::collections::BTreeMap;
@@ -92,8 +93,12 @@ pub async fn render(process: &dyn Process) -> Result<String> {
 /// Renders the health of the whole cluster. Unlike the other metrics, it waits for other nodes.
 #[warren_env::boxed]
 pub async fn render_health(process: &dyn Process) -> Result<String> {
-    let health = Health::survey(process).await?;
+    let (health, needing_attention) = tokio::join!(Health::survey(process), attention::findings(process));
+    let health = health?;
     let mut page = Page::new("");
+    if let Some(findings) = needing_attention {
+        attention::write(&mut page, &findings);
+    }
 
     let findings = health.findings();
     let of = |problem: Problem| findings.iter().filter(move |finding| finding.problem == problem);
