@@ -17,8 +17,8 @@ mod totals;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -75,6 +75,8 @@ pub struct Stats {
     totals: totals::Totals,
     topology_requests: TopologyRequests,
     sampled_at: AtomicU64,
+    first_sampled_at: AtomicU64,
+    is_first_run: AtomicBool,
     /// For each queue that this node serves, the time of the first sample that found it here.
     served_since: Mutex<FxHashMap<GroupId, u64>>,
     login_sources: Option<Mutex<LoginSources>>,
@@ -101,6 +103,8 @@ impl Stats {
             totals: Default::default(),
             topology_requests: TopologyRequests::default(),
             sampled_at: AtomicU64::new(0),
+            first_sampled_at: AtomicU64::new(u64::MAX),
+            is_first_run: AtomicBool::new(false),
             served_since: Mutex::default(),
             login_sources: None,
             stream_errors: Mutex::default(),
@@ -199,6 +203,21 @@ impl Stats {
         self.sampled_at.load(Relaxed)
     }
 
+    /// The time of this process's earliest sample, or `u64::MAX` until there is one.
+    pub fn first_sampled_at(&self) -> u64 {
+        self.first_sampled_at.load(Relaxed)
+    }
+
+    /// Notes that the node has never run before, and so has lost no samples.
+    pub fn set_first_run(&self) {
+        self.is_first_run.store(true, Relaxed);
+    }
+
+    /// The time from which this node knows its share of the cluster's samples. It is 0 if the node has lost none.
+    pub fn complete_since(&self) -> u64 {
+        if self.is_first_run.load(Relaxed) { 0 } else { self.first_sampled_at() }
+    }
+
     /// Notes which queues this node serves at the time of a sample. A queue that had no traffic has no meter to tell
     /// for how long it has been idle.
     pub fn note_served(&self, now_s: u64, queues: impl Iterator<Item = GroupId>) {
@@ -246,6 +265,7 @@ impl Stats {
             }
         }
         self.sampled_at.store(now_s, Relaxed);
+        self.first_sampled_at.fetch_min(now_s, Relaxed);
     }
 }
 

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 use warren_broker::stats::{INTERVAL_S, Metric};
-use warren_management::stats::{Kind, MESSAGES, Query, Range, Ranges, Reading, Row, SERVED, link_key};
+use warren_management::stats::{DEPTHS, Kind, MESSAGES, Query, Range, Ranges, Reading, Row, SERVED, link_key};
 
 use crate::auth::now_s;
 use crate::{ApiError, Call, Result};
@@ -57,15 +57,23 @@ impl Rates {
     pub fn add_sum(&self, view: &mut Value, row: &Row, name: &str, metrics: &[Metric]) {
         let mut sum = Reading::default();
         metrics.iter().filter_map(|metric| row.readings.get(metric.name())).for_each(|reading| sum.add(reading));
+        // A queue's leader reports the current depths as fields, and only their samples as readings.
+        if metrics.iter().any(|metric| DEPTHS.contains(metric)) {
+            sum.value = row.fields.get(name).and_then(Value::as_u64).unwrap_or(sum.value);
+        }
         if view.get(name).is_none() {
             view[name] = sum.value.into();
         }
-        view[format!("{name}_details")] = details(sum, metrics.first().and_then(|metric| self.0.of(*metric)));
+        view[format!("{name}_details")] = match metrics.first() {
+            Some(&metric) => details(row, metric, &sum, self.0.of(metric)),
+            None => json!({"rate": sum.rate}),
+        };
     }
 
     /// Adds the mean milliseconds of an operation since the node started. The details have those of each interval.
     pub fn add_mean_time(&self, view: &mut Value, row: &Row, name: &str, micros: Metric, count: Metric) {
         let range = self.0.of(count);
+        let is_known = move |&(at, time): &(usize, u64)| at == 0 || row.knows_sample(count, at, time);
         let [micros, count] =
             [micros, count].map(|metric| row.readings.get(metric.name()).cloned().unwrap_or_default());
         let mean = |micros: f64, count: f64| if count > 0.0 { micros / count / 1000.0 } else { 0.0 };
@@ -82,7 +90,8 @@ impl Rates {
         let mut details = json!({"rate": mean(micros.rate, count.rate)});
         if let Some(range) = range {
             let point = |(at, time): (usize, u64)| json!({"timestamp": time * 1000, "sample": between(at, at + 1)});
-            details["samples"] = range.times().enumerate().take(range.steps.into()).map(point).collect();
+            details["samples"] =
+                range.times().enumerate().take(range.steps.into()).filter(is_known).map(point).collect();
             details["avg"] = between(0, range.steps.into()).into();
             details["avg_rate"] = details["avg"].clone();
         }
@@ -96,7 +105,7 @@ impl Rates {
             let key = link_key(link["name"].as_str().unwrap_or_default(), metric);
             let reading = node.readings.get(&key).cloned().unwrap_or_default();
             link["stats"][name] = reading.value.into();
-            link["stats"][format!("{name}_details")] = details(reading, self.0.node_stats);
+            link["stats"][format!("{name}_details")] = details(node, metric, &reading, self.0.node_stats);
         }
     }
 
@@ -150,15 +159,24 @@ fn invalid(reason: String) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, "invalid_range_parameters", reason)
 }
 
-fn details(Reading { rate, mut samples, .. }: Reading, range: Option<Range>) -> Value {
-    let Some(range) = range else { return json!({"rate": rate}) };
-    let steps = usize::from(range.steps);
-    samples.resize(steps + 1, 0);
-    let points = range.times().zip(&samples).map(|(time, sample)| json!({"timestamp": time * 1000, "sample": sample}));
+/// The rate of one of the row's readings, and those of its samples in `range` that are known.
+fn details(row: &Row, metric: Metric, reading: &Reading, range: Option<Range>) -> Value {
+    let Some(range) = range else { return json!({"rate": reading.rate}) };
+    let known = range.times().enumerate().filter(|(at, time)| row.knows_sample(metric, *at, *time));
+    let mut samples: Vec<(u64, u64)> =
+        known.map(|(at, time)| (time, reading.samples.get(at).copied().unwrap_or(0))).collect();
+    // Programs read the newest sample without checking that there is one, so the current value stands in for it.
+    if !row.knows_sample(metric, 0, range.end) {
+        samples.insert(0, (range.end, reading.value));
+    }
+
+    let (end, newest) = samples[0];
+    let (start, oldest) = samples[samples.len() - 1];
+    let points = samples.iter().map(|(time, sample)| json!({"timestamp": time * 1000, "sample": sample}));
     json!({
-        "rate": rate,
-        "avg": samples.iter().sum::<u64>() as f64 / samples.len() as f64,
-        "avg_rate": (samples[0] as f64 - samples[steps] as f64) / (steps.max(1) as f64 * f64::from(range.step)),
+        "rate": reading.rate,
+        "avg": samples.iter().map(|(_, sample)| sample).sum::<u64>() as f64 / samples.len() as f64,
+        "avg_rate": (newest as f64 - oldest as f64) / (end - start).max(1) as f64,
         "samples": points.collect::<Value>(),
     })
 }

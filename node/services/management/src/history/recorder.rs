@@ -71,9 +71,13 @@ impl Recorder {
 
         let previous_run = warren_env::blocking::in_place(|| shared.store.previous_run()).ok();
         let mut started = json!({"name": shared.node, "version": identity::VERSION});
-        if previous_run == Some(PreviousRun::Crashed) {
-            tracing::warn!("the previous run ended without an orderly stop");
-            started["after_crash"] = true.into();
+        match previous_run {
+            Some(PreviousRun::Absent) => broker.stats().set_first_run(),
+            Some(PreviousRun::Crashed) => {
+                tracing::warn!("the previous run ended without an orderly stop");
+                started["after_crash"] = true.into();
+            }
+            Some(PreviousRun::Stopped) | None => {}
         }
         shared.events.history.record("node.started", None, || started);
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod ages;
 mod clients;
+mod coverage;
 pub(crate) mod drops;
 mod flows;
 pub mod message_sizes;
@@ -24,6 +25,7 @@ use crate::attention::{self, Thresholds};
 use crate::wire::{LOCAL_STATS, Request};
 use crate::{Code, Error, Process, Result, disk, message_groups, peers, unacknowledged};
 
+pub use coverage::Coverage;
 pub use node::{PROCESS_LIMIT, client_sockets, link_key};
 pub use queues::consumer_capacity;
 pub use reading::{CHURN, DEPTHS, IO_TIMES, MESSAGES, RESOURCES, Range, Ranges, Reading, SERVED, TRAFFIC};
@@ -81,12 +83,23 @@ pub struct Query {
     /// For [`Kind::Attention`].
     #[serde(default)]
     pub thresholds: Thresholds,
+    /// Whether nodes state their [`Coverage`] in an extra row. [`gather`] sets it. Nodes before 0.8 do not, and would
+    /// take that row for an object.
+    #[serde(default)]
+    pub with_coverage: bool,
 }
 
 impl Query {
     /// Everything about all objects of a kind, without history.
     pub fn all(kind: Kind) -> Self {
-        Query { kind, keys: None, fields: None, ranges: Ranges::default(), thresholds: Thresholds::default() }
+        Query {
+            kind,
+            keys: None,
+            fields: None,
+            ranges: Ranges::default(),
+            thresholds: Thresholds::default(),
+            with_coverage: false,
+        }
     }
 
     /// Narrows it to some objects.
@@ -108,7 +121,7 @@ impl Query {
         if let Some(wanted) = &self.fields {
             fields.retain(|name, _| wanted.contains(name));
         }
-        Row { key, fields, readings: BTreeMap::new() }
+        Row { key, fields, ..Row::default() }
     }
 
     fn read(&self, broker: &Broker, meter: &Meter, metrics: &[Metric], row: &mut Row) {
@@ -132,12 +145,16 @@ pub struct Row {
     pub fields: Map<String, Value>,
     /// By metric name. A missing one is zero.
     pub readings: BTreeMap<String, Reading>,
+    /// The times for which the readings' samples are known.
+    #[serde(skip_serializing_if = "Coverage::is_complete")]
+    pub coverage: Coverage,
 }
 
 impl Row {
     /// Takes over another row's fields and adds its readings.
     pub fn merge(&mut self, mut other: Row) {
         self.fields.append(&mut other.fields);
+        self.coverage.intersect(other.coverage);
         for (name, reading) in other.readings {
             self.readings.entry(name).or_default().add(&reading);
         }
@@ -168,19 +185,22 @@ pub fn exchange_key(vhost: &str, name: &str) -> String {
 pub async fn gather(process: &dyn Process, query: Query) -> Result<Report> {
     let broker = process.broker()?;
     let mut nodes = peers::all(broker);
-    let kind = query.kind;
-    let wants_drops = drops::are_wanted(&query);
+    let query = Query { with_coverage: coverage::is_needed(&query), ..query };
     let request = Request::default().with("query", serde_json::to_value(&query).map_err(Error::internal)?);
     let (mut replies, own) =
-        tokio::join!(peers::ask::<Vec<Row>>(broker, &nodes, LOCAL_STATS, request), local(process, query));
+        tokio::join!(peers::ask::<Vec<Row>>(broker, &nodes, LOCAL_STATS, request), local(process, query.clone()));
     replies.push((broker.me(), own?));
     nodes.retain(|node| replies.iter().all(|(replied, _)| replied != node));
     let mut report = Report { rows: BTreeMap::new(), missing: peers::names(broker, &nodes) };
     for mut row in replies.into_iter().flat_map(|(_, rows)| rows) {
         report.rows.entry(std::mem::take(&mut row.key)).or_default().merge(row);
     }
-    if wants_drops {
-        report.rows.values_mut().for_each(|row| drops::add_up(row, kind));
+
+    if query.with_coverage {
+        coverage::apply(&mut report, broker, &query, &nodes);
+    }
+    if drops::are_wanted(&query) {
+        report.rows.values_mut().for_each(|row| drops::add_up(row, query.kind));
     }
     Ok(report)
 }
@@ -246,6 +266,7 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
             rows.extend(drops::rows(&broker, &query));
         }
         rows.extend(metered(&broker, &query));
+        rows.extend(query.with_coverage.then(|| coverage::node_row(&broker)));
         rows
     };
     warren_env::blocking::spawn(rows).await.map_err(Error::internal)

@@ -47,6 +47,7 @@ pub fn row(process: &dyn Process, broker: &Broker, query: &Query) -> Row {
         "auth_attempts": crate::logins::by_protocol(broker),
     });
     let mut row = query.row(broker.name().to_owned(), identity);
+    row.coverage.since = broker.stats().first_sampled_at();
     row.merge(query.row(String::new(), usage(process, broker)));
     query.read(broker, broker.stats().node(), &[CHURN, RESOURCES].concat(), &mut row);
     query.read(broker, broker.stats().node(), &IO_TIMES.map(|(_, time, _)| time), &mut row);

@@ -51,6 +51,7 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         counts["state"] = json!(crate::queues::state(broker, queue));
 
         let mut row = query.row(group.0.to_string(), counts);
+        row.coverage.led_since = query.with_coverage.then(|| broker.stats().served_since(*group).unwrap_or(u64::MAX));
         // Omit this reading if message rates are turned off, since it would make a busy queue look idle.
         if let Some(since) =
             broker.stats().served_since(*group).filter(|_| broker.stats().rates_mode() != RatesMode::None)

@@ -4,7 +4,7 @@ import { byteRate, bytes, count, rate } from "../format.js";
 import { setPreference, stored } from "../state.js";
 import { html } from "../vendor.js";
 import { valueAt } from "./columns.js";
-import { card, empty } from "./display.js";
+import { card, empty, note, when } from "./display.js";
 import { picker } from "./fields.js";
 import "./time-chart.js";
 
@@ -21,6 +21,8 @@ const RANGES = [
   { label: "Last day", age: 86400, step: 1800 },
 ];
 const COLORS = ["#14a38b", "#4c86f0", "#e0941b", "#a56be8", "#e5566a", "#7d8b99", "#7fa821", "#d660b4"];
+const GAP = "A gap means that there are no samples. A node loses its samples when it stops.";
+const NO_SAMPLES = "No samples for this period.";
 
 const DEPTHS = { messages_ready: "Ready", messages_unacknowledged: "Unacked" };
 const BYTE_COUNTERS = { recv_oct: "From client", send_oct: "To client" };
@@ -53,14 +55,13 @@ const CHURN_COUNTERS = {
 
 /** A counter's increase per second. A counter that was reset gives zero. @param {Api.Sample[]} samples */
 function perSecond(samples) {
-  if (samples.every(({ sample }) => sample === 0)) return [];
   return samples.slice(1).map(({ sample, timestamp }, previous) => ({
     timestamp,
     sample: (Math.max(0, sample - samples[previous].sample) * 1000) / (timestamp - samples[previous].timestamp),
   }));
 }
 
-/** @typedef {{title: string, labels: Record<string, string>, format: (value: unknown) => string, counters: boolean, measured?: boolean}} Kind */
+/** @typedef {{title: string, labels: Record<string, string>, format: (value: unknown) => string, counters: boolean}} Kind */
 
 /** @satisfies {Record<string, Kind>} */
 const KINDS = {
@@ -69,19 +70,32 @@ const KINDS = {
   rates: { title: "Message rates", labels: MESSAGE_COUNTERS, format: rate, counters: true },
   routing: { title: "Message rates", labels: ROUTING_COUNTERS, format: rate, counters: true },
   churn: { title: "Churn", labels: CHURN_COUNTERS, format: rate, counters: true },
-  memory: { title: "Memory in use", labels: { mem_used: "Used" }, format: bytes, counters: false, measured: true },
-  space: { title: "Free disk space", labels: { disk_free: "Free" }, format: bytes, counters: false, measured: true },
+  memory: { title: "Memory in use", labels: { mem_used: "Used" }, format: bytes, counters: false },
+  space: { title: "Free disk space", labels: { disk_free: "Free" }, format: bytes, counters: false },
   disk: { title: "Disk traffic", labels: DISK_COUNTERS, format: byteRate, counters: true },
   traffic: { title: "Network traffic", labels: BYTE_COUNTERS, format: byteRate, counters: true },
 };
 
-/** @type {(kind: Kind, source: unknown) => Chart["lines"]} */
-const linesOf = ({ labels, counters, measured }, source) =>
+/** Oldest first. The API leaves unknown samples out. @type {(source: unknown, field: string) => Api.Sample[]} */
+const samplesOf = (source, field) =>
+  /** @type {Api.Sample[]} */ (valueAt(source, `${field}_details.samples`) ?? []).toReversed();
+
+/** Breaks a line where samples are missing. @type {(points: Api.Sample[], stepMs: number) => {timestamp: number, sample: number | null}[]} */
+const withGaps = (points, stepMs) =>
+  points.flatMap((point, index) => {
+    const timestamp = point.timestamp - stepMs;
+    return index && points[index - 1].timestamp < timestamp ? [{ timestamp, sample: null }, point] : [point];
+  });
+
+/** @type {(kind: Kind, source: unknown, stepMs: number, hasGap: boolean) => Chart["lines"]} */
+const linesOf = ({ labels, counters }, source, stepMs, hasGap) =>
   Object.entries(labels).flatMap(([field, label], index) => {
-    const samples = /** @type {Api.Sample[]} */ (valueAt(source, `${field}_details.samples`) ?? []).toReversed();
-    // The API gives zeros for the time before a node's first measurement.
-    const first = measured ? samples.findIndex(({ sample }) => sample > 0) : 0;
-    const points = counters ? perSecond(samples) : samples.slice(Math.max(first, 0));
+    const samples = samplesOf(source, field);
+    // An unused counter gets no line, except that the first one shows where a gap ends.
+    const isUnused = counters && samples.every(({ sample }) => sample === 0);
+    if (isUnused && !(hasGap && index === 0)) return [];
+
+    const points = withGaps(counters ? perSecond(samples) : samples, stepMs);
     if (!points.length) return [];
     return {
       label,
@@ -123,21 +137,20 @@ export class Charts {
    * @param {object | undefined} source The object with the `*_details` fields.
    */
   card(kind, source) {
-    const { title, format } = KINDS[kind];
+    const { title, labels, format } = KINDS[kind];
     const { age, step } = this.#range;
     const binary = format === bytes || format === byteRate;
+    const known = Math.max(...Object.keys(labels).map((field) => samplesOf(source, field).length));
+    const hasGap = known <= age / step;
     /** @type {Chart} */
-    const chart = { lines: linesOf(KINDS[kind], source), format, binary, spanMs: (age - step) * 1000 };
+    const chart = { lines: linesOf(KINDS[kind], source, step * 1000, hasGap), format, binary, spanMs: (age - step) * 1000 };
     const choices = picker(
       "Chart range",
       this.#ranges.map((range) => [String(range.age), range.label]),
       String(age),
       (chosen) => setPreference("range", chosen),
     );
-    return card(
-      title,
-      chart.lines.length ? html`<time-chart .chart=${chart}></time-chart>` : empty("No activity in this period."),
-      choices,
-    );
+    if (!chart.lines.length) return card(title, empty(hasGap ? NO_SAMPLES : "No activity in this period."), choices);
+    return card(title, html`<time-chart .chart=${chart}></time-chart>${when(hasGap, note(GAP))}`, choices);
   }
 }

@@ -5,7 +5,7 @@ import { uPlot } from "../vendor.js";
 
 /**
  * @typedef {object} Chart
- * @property {{label: string, color: string, times: number[], values: number[]}[]} lines Times ascend, in milliseconds.
+ * @property {{label: string, color: string, times: number[], values: (number | null)[]}[]} lines Times ascend, in milliseconds. Null is a gap.
  * @property {number} spanMs
  * @property {(value: unknown) => string} format For the legend.
  * @property {boolean} binary Whether the vertical axis counts bytes.
