@@ -6,9 +6,9 @@ use warren_broker::operations::policy::{self, LIMITS, PolicySpec, SetError, VHOS
 use warren_broker::policy::Kind;
 use warren_management::policies::{self, PolicyInfo};
 use warren_management::wire::Request;
-use warren_management::{Result, access, policy_effect, vhosts};
+use warren_management::{Process, Result, access, policy_changes, policy_effect, vhosts};
 
-use super::response::{CommandResult, done, reply, rows_with_document, rows_with_json_text, value};
+use super::response::{CommandResult, done, reply, rows, rows_with_document, rows_with_json_text, value};
 use super::{OPERATOR, invalid};
 
 fn spec(request: &Request) -> Result<PolicySpec> {
@@ -50,6 +50,16 @@ pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> CommandResul
         Some(ineffective) => value(json!({"warnings": [ineffective.describe()]})),
         None => done(),
     }
+}
+
+/// `--preview` of `set_policy` and `set_operator_policy`.
+pub async fn preview(process: &dyn Process, request: &Request, kind: Kind) -> CommandResult {
+    let queues = policy_changes::list(process, kind, spec(request)?).await?;
+    rows(queues.iter().map(|queue| {
+        let mut view = json!(queue);
+        view["changes"] = queue.impact.changes.iter().map(ToString::to_string).collect();
+        view
+    }))
 }
 
 /// `list_policies_that_match`.

@@ -57,6 +57,7 @@ const SHARED: &[(&str, &str)] = &[
     ("pid", "Process id of the node, instead of a pid file"),
     ("pre-hashed-password", "Takes the password as a hash that `hash_password` printed"),
     ("preferred-leader-node", "The node that is to lead (default: the other replica that lacks the least)"),
+    ("preview", "Changes nothing, and lists the queues that would change and the messages that they would drop"),
     ("priority", "An integer; of the policies that match, the one with the highest applies"),
     ("queue-pattern", "Regular expression that selects queues or streams by name (default: all)"),
     ("ram", "Is refused: every node has its data on disk"),

@@ -52,6 +52,7 @@ impl Call {
             return Err(UsageError::MissingOption { option: missing }.into());
         }
 
+        let command = command.preview.filter(|_| args.contains_key("preview")).unwrap_or(command);
         let rest = bind(command, &words, &mut args)?;
         if let Some(prepare) = command.prepare {
             prepare(&mut Input { globals: &mut globals, words: &words, args: &mut args })?;

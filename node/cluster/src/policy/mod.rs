@@ -2,6 +2,7 @@
 //!
 //! Which policy applies to what is the metadata's business ([`Policies`](warren_metastore::projections::Policies)).
 
+mod change;
 mod effective;
 mod features;
 mod keys;
@@ -15,6 +16,7 @@ pub mod settings;
 mod sources;
 mod stream;
 
+pub use change::{Backlog, EffectiveSettings, Loss, SettingChange};
 pub use effective::{
     classic_config, disconnected_timeout_ms, leader_locator, locator, quorum_config, target_group_size,
     warn_of_fallback,

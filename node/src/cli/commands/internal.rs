@@ -25,6 +25,8 @@ const fn step(name: &'static str) -> Command {
 pub const COMMANDS: &[Command] = &[
     reads(wire::LOCAL_FACTS).runs_anytime(&async |c| value(management::cluster::local_facts(c.state).await)),
     step(wire::LOCAL_VOTE).runs_anytime(&async |c| cluster::vote(c.state, c.request)),
+    super::policies::PREVIEW_POLICY,
+    super::policies::PREVIEW_OPERATOR_POLICY,
     reads(wire::PLAN_CONVERSION).runs(&async |c| queues::plan_conversion(c.broker()?, &*c.queue()?, c.request).await),
     reads(wire::PLAN_FEATURE_FLAG).runs(&async |c| cluster::plan_flags(c.state, c.request).await),
     reads(wire::PLAN_FORGET).runs(&async |c| cluster::plan_forget(c.state, c.request).await),

@@ -14,6 +14,27 @@ const POLICY_DEFAULTS: &[(&str, &str)] = &[("priority", "0"), ("apply-to", "all"
 /// The columns of policies.
 const POLICIES: &[&str] = &["vhost", "name", "pattern", "apply-to", "definition", "priority"];
 
+/// The columns of `--preview`.
+const CHANGES: &[&str] = &["name", "type", "loses_policy", "dropped", "changes", "warning"];
+
+const fn preview(name: &'static str) -> Command {
+    query(
+        name,
+        &["name", "pattern", "definition"],
+        "Listing the queues that policy \"{name}\" would change in vhost \"{vhost}\", without setting it ...",
+        Kind::Listing { columns: CHANGES, default: &[] },
+    )
+    .exits(&[(Code::Invalid, Exit::Unavailable)])
+}
+
+pub const PREVIEW_POLICY: Command = preview("preview_policy")
+    .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Policy)))
+    .runs(&async |c| policies::preview(c.state, c.request, policy::Kind::Policy).await);
+
+pub const PREVIEW_OPERATOR_POLICY: Command = preview("preview_operator_policy")
+    .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Operator)))
+    .runs(&async |c| policies::preview(c.state, c.request, policy::Kind::Operator).await);
+
 pub const COMMANDS: &[Command] = &[
     command(
         "set_policy",
@@ -24,7 +45,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Policy)))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
-    .options(&["priority", "apply-to"])
+    .options(&["priority", "apply-to", "preview"])
+    .preview(&PREVIEW_POLICY)
     .defaults(POLICY_DEFAULTS)
     .own_entries()
     .about("Creates or replaces a policy")
@@ -72,7 +94,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Operator)))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
-    .options(&["priority", "apply-to"])
+    .options(&["priority", "apply-to", "preview"])
+    .preview(&PREVIEW_OPERATOR_POLICY)
     .defaults(POLICY_DEFAULTS)
     .own_entries()
     .about("Creates or replaces an operator policy")

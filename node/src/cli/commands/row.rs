@@ -224,6 +224,9 @@ pub struct Command {
     pub flow: Flow,
     /// What `--dry-run` does.
     pub dry_run: DryRun,
+    /// The command that runs instead with `--preview`. It is a request of its own, because an older node would ignore
+    /// the option and make the change.
+    pub preview: Option<&'static Command>,
     /// Writes a [`Kind::Document`] for people.
     pub sections: fn(&Value, &Unit) -> String,
     /// Writes the reply as an Erlang term. `None` if the command refuses `--formatter erlang`.
@@ -268,6 +271,7 @@ pub(super) const fn command(
         } else {
             DryRun::Arguments
         },
+        preview: None,
         sections: document::plain,
         erlang: None,
         blank_if_empty: false,
@@ -335,6 +339,10 @@ impl Command {
 
     pub(super) const fn dry_run(self, dry_run: DryRun) -> Command {
         Command { dry_run, ..self }
+    }
+
+    pub(super) const fn preview(self, preview: &'static Command) -> Command {
+        Command { preview: Some(preview), ..self }
     }
 
     pub(super) const fn sections(self, sections: fn(&Value, &Unit) -> String) -> Command {

@@ -178,6 +178,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("since", None, true),
     ("until", None, true),
     ("discard", None, false),
+    ("preview", None, false),
     ("planned", None, false),
     ("drill", None, false),
     ("accept-uncovered", None, false),

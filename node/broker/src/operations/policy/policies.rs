@@ -42,13 +42,8 @@ impl Parameters {
     #[warren_env::boxed]
     pub async fn set_policy(&self, actor: &Actor, kind: Kind, spec: PolicySpec) -> Result<(), SetError> {
         self.authorise_policy(actor, kind, &spec.vhost)?;
-        let policy = self.with_current_overflow(checked(kind, spec)?);
-        self.must_exist(&policy.vhost)?;
-        self.check_deprecated_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
-        self.check_upgraded(&policy)?;
-        let disabled =
-            |why| SetError::Invalid(vec![format!("the ha-* keys are not recognised policy settings: {why}")]);
-        for note in self.check_mirroring(&policy.definition).map_err(disabled)? {
+        let (policy, notes) = self.draft_policy(kind, spec)?;
+        for note in notes {
             tracing::warn!(policy = %policy.name, vhost = %policy.vhost, "{note}");
         }
 
@@ -62,6 +57,19 @@ impl Parameters {
             %actor, ?kind, policy = %policy.name, %vhost, pattern = policy.pattern, apply_to = policy.apply_to.name(), "a policy was set"
         );
         Ok(())
+    }
+
+    /// Validates a policy, and returns it as it would be stored, with the notes on its `ha-*` keys.
+    pub fn draft_policy(&self, kind: Kind, spec: PolicySpec) -> Result<(Policy, Vec<&'static str>), SetError> {
+        let policy = self.with_current_overflow(checked(kind, spec)?);
+        self.must_exist(&policy.vhost)?;
+        self.check_deprecated_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
+        self.check_upgraded(&policy)?;
+
+        let disabled =
+            |why| SetError::Invalid(vec![format!("the ha-* keys are not recognised policy settings: {why}")]);
+        let notes = self.check_mirroring(&policy.definition).map_err(disabled)?;
+        Ok((policy, notes))
     }
 
     /// Makes a policy that is set now apply its overflow `reject-publish-dlx` to all quorum queues, however old.

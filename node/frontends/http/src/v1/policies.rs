@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use warren_broker::operations::policy::PolicySpec;
 use warren_broker::policy::Kind;
-use warren_management::{policies, policy_preview};
+use warren_management::{policies, policy_changes, policy_preview};
 use warren_metastore::records::{ApplyTo, Policy};
 
 use crate::Role::{Administrator, Management, Policymaker};
@@ -22,6 +22,10 @@ pub fn routes() -> Vec<Route> {
     let delete = |pattern, role, kind| {
         Route::new(pattern, role, "Delete a policy", move |call| delete(call, kind)).own_entries()
     };
+    let changes = |pattern, role, kind| {
+        let route = Route::new(pattern, role, "List what a policy would change", move |call| changes(call, kind));
+        route.audit(Audit::ReadOnly).paged().body(BODY)
+    };
     vec![
         list("GET /policies", Kind::Policy),
         list("GET /policies/{vhost}", Kind::Policy),
@@ -33,6 +37,8 @@ pub fn routes() -> Vec<Route> {
         get("GET /operator-policies/{vhost}/{name}", Kind::Operator),
         put("PUT /operator-policies/{vhost}/{name}", Administrator, Kind::Operator),
         delete("DELETE /operator-policies/{vhost}/{name}", Administrator, Kind::Operator),
+        changes("POST /policies/{vhost}/{name}/preview", Policymaker, Kind::Policy),
+        changes("POST /operator-policies/{vhost}/{name}/preview", Administrator, Kind::Operator),
         Route::new("POST /policy-preview/{vhost}", Policymaker, "List what a policy would apply to", preview)
             .audit(Audit::ReadOnly)
             .paged()
@@ -71,20 +77,24 @@ async fn get(call: Call, kind: Kind) -> Result {
     call.only(selected(&call, kind)?)
 }
 
-async fn put(call: Call, kind: Kind) -> Result {
-    check_unrestricted(&call, kind)?;
+fn spec(call: &Call) -> Result<PolicySpec> {
     let body = call.json()?;
     if body.value("priority").is_ok_and(Value::is_string) {
         return Err(ApiError::bad_request("priority must be a number, not a string"));
     }
-    let spec = PolicySpec {
+    Ok(PolicySpec {
         vhost: call.param("vhost").to_owned(),
         name: call.param("name").to_owned(),
         pattern: body.text("pattern")?.to_owned(),
         apply_to: body.optional_text("apply-to")?.unwrap_or("all").to_owned(),
         priority: body.integer("priority")?.unwrap_or_default(),
         definition: body.value("definition")?.clone(),
-    };
+    })
+}
+
+async fn put(call: Call, kind: Kind) -> Result {
+    check_unrestricted(&call, kind)?;
+    let spec = spec(&call)?;
     let existed = !selected(&call, kind)?.is_empty();
     call.broker.parameters().set_policy(&call.actor(), kind, spec).await?;
 
@@ -94,6 +104,16 @@ async fn put(call: Call, kind: Kind) -> Result {
         Some(found) => crate::reply::with_header(response, "warning", &format!("299 - \"policy {}\"", found.reason)),
         None => response,
     })
+}
+
+async fn changes(call: Call, kind: Kind) -> Result {
+    let mut listing = Listing::parse(&call)?;
+    let spec = spec(&call)?;
+    let queues = policy_changes::list(&*call.process, kind, spec).await?;
+
+    let names: Vec<&str> = queues.iter().map(|queue| queue.name.as_str()).collect();
+    let page = listing.select(&names, &|at| json!(queues[at]))?;
+    listing.respond(&mut page.into_iter().map(|at| json!(queues[at])))
 }
 
 async fn preview(call: Call) -> Result {

@@ -5,6 +5,7 @@ pub mod definitions;
 pub mod metadata_tree;
 pub mod migration;
 pub mod policies;
+pub mod policy_changes;
 pub mod policy_effect;
 pub mod policy_preview;
 pub mod prune;

@@ -2,6 +2,7 @@
 
 pub mod consumer_groups;
 mod counts;
+pub mod impact;
 pub mod message_groups;
 mod mirroring;
 mod selector;
