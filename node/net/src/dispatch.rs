@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{timeout, timeout_at};
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info};
 use warren_proto::amqp091::{HEADER_0_9_1, Mistake, Opening};
 
 use crate::{Handler, Socket, is_reset};
@@ -48,11 +48,11 @@ impl AmqpDispatch {
             (Opening::Refuse { answer: response, mistake }, _) => (response, mistake),
         };
         match mistake {
-            Mistake::Tls => warn!(%peer, "a TLS client connected to the plain AMQP port"),
-            Mistake::Http => warn!(%peer, "an HTTP client connected to the AMQP port"),
-            Mistake::Amqp10WithoutSasl => warn!(%peer, "an AMQP 1.0 client connected without SASL"),
+            Mistake::Tls => error!(%peer, "a TLS client connected to the plain AMQP port"),
+            Mistake::Http => error!(%peer, "an HTTP client connected to the AMQP port"),
+            Mistake::Amqp10WithoutSasl => error!(%peer, "an AMQP 1.0 client connected without SASL"),
             Mistake::OtherVersion | Mistake::Unknown => {
-                warn!(%peer, header = %header.escape_ascii(), "unsupported protocol header");
+                error!(%peer, header = %header.escape_ascii(), "unsupported protocol header");
             }
         }
         let _ = timeout(CLOSE_TIMEOUT, refuse(&mut socket, &reply)).await;

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use warren_broker::ConnectionInfo;
+use warren_connection::log_client;
 use warren_proto::amqp10::{DecodeError, Encoded, Error, FrameError, MapWriter, Symbol, condition};
 
 use crate::settings::ErrorScope;
@@ -47,8 +49,9 @@ impl Fault {
         Error { condition: Symbol(&self.condition), description: Some(&self.description), info: self.info.as_map() }
     }
 
-    pub fn log(&self, peer: std::net::SocketAddr, event: &'static str) {
-        tracing::warn!(%peer, condition = &*self.condition, description = self.description, "{event}");
+    /// Logs the fault as a warning.
+    pub fn log(&self, client: &ConnectionInfo, event: &'static str) {
+        log_client!(warn, client, condition = &*self.condition, description = self.description, "{event}");
     }
 }
 

@@ -24,6 +24,7 @@ mod admission;
 mod deferred_close;
 mod gate;
 mod lifecycle;
+mod log;
 mod login;
 mod registration;
 mod transport;

@@ -51,7 +51,7 @@ impl Mqtt {
         }
         let login = self.authenticate(vhost, (name, connect.password), client_id, peer).await;
         if let Err(fault) = &login {
-            tracing::warn!(peer = %peer.address, client_id = connect.client_id, reason = fault.text, "MQTT login failed");
+            tracing::error!(peer = %peer.address, client_id = connect.client_id, reason = fault.text, "MQTT login failed");
         }
         let attempt = LoginAttempt {
             protocol: protocol(connect.version),

@@ -3,6 +3,7 @@
 use std::io;
 
 use warren_broker::access::Revoked;
+use warren_broker::error::Precondition;
 use warren_broker::intake::Stalled;
 use warren_broker::session::unacked::UnknownTag;
 use warren_broker::{BrokerError, CloseReason};
@@ -120,6 +121,11 @@ impl Fault {
             Fault::Stalled(_) => "resource_error",
             Fault::Forced(_) | Fault::Expired => "connection_forced",
         }
+    }
+
+    /// Whether a commit was refused because it could not be atomic.
+    pub fn is_refused_commit(&self) -> bool {
+        matches!(self, Fault::Broker(BrokerError::PreconditionFailed(cause)) if matches!(**cause, Precondition::CommitRefused { .. }))
     }
 
     /// Whether only the frame is refused. The specification closes the connection after any ERROR; RabbitMQ does not

@@ -63,7 +63,7 @@ pub async fn open(stomp: Arc<Stomp>, transport: Transport, framing: Framing) -> 
         Err(end) => end,
     };
     match &end {
-        End::Fault(fault) => tracing::info!(%peer, reason = fault.to_string(), "STOMP connection refused"),
+        End::Fault(fault) => tracing::error!(%peer, reason = fault.to_string(), "STOMP connection refused"),
         // A load balancer's health check connects and leaves.
         End::Lost(error) if error.kind() != io::ErrorKind::UnexpectedEof && !warren_net::is_reset(error) => {
             tracing::info!(%peer, %error, "STOMP connection closed before CONNECT")

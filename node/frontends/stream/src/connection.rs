@@ -12,7 +12,7 @@ use warren_broker::access::{Permission, Revoked};
 use warren_broker::intake::Held;
 use warren_broker::stats::{Protocol, Recorder};
 use warren_broker::{Broker, CloseReason, EventReceiver, HoldReason, Session, SessionEvent, operations};
-use warren_connection::{Blocking, Demand, Gate, OpenConnection, Registration, Slots, close_text};
+use warren_connection::{Blocking, Demand, Gate, OpenConnection, Registration, Slots, close_text, log_client};
 use warren_env::time::Instant;
 use warren_net::{Handler, Socket};
 use warren_proto::stream::{Call, Code, FrameWriter, Request, key};
@@ -314,7 +314,15 @@ impl Connection {
     }
 
     async fn finish(mut self: Box<Self>, end: End) {
-        tracing::info!(peer = %self.cx.connection.info.peer, reason = end.to_string(), "stream connection closed");
+        let client = &self.cx.connection.info;
+        match &end {
+            // The code is `Ok` if a stop, a drain or an operator closes the connection.
+            End::Closed | End::Refused(Code::Ok, _) => {
+                log_client!(info, client, reason = %end, "stream connection closed")
+            }
+            End::Refused(..) | End::Lost(_) => log_client!(warn, client, reason = %end, "stream connection closed"),
+        }
+
         drop(self.session.close());
         drop((self.publishers, self.subscriptions));
         // Let running calls finish, so that no super stream is left half created.

@@ -90,7 +90,7 @@ impl WebAmqp {
             Ok(Opening::Amqp091) => return warren_amqp091::serve(transport, broker, Arc::clone(&self.amqp091)).await,
             Ok(Opening::Amqp10Sasl) => return warren_amqp10::serve(transport, broker, Arc::clone(&self.amqp10)).await,
             Ok(Opening::Refuse { answer, mistake }) => {
-                tracing::warn!(%peer, ?mistake, "unsupported protocol header over WebSocket");
+                tracing::error!(%peer, ?mistake, "unsupported protocol header over WebSocket");
                 transport.output.buffer().extend_from_slice(&answer);
             }
             // A load balancer's health check connects and leaves.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info};
 use warren_broker::access::Principal;
 use warren_broker::{Broker, identity};
 use warren_connection::{Admitted, Refusal, admit};
@@ -257,7 +257,7 @@ impl Failed {
             Failed::Login => {}
             Failed::ClosedByClient => debug!(%peer, "{self}"),
             Failed::FramedSocket(error) => info!(%peer, %error, "connection lost during the handshake"),
-            Failed::Refused(error) => warn!(%peer, %error, "connection refused"),
+            Failed::Refused(error) => error!(%peer, %error, "connection refused"),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::warn;
+use tracing::error;
 use warren_broker::access::Principal;
 use warren_broker::stats::Protocol;
 use warren_broker::{Broker, BrokerError};
@@ -60,7 +60,7 @@ pub(super) async fn login(
 ) -> Result<(Mechanism, Arc<Principal>), Failed> {
     let name = start_ok.mechanism.as_str();
     let Some(&mechanism) = offered.iter().find(|mechanism| mechanism.name() == name) else {
-        warn!(peer = %peer.address, mechanism = name, "client asked for an authentication mechanism that is not offered");
+        error!(peer = %peer.address, mechanism = name, "client asked for an authentication mechanism that is not offered");
         tokio::time::sleep(settings.auth_failure_delay).await;
         return Err(Failed::Login);
     };
@@ -69,11 +69,11 @@ pub(super) async fn login(
     let (claimed, user) = match &checked {
         Some((claimed, Ok(user))) => (claimed.as_str(), Some(user)),
         Some((user, Err(error))) => {
-            warn!(peer = %peer.address, user, mechanism = name, error = error.to_string(), "login refused");
+            error!(peer = %peer.address, user, mechanism = name, error = error.to_string(), "login refused");
             (user.as_str(), None)
         }
         None => {
-            warn!(peer = %peer.address, mechanism = name, "client sent an authentication response that cannot be read");
+            error!(peer = %peer.address, mechanism = name, "client sent an authentication response that cannot be read");
             ("", None)
         }
     };

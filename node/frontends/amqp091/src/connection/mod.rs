@@ -7,12 +7,11 @@ mod heartbeat;
 pub mod login;
 mod running;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tracing::info;
-use warren_broker::Broker;
-use warren_connection::Transport;
+use tracing::{error, info};
+use warren_broker::{Broker, ConnectionInfo};
+use warren_connection::{Transport, log_client};
 use warren_net::Handler;
 use warren_proto::amqp091::{ConnectionClose, HEADER_0_9_1, ProtocolError};
 
@@ -38,11 +37,14 @@ pub async fn serve(mut transport: Transport, broker: Arc<Broker>, settings: Arc<
     warren_connection::serve(open(transport, broker, settings)).await;
 }
 
-fn log_end(peer: SocketAddr, outcome: Result<(), FramedError>) {
+fn log_end(client: &ConnectionInfo, outcome: Result<(), FramedError>, was_lost: bool) {
     match outcome {
-        Ok(()) => info!(%peer, "connection closed"),
-        Err(FramedError::Eof) => info!(%peer, "client closed the socket without connection.close"),
-        Err(error) => info!(%peer, %error, "connection lost"),
+        Ok(()) => log_client!(info, client, "connection closed"),
+        // Many clients hang up without finishing the close handshake. Why they were closed has been logged already.
+        Err(error) if !was_lost => log_client!(info, client, %error, "connection closed"),
+        Err(FramedError::Eof) => log_client!(warn, client, "client closed the socket without connection.close"),
+        Err(error @ FramedError::Io(_)) => log_client!(warn, client, %error, "connection lost"),
+        Err(error @ FramedError::PeerLost) => log_client!(error, client, %error, "connection lost"),
     }
 }
 
@@ -60,7 +62,7 @@ async fn open(transport: Transport, broker: Arc<Broker>, settings: Arc<Settings>
             return None;
         }
         Err(_) => {
-            info!(%peer, "connection dropped: the handshake took too long");
+            error!(%peer, "connection dropped: the handshake took too long");
             framed.transport.abort();
             return None;
         }

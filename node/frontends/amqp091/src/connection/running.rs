@@ -145,7 +145,9 @@ impl OpenConnection for Running {
     }
 
     async fn close(self: Box<Self>, end: End) {
-        super::log_end(self.peer, self.finish(end).await);
+        let connection = Arc::clone(self.registration.connection());
+        let was_lost = matches!(end, End::Lost(_));
+        super::log_end(&connection.info, self.finish(end).await, was_lost);
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use tokio::time::timeout;
 use warren_broker::CloseReason;
-use warren_connection::close_text;
 use warren_connection::websocket::CloseStatus;
+use warren_connection::{close_text, log_client};
 use warren_proto::amqp10::Close;
 
 use super::End;
@@ -38,15 +38,20 @@ impl Running {
         // Release the claim on the container id before sending `close`, since the client may reconnect at once.
         self.claim = None;
 
-        let peer = self.cx.connection.info.peer;
+        let client = &self.cx.connection.info;
         let fault = match end {
-            End::Lost(error) => return tracing::info!(%peer, %error, "connection lost"),
+            End::Lost(error) => return log_client!(warn, client, %error, "connection lost"),
             End::Closed => None,
             End::Error(fault) | End::NotAdmitted(fault) => Some(fault),
         };
         match &fault {
-            Some(fault) => fault.log(peer, "connection closed with an error"),
-            None => tracing::info!(%peer, "connection closed"),
+            Some(fault) if fault.condition == self.cx.settings.tuning.forced_close_condition => {
+                fault.log(client, "connection closed with an error")
+            }
+            Some(Fault { condition, description, .. }) => {
+                log_client!(error, client, %condition, description, "connection closed with an error")
+            }
+            None => log_client!(info, client, "connection closed"),
         }
 
         self.io.oversized = None;

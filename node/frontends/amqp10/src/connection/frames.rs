@@ -172,7 +172,7 @@ impl Running {
     pub(super) fn end_session(&mut self, channel: u16, fault: Option<&Fault>) {
         let Some(session) = self.sessions.get_mut(&channel).and_then(Option::take) else { return };
         if let Some(fault) = fault {
-            fault.log(self.cx.connection.info.peer, "session ended with an error");
+            fault.log(&self.cx.connection.info, "session ended with an error");
         }
         session.end(&mut self.io);
         self.io.send(channel, &amqp10::End { error: fault.map(Fault::error) });

@@ -80,10 +80,13 @@ async fn handshake(mut transport: Transport, broker: Arc<Broker>, settings: Arc<
     };
     match tokio::time::timeout_at(deadline, negotiate).await {
         Ok(Ok(opened)) => return Some(Box::new(Running::new(transport, opened, broker, settings))),
-        Ok(Err(End::Error(fault) | End::NotAdmitted(fault))) => fault.log(peer, "AMQP 1.0 connection refused"),
+        Ok(Err(End::Error(fault) | End::NotAdmitted(fault))) => {
+            let Fault { condition, description, .. } = fault;
+            tracing::error!(%peer, %condition, description, "AMQP 1.0 connection refused");
+        }
         Ok(Err(End::Lost(error))) => info!(%peer, %error, "connection lost during the handshake"),
         Ok(Err(End::Closed)) => {}
-        Err(_) => info!(%peer, "handshake timed out"),
+        Err(_) => tracing::error!(%peer, "handshake timed out"),
     }
     transport.close(CloseStatus::ProtocolError).await;
     None

@@ -44,7 +44,7 @@ pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: 
     }
     let login = login(&offered, &init, &peer, broker).await;
     if let Err(error) = &login {
-        tracing::warn!(peer = %peer.address, mechanism = init.mechanism.0, error = error.to_string(), "login refused");
+        tracing::error!(peer = %peer.address, mechanism = init.mechanism.0, error = error.to_string(), "login refused");
         broker.stats().totals::<crate::metrics::Totals>().login_failures.fetch_add(1, Relaxed);
     }
     let attempt = LoginAttempt {

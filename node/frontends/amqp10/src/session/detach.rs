@@ -26,7 +26,7 @@ impl Session {
         if fault.scope == ErrorScope::Session {
             return Err(fault);
         }
-        fault.log(self.cx.connection.info.peer, "link detached with an error");
+        fault.log(&self.cx.connection.info, "link detached with an error");
         let credit = self.remove_link(&Detach { handle, closed: true, error: Some(fault.error()) }, io);
         self.links.insert(handle, Link::Detached { credit });
         Ok(())

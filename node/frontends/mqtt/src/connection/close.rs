@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use warren_broker::PublishOptions;
 use warren_broker::clock::now_ms;
 use warren_broker::queue_rpc::client_ids::ClientIdGuard;
-use warren_connection::Transport;
+use warren_connection::{Transport, log_client};
 use warren_metastore::machine::Write;
 use warren_proto::egress::FrameSink;
 use warren_proto::message::Message;
@@ -25,6 +25,8 @@ use crate::transport::{close, write_or_mute};
 
 /// How long a connection waits for queues to apply its end. They still do afterwards.
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The reasons for a disconnect that are not the client's fault.
+const FORCED: [Reason; 3] = [Reason::SERVER_SHUTTING_DOWN, Reason::ADMINISTRATIVE_ACTION, Reason::SESSION_TAKEN_OVER];
 
 impl Connection {
     pub(super) async fn finish(mut self: Box<Self>, end: End) {
@@ -49,13 +51,18 @@ impl Connection {
     }
 
     fn announce(&mut self, end: End) -> Reason {
-        let peer = self.transport.peer_addr();
+        let client = &self.registration.shared.connection().info;
         let client_id = &*self.client_id;
         match &end {
-            End::Disconnected => tracing::info!(%peer, client_id, "MQTT connection closed"),
-            End::Lost(error) => tracing::info!(%peer, client_id, %error, "MQTT connection lost"),
+            End::Disconnected => log_client!(info, client, client_id, "MQTT connection closed"),
+            End::Lost(error) => log_client!(info, client, client_id, %error, "MQTT connection lost"),
             End::Error(fault) => {
-                tracing::warn!(%peer, client_id, code = fault.reason.0, reason = fault.text, "MQTT client disconnected")
+                let code = fault.reason.0;
+                if FORCED.contains(&fault.reason) {
+                    log_client!(warn, client, client_id, code, reason = fault.text, "MQTT client disconnected");
+                } else {
+                    log_client!(error, client, client_id, code, reason = fault.text, "MQTT client disconnected");
+                }
             }
         }
         let End::Error(fault) = end else { return Reason::SUCCESS };

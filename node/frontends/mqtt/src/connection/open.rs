@@ -52,7 +52,7 @@ pub(super) async fn open(mqtt: Arc<Mqtt>, mut transport: Transport, framing: Fra
     match first.unwrap_or_else(|elapsed| Err(elapsed.into())).as_ref().map(Frame::connect) {
         Ok(Ok(connect)) => return Box::pin(accept(mqtt, transport, &connect)).await,
         Ok(Err(error)) => {
-            tracing::info!(%peer, %error, "invalid MQTT CONNECT");
+            tracing::error!(%peer, %error, "invalid MQTT CONNECT");
             if let ConnectError::UnsupportedLevel(version) = error {
                 write::connack(
                     transport.output.buffer(),
@@ -91,7 +91,7 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
         Ok(admitted) => {
             let mut connection = Connection::new(mqtt, transport, connect, admitted);
             let Some(properties) = connection.connack_properties(connect) else {
-                tracing::info!(client_id = connect.client_id, "CONNACK exceeds the client's maximum packet size");
+                tracing::error!(client_id = connect.client_id, "CONNACK exceeds the client's maximum packet size");
                 close(connection.release().await, Reason::PACKET_TOO_LARGE).await;
                 return None;
             };
@@ -111,7 +111,7 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
     };
 
     let peer = transport.peer_addr();
-    tracing::info!(%peer, client_id = connect.client_id, reason = fault.text, "MQTT connection refused");
+    tracing::error!(%peer, client_id = connect.client_id, reason = fault.text, "MQTT connection refused");
     let properties = fault.properties(max_packet_size(connect));
     write::connack(transport.output.buffer(), connect.version, false, fault.reason, Properties(&properties));
     close(transport, fault.reason).await;

@@ -1,7 +1,11 @@
 //! Ends a connection: its receipts, its session and its socket.
 
+use std::io;
+
 use bytes::BytesMut;
 use tokio::time::timeout;
+use warren_broker::ConnectionInfo;
+use warren_connection::log_client;
 
 use super::{CONFIRM_TIMEOUT, Connection, GRACE, TEARDOWN_TIMEOUT};
 use crate::fault::{End, Fault};
@@ -19,14 +23,7 @@ impl Connection {
     }
 
     pub(super) async fn finish(mut self: Box<Self>, end: End) {
-        let peer = self.socket.transport.peer_addr();
-        match &end {
-            End::Disconnected => tracing::info!(%peer, "STOMP connection closed"),
-            End::Fault(fault) => {
-                tracing::info!(%peer, reason = fault.to_string(), "STOMP connection closed with an error")
-            }
-            End::Lost(error) => tracing::info!(%peer, %error, "STOMP connection lost"),
-        }
+        log_end(&self.registration.connection().info, &end);
         self.closing = true;
         self.transactions = Default::default();
         self.socket.transport.input = BytesMut::new();
@@ -39,5 +36,23 @@ impl Connection {
         let _ = socket.while_waiting(timeout(TEARDOWN_TIMEOUT, session.close())).await;
         socket.while_waiting(registration.unlist()).await;
         socket.close(&end, last_receipt.as_deref()).await;
+    }
+}
+
+fn log_end(client: &ConnectionInfo, end: &End) {
+    match end {
+        End::Disconnected => log_client!(info, client, "STOMP connection closed"),
+        End::Fault(reason @ Fault::Forced(_)) => {
+            log_client!(info, client, %reason, "STOMP connection closed with an error")
+        }
+        End::Fault(reason) if reason.is_refused_commit() => {
+            log_client!(warn, client, %reason, "STOMP connection closed with an error")
+        }
+        End::Fault(reason) => log_client!(error, client, %reason, "STOMP connection closed with an error"),
+        // STOMP lets a client leave without DISCONNECT.
+        End::Lost(error) if error.kind() == io::ErrorKind::UnexpectedEof || warren_net::is_reset(error) => {
+            log_client!(info, client, %error, "STOMP connection lost")
+        }
+        End::Lost(error) => log_client!(warn, client, %error, "STOMP connection lost"),
     }
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use warren_broker::HoldReason;
+use warren_connection::log_client;
 use warren_connection::{Blocking, Demand};
 use warren_env::time::Instant;
 use warren_proto::stomp::{Frame, Headers};
@@ -55,6 +56,7 @@ impl Connection {
             match self.handle_frame(&frame, &headers).await {
                 Ok(()) => {}
                 Err(End::Fault(fault)) if fault.is_recoverable() => {
+                    log_client!(error, self.registration.connection().info, reason = %fault, "STOMP frame refused");
                     self.socket.send_error(&fault, headers.get("receipt"))
                 }
                 Err(end) => {

@@ -10,11 +10,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use tokio::sync::oneshot;
-use tracing::{info, warn};
+use tracing::warn;
 use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::intake::SMALL_READ;
 use warren_broker::queue::protocol::ToSession;
-use warren_proto::amqp091::{ChannelClose, ChannelCloseOk, ConnectionClose, Frame, FrameSink, Method, ProtocolError};
+use warren_connection::log_client;
+use warren_proto::amqp091::{
+    ChannelClose, ChannelCloseOk, ConnectionClose, Frame, FrameSink, Method, ProtocolError, TxCommit,
+};
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::{End, FLUSH_AT, Running, Slot, method_of};
@@ -266,7 +269,14 @@ impl Running {
             return;
         };
 
-        info!(peer = %self.peer, channel = number, %error, "channel closed with an error");
+        let client = &self.registration.connection().info;
+        if (error.class_id, error.method_id) == TxCommit::IDS {
+            // A correct program can have a commit refused, for example by a full queue.
+            log_client!(warn, client, channel = number, %error, "channel closed with an error");
+        } else {
+            log_client!(error, client, channel = number, %error, "channel closed with an error");
+        }
+
         let close = ChannelClose {
             reply_code: error.code.code(),
             reply_text: error.reply_text(),

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use tokio::time::timeout;
-use tracing::info;
 use warren_broker::CloseReason;
-use warren_connection::close_text;
+use warren_connection::{close_text, log_client};
 use warren_proto::amqp091::{ConnectionClose, ConnectionCloseOk, Frame, ProtocolError, ReplyCode};
 
 use super::{End, Running, Slot, method_of};
@@ -22,6 +21,16 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 impl Running {
     /// Ends the channels, then runs the close handshake for a bounded time.
     pub(super) async fn finish(mut self: Box<Self>, end: End) -> Result<(), FramedError> {
+        let client = &self.registration.connection().info;
+        match &end {
+            // A stop, a drain or an operator's command is not the client's fault.
+            End::Error(error) if error.code == ReplyCode::ConnectionForced => {
+                log_client!(info, client, %error, "connection closed with an error")
+            }
+            End::Error(error) => log_client!(error, client, %error, "connection closed with an error"),
+            End::ClosedByClient | End::Lost(_) => {}
+        }
+
         let outcome = self.close_handshake(end).await;
         self.registration.release_drain();
         match &outcome {
@@ -52,7 +61,6 @@ impl Running {
                 timeout(self.close_timeout(), self.framed.flush()).await.unwrap_or(Ok(()))
             }
             End::Error(error) => {
-                info!(peer = %self.peer, %error, "connection closed with an error");
                 self.framed.send(0, &close_method(&error).into());
                 self.await_close_ok(&error).await
             }
