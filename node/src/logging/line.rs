@@ -28,6 +28,20 @@ impl<'s> Line<'s> {
         Line { time: Timestamp::now(), level: *event.metadata().level(), fields, style }
     }
 
+    /// A line that the log itself adds.
+    pub fn from_parts(level: Level, message: &str, fields: Vec<(&str, Value)>, style: &'s LogStyle) -> Self {
+        let others = fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        Line { time: Timestamp::now(), level, fields: Fields { message: message.to_owned(), others }, style }
+    }
+
+    pub fn message(&self) -> &str {
+        &self.fields.message
+    }
+
+    pub fn fields(&self) -> &[(String, Value)] {
+        &self.fields.others
+    }
+
     /// The message and the fields.
     pub fn text(&self) -> String {
         // Indent continuation lines, so that they cannot be mistaken for separate events.

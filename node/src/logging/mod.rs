@@ -7,6 +7,7 @@ mod output;
 pub mod rotation;
 mod spool;
 mod syslog;
+mod throttle;
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -22,7 +23,7 @@ use warren_management::history::AuditSink;
 
 use self::audit::AuditFile;
 pub use self::file::LogFile;
-use self::output::{Destination, ExchangeBacklog, Output, WriteLine};
+use self::output::{Destination, ExchangeBacklog, Output, OutputLayer, WriteLine};
 use self::spool::Spool;
 use crate::config::settings::{Log, LogLevel, LogOutput};
 
@@ -48,6 +49,7 @@ const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The outputs of the process, once logging was started.
 struct Outputs {
     settings: Log,
+    logs: Vec<Arc<Output>>,
     filters: Vec<reload::Handle<Targets, Registry>>,
     spools: Vec<(&'static str, Arc<Spool>)>,
     audit: Option<AuditFile>,
@@ -66,7 +68,8 @@ pub fn start(log: &Log, default_dir: &Path, node: &str) -> io::Result<Option<Log
     let [name, audit_name] = file_names(log, node);
     let file = log.file.enabled.then(|| open(&name, log.rotation, LOG_MODE)).transpose()?;
 
-    let mut outputs = Outputs { settings: log.clone(), filters: Vec::new(), spools: Vec::new(), audit: None };
+    let mut outputs =
+        Outputs { settings: log.clone(), logs: Vec::new(), filters: Vec::new(), spools: Vec::new(), audit: None };
     if log.audit.enabled {
         let audit = AuditFile::start(open(&audit_name, log.audit.rotation, AUDIT_MODE)?)?;
         outputs.spools.push(("audit", Arc::clone(&audit.spool)));
@@ -78,15 +81,28 @@ pub fn start(log: &Log, default_dir: &Path, node: &str) -> io::Result<Option<Log
         let (targets, handle) = reload::Layer::<Targets, Registry>::new(filter(log, settings.level));
         outputs.filters.push(handle);
         outputs.spools.extend(destination.spool().map(|spool| (name, spool)));
-        let output =
-            Output { destination, format: settings.format, style: settings.style.clone(), node: node.to_owned() };
-        layers.push(Box::new(Layer::<Registry>::with_filter(output, targets)));
+        let output = Output::new(destination, settings.format, settings.style.clone(), node);
+        outputs.logs.push(Arc::clone(&output));
+        layers.push(Box::new(Layer::<Registry>::with_filter(OutputLayer(output), targets)));
     }
 
     // These calls fail only if logging is started twice in a process, as it is in tests.
     let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layers));
     let _ = OUTPUTS.set(outputs);
+    warren_env::blocking::thread("log-throttle".to_owned(), keep_reporting_suppressed)?;
     Ok(file)
+}
+
+#[allow(clippy::disallowed_methods, reason = "the log belongs to the real process, and starts before its runtime")]
+fn keep_reporting_suppressed() {
+    loop {
+        std::thread::sleep(throttle::PERIOD);
+        report_suppressed();
+    }
+}
+
+fn report_suppressed() {
+    OUTPUTS.get().into_iter().flat_map(|outputs| &outputs.logs).for_each(|log| log.report_suppressed());
 }
 
 /// Those of the log and of the audit log.
@@ -159,6 +175,7 @@ fn spools() -> impl Iterator<Item = &'static (&'static str, Arc<Spool>)> {
 
 /// Gives the lines that wait a last chance, before the process ends or replaces itself.
 pub fn flush() {
+    report_suppressed();
     spools().for_each(|(_, spool)| spool.flush(EXIT_FLUSH_TIMEOUT));
 }
 

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
@@ -13,6 +14,7 @@ use warren_broker::log_exchange::LogLine;
 use super::line::{Line, word};
 use super::spool::Spool;
 use super::syslog;
+use super::throttle::{Throttle, is_client_problem};
 use crate::config::log_style::LogStyle;
 use crate::config::settings::LogFormat;
 use crate::config::syslog::Syslog;
@@ -68,15 +70,43 @@ impl Destination {
 }
 
 pub struct Output {
-    pub destination: Destination,
-    pub format: LogFormat,
-    pub style: LogStyle,
-    pub node: String,
+    destination: Destination,
+    format: LogFormat,
+    style: LogStyle,
+    node: String,
+    throttle: Mutex<Throttle>,
 }
 
-impl<S: Subscriber> Layer<S> for Output {
+/// Hands the events of `tracing` to an output.
+pub struct OutputLayer(pub Arc<Output>);
+
+impl<S: Subscriber> Layer<S> for OutputLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let line = Line::new(event, &self.style);
+        let OutputLayer(output) = self;
+        let line = Line::new(event, &output.style);
+        let is_from_client = is_client_problem(event.metadata());
+        if is_from_client && !output.throttle.lock().admit(&line) {
+            return;
+        }
+
+        // A client's error never ends the process, so its thread need not wait for a slow destination.
+        let may_be_last = line.level == Level::ERROR && !is_from_client;
+        output.write(&line, may_be_last);
+    }
+}
+
+impl Output {
+    pub fn new(destination: Destination, format: LogFormat, style: LogStyle, node: &str) -> Arc<Self> {
+        Arc::new(Output { destination, format, style, node: node.to_owned(), throttle: Mutex::default() })
+    }
+
+    /// Writes how many lines about clients were left out since the last call, and admits such lines again.
+    pub fn report_suppressed(&self) {
+        let summaries = self.throttle.lock().end_period(&self.style);
+        summaries.iter().for_each(|line| self.write(line, false));
+    }
+
+    fn write(&self, line: &Line<'_>, may_be_last: bool) {
         let text = match (self.format, &self.destination) {
             (LogFormat::Json, _) => line.json(&self.node),
             // Send only the text, since the syslog header has the time and the level.
@@ -89,11 +119,11 @@ impl<S: Subscriber> Layer<S> for Output {
         match &self.destination {
             Destination::File(spool) => {
                 spool.push(text + "\n");
-                spool.flush(if line.level == Level::ERROR { ERROR_FLUSH_TIMEOUT } else { FILE_FLUSH_TIMEOUT });
+                spool.flush(if may_be_last { ERROR_FLUSH_TIMEOUT } else { FILE_FLUSH_TIMEOUT });
             }
             Destination::Stream { spool, .. } => {
                 spool.push(text + "\n");
-                if line.level == Level::ERROR {
+                if may_be_last {
                     spool.flush(ERROR_FLUSH_TIMEOUT);
                 }
             }
@@ -127,7 +157,7 @@ mod tests {
         let (file, written) = std::sync::mpsc::sync_channel::<String>(0);
         let write: WriteLine = Box::new(move |line| file.send(line.to_owned()).map_err(io::Error::other));
         let destination = Destination::local("test", true, false, write).unwrap();
-        let output = Output { destination, format: LogFormat::Plain, style: LogStyle::default(), node: String::new() };
+        let output = OutputLayer(Output::new(destination, LogFormat::Plain, LogStyle::default(), ""));
 
         tracing::subscriber::with_default(tracing_subscriber::registry().with(output), || {
             tracing::info!("first");

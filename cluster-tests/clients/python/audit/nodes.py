@@ -46,9 +46,9 @@ class Broker(Node):
         assert done.returncode == 0 or not check, done.stderr
         return done
 
-    def api(self, method, resource, body=None, login="guest:guest", status=None, **query):
+    def api(self, method, resource, body=None, login="guest:guest", status=None, source=HOST, **query):
         headers = {"authorization": f"Basic {base64.b64encode(login.encode()).decode()}", "content-type": "application/json"}
-        with closing(HTTPConnection(HOST, self.http, timeout=TIMEOUT)) as connection:
+        with closing(HTTPConnection(HOST, self.http, timeout=TIMEOUT, source_address=(source, 0))) as connection:
             connection.request(method, f"/api/{resource}?{urlencode(query)}", None if body is None else json.dumps(body), headers)
             response = connection.getresponse()
             text = response.read()
@@ -58,9 +58,9 @@ class Broker(Node):
     def history(self, **query):
         return self.api("GET", "history", **query)["items"]
 
-    def refuse(self, user):
+    def refuse(self, user, source=HOST):
         """Causes a warning and an entry of the history with this text."""
-        self.api("GET", "whoami", login=f"{user}:hunter2", status=401)
+        self.api("GET", "whoami", login=f"{user}:hunter2", status=401, source=source)
 
     def connect(self, user="guest", password="guest", vhost="/"):
         return pika.BlockingConnection(pika.ConnectionParameters(HOST, self.amqp, vhost, pika.PlainCredentials(user, password)))

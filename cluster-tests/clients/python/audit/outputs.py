@@ -4,6 +4,8 @@ import json
 import os
 import signal
 import socket
+from ipaddress import ip_address
+from itertools import count
 
 import pytest
 from scenario import HOST
@@ -118,9 +120,12 @@ def test_outputs_that_nobody_reads_do_not_stall_the_node(node, port, stack):
     stack.enter_context(socket.create_server((HOST, port)))
     node.boot(*syslog(port, transport="tcp"), f"log.file = {node.home / 'log'}", f"log.audit.file = {node.home / 'audit'}")
 
+    # The log takes only ten equal lines from each host.
+    hosts = (str(ip_address(HOST) + number // 10) for number in count())
+
     def all_drop_lines():
         for _ in range(400):
-            node.refuse('"' * 4000)
+            node.refuse('"' * 4000, source=next(hosts))
         dropped = node.dropped_lines()
         return all(dropped[output] for output in ("console", "file", "syslog", "audit"))
 
