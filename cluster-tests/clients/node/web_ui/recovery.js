@@ -120,6 +120,22 @@ module.exports = {
     assert.equal(await ui.main.getByRole('button', { name: /Purge|Delete/ }).count(), 0);
   },
 
+  async 'a policy that would drop messages is saved only after a warning'(ui) {
+    const channel = await ui.connect(1);
+    await channel.assertQueue('surplus');
+    await fill(channel, 'surplus', ['a', 'b', 'c']);
+    await ui.open('policies');
+    await ui.click('Add policy');
+    await ui.click('max-length', ui.dialog);
+    await ui.fill({ Name: 'cap', Pattern: '^surplus$', Value: '1' });
+    await ui.sees(/max-length: unset → 1\s*Would drop 2/, ui.dialog.getByRole('region', { name: 'Changes' }));
+    await ui.submit('Save again');
+    assert.equal((await channel.checkQueue('surplus')).messageCount, 3);
+    await ui.submit();
+    await ui.sees('^surplus$');
+    await channel.deleteQueue('surplus');
+  },
+
   async 'exported messages are imported into another queue'(ui) {
     const channel = await ui.connect(1);
     await fill(channel, 'orders', [ORDER]);

@@ -456,6 +456,15 @@ declare namespace Api {
     other_policy: string | null;
   }
 
+  interface QueueChange {
+    name: string;
+    type: string;
+    loses_policy: string | null;
+    changes: { key: string; from: unknown; to: unknown }[];
+    dropped: number | null;
+    warning: string | null;
+  }
+
   interface ClientNames {
     user_provided_name?: string;
     client_id?: string;

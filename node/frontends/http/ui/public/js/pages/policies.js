@@ -8,7 +8,8 @@ import { formValues, inline, input, nameField, select, vhostField } from "../com
 import { TableEditor } from "../components/table-editor.js";
 import { table } from "../components/table.js";
 import { hasRole } from "../session.js";
-import { PolicyPreview } from "./policy-preview.js";
+import { changeList, loadChanges, lossWarning } from "./policy-changes.js";
+import { loadMatches, PolicyPreview } from "./policy-preview.js";
 import { OPERATOR_POLICY_KEYS, POLICY_KEYS } from "./queue-settings.js";
 import { settingHelp } from "./setting-help.js";
 
@@ -36,10 +37,30 @@ const KINDS = [
   },
 ];
 
+/** @type {(values: Record<string, string>, definition: Api.Table) => object} */
+const policyBody = ({ pattern, applyTo, priority }, definition) => ({
+  pattern,
+  "apply-to": applyTo,
+  priority: Number(priority),
+  definition,
+});
+
+/** Null while it is empty or half typed. @param {TableEditor} editor */
+function completeDefinition(editor) {
+  try {
+    return editor.keys().length ? editor.value() : null;
+  } catch {
+    return null;
+  }
+}
+
 /** @type {(kind: Kind, policy?: Api.Policy) => void} */
 const edit = (kind, policy) => {
   const editor = new TableEditor("Definition", policy?.definition, settingHelp);
-  const preview = new PolicyPreview();
+  const preview = new PolicyPreview("Matches", "What the pattern matches appears here.");
+  const changes = new PolicyPreview("Changes", "What would change appears here once the form is complete.");
+  /** The draft whose losses the user has been warned of. */
+  let warnedOf = "";
   const target = policy?.["apply-to"] ?? kind.targets[0];
   const form = openForm({
     title: `${policy ? "Edit" : "Add"} ${kind.noun}`,
@@ -57,21 +78,32 @@ const edit = (kind, policy) => {
         input("priority", "Priority", { type: "number", value: policy?.priority ?? 0 }),
       ),
       editor.view(kind.keys),
+      changes.element,
     ],
-    submit: ({ vhost, name, pattern, applyTo, priority }) =>
-      (policy ? put : create)(path`${kind.collection}/${vhost}/${name}`, {
-        pattern,
-        "apply-to": applyTo,
-        priority: Number(priority),
-        definition: editor.value(),
-      }),
+    submit: async (values) => {
+      const resource = path`${kind.collection}/${values.vhost}/${values.name}`;
+      const body = policyBody(values, editor.value());
+      const draft = JSON.stringify([resource, body]);
+      // Ask anew, since Enter can come before the preview. If that fails, saving reports what is wrong with the policy.
+      const warning = draft !== warnedOf && (await loadChanges(resource, body).then(lossWarning, () => null));
+      if (!warning) return (policy ? put : create)(resource, body);
+      warnedOf = draft;
+      return warning;
+    },
   });
   const updatePreview = () => {
     const { vhost, name, pattern, applyTo, priority } = formValues(form);
     const definition = Object.fromEntries(editor.keys().map((key) => [key, true]));
     const operator = kind.collection === "operator-policies";
     const draft = { name, pattern, "apply-to": applyTo, priority: Number(priority), definition, operator };
-    preview.update(vhost, pattern || policy ? draft : null);
+    preview.update(vhost, pattern || policy ? draft : null, loadMatches);
+
+    const values = completeDefinition(editor);
+    changes.update(
+      path`${kind.collection}/${vhost}/${name}`,
+      name && (pattern || policy) && values ? policyBody(formValues(form), values) : null,
+      (resource, body) => loadChanges(resource, body).then(changeList),
+    );
   };
   // Clicks add and remove keys.
   for (const event of ["input", "click"]) form.addEventListener(event, updatePreview);

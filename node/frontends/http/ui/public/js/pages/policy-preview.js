@@ -31,27 +31,43 @@ function matches({ items, filtered_count: total }) {
     </ul>`;
 }
 
+/** @type {(vhost: string, draft: object) => Promise<View>} */
+export const loadMatches = async (vhost, draft) =>
+  matches(await post(`${path`policy-preview/${vhost}`}?page=1&page_size=${SHOWN_MATCHES}`, draft));
+
+/** A box in a form that follows what is typed. */
 export class PolicyPreview {
-  element = Object.assign(document.createElement("section"), { className: "matches", ariaLabel: "Matches" });
   /** The request that is to be shown, so that a slow reply cannot replace a later one. */
   #latest = "";
+  #placeholder;
 
   /**
-   * @param {string} vhost
-   * @param {object | null} draft Null until there is a pattern.
+   * @param {string} label
+   * @param {string} placeholder Shown until there is a draft.
    */
-  async update(vhost, draft) {
-    const request = JSON.stringify([vhost, draft]);
+  constructor(label, placeholder) {
+    this.element = Object.assign(document.createElement("section"), { className: "matches", ariaLabel: label });
+    this.#placeholder = placeholder;
+  }
+
+  /**
+   * @template {object} T
+   * @param {string} scope Where the draft would be saved.
+   * @param {T | null} draft Null while the form is incomplete.
+   * @param {(scope: string, draft: T) => Promise<View>} load
+   */
+  async update(scope, draft, load) {
+    const request = JSON.stringify([scope, draft]);
     if (request === this.#latest) return;
     this.#latest = request;
     await new Promise((resolve) => setTimeout(resolve, TYPING_DELAY_MS));
     if (request !== this.#latest) return;
     let view;
     try {
-      view = draft && matches(await post(`${path`policy-preview/${vhost}`}?page=1&page_size=${SHOWN_MATCHES}`, draft));
+      view = draft && (await load(scope, draft));
     } catch (error) {
       view = notice("warn", errorText(error));
     }
-    if (request === this.#latest) render(view ?? note("What the pattern matches appears here."), this.element);
+    if (request === this.#latest) render(view ?? note(this.#placeholder), this.element);
   }
 }
