@@ -186,11 +186,15 @@ export const plainTable = (noun, rows, columns) => {
   return new Table(noun, unsorted, "").body({ items: rows, filtered_count: 0 });
 };
 
-/** A table that the server sorts, filters and pages. @type {<T>(noun: string, resource: string, columns: Column<T>[], parameters?: Api.Query) => Promise<View>} */
-export const pagedTable = async (noun, resource, columns, parameters = {}) => {
+/**
+ * A table that the server sorts, filters and pages. `extra` loads, at the same time, what its cells need beside the rows.
+ * @type {<T>(noun: string, resource: string, columns: Column<T>[], parameters?: Api.Query, extra?: Promise<unknown>) => Promise<View>}
+ */
+export const pagedTable = async (noun, resource, columns, parameters = {}, extra) => {
   const state = new Table(noun, columns, "");
   try {
-    return panel([state.toolbar(), state.body(await state.fetch(resource, parameters))]);
+    const [page] = await Promise.all([state.fetch(resource, parameters), extra]);
+    return panel([state.toolbar(), state.body(page)]);
   } catch (error) {
     if (!ApiError.is(error, 400)) throw error;
     return panel([state.toolbar(), notice("bad", errorText(error))]);

@@ -32,7 +32,28 @@ const URGENT = ["unavailable", "quota_reached", "dropping", "redelivery_loop", "
 const tone = ({ problem }) => (URGENT.includes(problem) ? "bad" : "warn");
 
 /** @param {Api.Finding} finding */
-const problemBadge = (finding) => badge(words(finding.problem), tone(finding));
+const problemBadge = (finding) => badge(words(finding.problem), tone(finding), finding.reason);
+
+/** The findings about the queues of the selected virtual host, for marking them in a list. */
+export class QueueFindings {
+  /** @type {Map<string, Api.Finding[]>} */
+  #byQueue = new Map();
+
+  async load() {
+    /** @type {Api.Finding[]} */
+    const findings = await get(scoped("attention"), { columns: "kind,vhost,name,problem,reason" });
+    for (const finding of findings.filter(({ kind }) => kind === "queue")) {
+      const key = JSON.stringify([finding.vhost, finding.name]);
+      this.#byQueue.set(key, [...(this.#byQueue.get(key) ?? []), finding]);
+    }
+    return null;
+  }
+
+  /** A badge for each problem of a queue, the most urgent first. @param {Api.Queue} queue */
+  badges({ vhost, name }) {
+    return (this.#byQueue.get(JSON.stringify([vhost, name])) ?? []).map((finding) => [problemBadge(finding), " "]);
+  }
+}
 
 /** @param {Api.Finding} finding */
 const explanation = ({ vhost, name, reason, client, routing_keys: keys }) => [

@@ -1,14 +1,15 @@
 // The list of queues and streams.
 
 import { path, put, scoped } from "../api.js";
-import { numberColumn, optional, rateColumn, stateColumn, textColumn, VHOST, wide } from "../components/columns.js";
+import { numberColumn, optional, rateColumn, textColumn, VHOST, wide } from "../components/columns.js";
 import { openForm } from "../components/dialog.js";
-import { badge, button, features, heading, queueLink, stateBadge, when } from "../components/display.js";
+import { badge, button, features, heading, part, queueLink, stateBadge, when } from "../components/display.js";
 import { checkbox, inline, nameField, select, vhostField } from "../components/fields.js";
 import { TableEditor } from "../components/table-editor.js";
 import { pagedTable } from "../components/table.js";
 import { bytes, count } from "../format.js";
 import { html } from "../vendor.js";
+import { QueueFindings } from "./attention.js";
 import { QUEUE_TYPES, queueArguments } from "./queue-settings.js";
 import { mirrorBadge } from "./replicas.js";
 import { settingHelp } from "./setting-help.js";
@@ -34,23 +35,40 @@ const SETTINGS = ["type", "arguments", "policy", "effective_policy_definition"];
 const resultsBadge = (results = 0) =>
   when(results, badge(`${count(results)} ${results === 1 ? "result" : "results"} waiting`));
 
-/** A phone has no room for the columns of the virtual host and the state. @param {Api.Queue} queue */
-const nameCell = ({ vhost, name, paused, state, results_waiting }) =>
-  html`${queueLink(vhost, name)} ${when(paused, badge("paused", "warn"))} ${resultsBadge(results_waiting)}
-    <small class="phone">${when(vhost !== "/", vhost)} ${when(state !== "running", stateBadge(state))}</small>`;
+/** Delayed messages are neither ready nor unacknowledged. */
+const delayedBadge = (delayed = 0) => when(delayed, badge(`${count(delayed)} delayed`));
 
-/** @type {Column<Api.Queue>[]} */
-const COLUMNS = [
-  { title: "Name", key: "name", needs: ["paused", "state", "results_waiting"], cell: nameCell },
+/** What is wrong with a queue, or null. @type {(queue: Api.Queue, findings: QueueFindings) => View} */
+const trouble = (queue, findings) => {
+  if (queue.state !== "running") return stateBadge(queue.state);
+  const badges = findings.badges(queue);
+  if (badges.length) return badges;
+  return queue.paused ? badge("paused", "warn") : null;
+};
+
+/** A phone has no room for the columns of the virtual host and the state. @type {(queue: Api.Queue, findings: QueueFindings) => View} */
+const nameCell = (queue, findings) =>
+  html`${queueLink(queue.vhost, queue.name)} ${delayedBadge(queue.messages_delayed)} ${resultsBadge(queue.results_waiting)}
+    <small class="phone">${when(queue.vhost !== "/", queue.vhost)} ${trouble(queue, findings)}</small>`;
+
+/** @type {(findings: QueueFindings) => Column<Api.Queue>[]} */
+const columns = (findings) => [
+  {
+    title: "Name",
+    key: "name",
+    needs: ["paused", "state", "messages_delayed", "results_waiting"],
+    cell: (queue) => nameCell(queue, findings),
+  },
   wide(VHOST),
   wide({ title: "Type", key: "type", needs: MIRRORING, cell: (queue) => [queue.type, " ", mirrorBadge(queue)] }),
   wide({ title: "Features", needs: [...FEATURES, ...SETTINGS], cell: features }),
   wide({ title: "Node", key: "node", needs: ["leader", "members", "online"], cell: placement }),
-  wide(stateColumn()),
+  wide({ title: "State", key: "state", cell: (queue) => trouble(queue, findings) ?? stateBadge(queue.state) }),
   optional(textColumn("Policy", "policy")),
   wide(numberColumn("Consumers", "consumers")),
   numberColumn("Ready", "messages_ready"),
   numberColumn("Unacked", "messages_unacknowledged"),
+  optional(numberColumn("Delayed", "messages_delayed")),
   optional(numberColumn("Total", "messages")),
   optional(numberColumn("Waiting results", "results_waiting")),
   wide(numberColumn("Size", "message_bytes", bytes)),
@@ -82,7 +100,9 @@ export function addQueue(initialType = "") {
 }
 
 /** @type {Page} */
-export const queuesPage = async () => [
-  heading("Queues", null, button("Add queue", addQueue, "primary")),
-  await pagedTable("queues", scoped("queues"), COLUMNS),
-];
+export const queuesPage = async () => {
+  const findings = new QueueFindings();
+  const failure = part("What needs attention", findings.load());
+  const list = await pagedTable("queues", scoped("queues"), columns(findings), {}, failure);
+  return [heading("Queues", null, button("Add queue", addQueue, "primary")), await failure, list];
+};
