@@ -214,6 +214,16 @@ module.exports = {
     await ui.open('queues');
     assert.deepEqual(await ui.row('stuck-classic').locator('.numeric').allInnerTexts(), ['1', '3']);
     assert(await ui.main.locator('.scroll').evaluate((table) => table.scrollWidth <= table.clientWidth));
+    await ui.main.locator('.phone .badge', { hasText: 'no consumers' }).first().waitFor();
+
+    const exchanges = ui.page.getByRole('navigation').getByRole('link', { name: 'Exchanges' });
+    assert(await exchanges.isHidden());
+    await ui.click('Menu', ui.page);
+    await exchanges.click();
+    await exchanges.waitFor({ state: 'hidden' });
+
+    await ui.open('attention');
+    await ui.sees('and no consumer', ui.main.locator('td:first-child'));
     for (const page of [[''], ['attention'], ['queues', '/', 'stuck-quorum']]) {
       await ui.open(...page);
       assert(await ui.main.evaluate((main) => main.scrollWidth <= main.clientWidth), `${page} is too wide`);

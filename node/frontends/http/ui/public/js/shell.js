@@ -29,6 +29,10 @@ function navigation() {
   });
 }
 
+/** On a phone, the style sheet shows the sections and the settings only while the menu is open. @param {boolean} isOpen */
+const setMenu = (isOpen) => document.getElementById("menu")?.setAttribute("aria-expanded", String(isOpen));
+const toggleMenu = () => setMenu(document.getElementById("menu")?.getAttribute("aria-expanded") !== "true");
+
 function leave() {
   signOut(signOn()).catch(() => toast("You may still be logged in at the identity provider. Log out there too."));
   logOut().catch(() => toast("The node did not clear the login cookie. Delete it if others use this browser."));
@@ -42,7 +46,8 @@ export const shell = (content) =>
     <div class="sidebar">
       <nav>
         <div class="brand"><img src="favicon.svg" alt="" width="28" />Warren</div>
-        ${navigation()}
+        <button id="menu" class="phone" aria-expanded="false" aria-controls="sections" @click=${toggleMenu}>Menu</button>
+        <div id="sections" @click=${() => setMenu(false)}>${navigation()}</div>
       </nav>
     </div>
     <header class="topbar row">

@@ -13,7 +13,7 @@ const PAGE_SIZE = 50;
 /** Tables of loaded rows have no toolbar up to this length. */
 const SHORT_TABLE = 10;
 const collator = new Intl.Collator("en", { numeric: true });
-const phone = matchMedia("(width < 800px)");
+export const phone = matchMedia("(width < 800px)");
 
 phone.addEventListener("change", refresh);
 

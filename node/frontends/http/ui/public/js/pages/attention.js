@@ -17,7 +17,7 @@ import {
   when,
 } from "../components/display.js";
 import { picker } from "../components/fields.js";
-import { pagedTable } from "../components/table.js";
+import { pagedTable, phone } from "../components/table.js";
 import { age, count, words } from "../format.js";
 import { query, setQuery } from "../state.js";
 import { html } from "../vendor.js";
@@ -73,9 +73,12 @@ const subjectLink = ({ kind, vhost, name }) => {
 export const findingNotice = (finding) => notice(tone(finding), explanation(finding));
 
 /** @param {Api.Finding} finding */
+const vhostNote = ({ vhost, kind }) => note(when(vhost !== "/" && kind !== "vhost", `in ${vhost}`));
+
+/** @param {Api.Finding} finding */
 const item = (finding) =>
   html`<li>
-    <div>${subjectLink(finding)}${note(when(finding.vhost !== "/" && finding.kind !== "vhost", `in ${finding.vhost}`))}</div>
+    <div>${subjectLink(finding)}${vhostNote(finding)}</div>
     <div>${problemBadge(finding)}</div>
     <p>${explanation(finding)}</p>
   </li>`;
@@ -100,12 +103,17 @@ export async function attentionCards() {
   return [cluster, queues];
 }
 
+/** A phone has room for one column, which therefore has the whole finding. @param {Api.Finding} finding */
+const nameCell = (finding) =>
+  html`${subjectLink(finding)}
+  ${when(phone.matches, html`${problemBadge(finding)}${vhostNote(finding)}<p>${explanation(finding)}</p>`)}`;
+
 /** @type {Column<Api.Finding>[]} */
 const COLUMNS = [
-  { title: "Name", key: "name", needs: ["kind"], cell: subjectLink },
+  { title: "Name", key: "name", needs: ["kind", "problem", "reason", "client", "routing_keys"], cell: nameCell },
   wide(VHOST),
   wide({ title: "Problem", key: "problem", cell: problemBadge }),
-  { title: "Reason", needs: ["reason", "client", "routing_keys"], cell: explanation },
+  wide({ title: "Reason", cell: explanation }),
 ];
 
 /** The API's parameters, with the node's defaults in seconds. @type {[key: string, label: string, usual: number][]} */
