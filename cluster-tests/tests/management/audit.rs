@@ -18,6 +18,11 @@ fn the_history_and_the_tree_tell_who_changed_what() {
 }
 
 #[test]
+fn incidents_can_be_previewed_and_leave_a_record() {
+    pass("incidents");
+}
+
+#[test]
 fn logs_reach_syslog_and_the_exchange_and_never_stall_the_node() {
     pass("outputs");
 }
