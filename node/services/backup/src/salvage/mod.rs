@@ -32,7 +32,7 @@ pub struct SalvageOptions {
     /// Only this queue; one whose name is lost is called group-NUMBER
     #[arg(long)]
     pub queue: Option<String>,
-    /// Also the acknowledged, purged and deleted messages that are still in the files
+    /// Also removed messages whose space is not reclaimed yet; this does not undo a purge or a deletion
     #[arg(long)]
     pub all: bool,
 }
