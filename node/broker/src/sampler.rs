@@ -44,6 +44,8 @@ pub(crate) async fn run(broker: Weak<Broker>) {
         // Drops are counted even while statistics are off.
         broker.sessions().queue_drops().retain(|group| broker.metadata().queue_of_group(group).is_some());
         if !broker.stats().is_enabled() {
+            // Declarations are counted too, so queues have meters.
+            let _ = warren_env::blocking::spawn(move || broker.stats().prune(|subject| exists(&broker, subject))).await;
             continue;
         }
 
@@ -57,10 +59,13 @@ fn sample(broker: &Broker, queues: &[(GroupId, QueueStats)], now_s: u64) {
     broker.stats().note_served(now_s, queues.iter().map(|(group, _)| *group));
     add_traffic(broker, now_s);
     broker.measure_node();
+    broker.stats().sample(now_s, |subject| exists(broker, subject));
+}
 
-    // Meters of subjects that no longer exist are dropped.
-    let view = broker.metadata().projections().load();
-    broker.stats().sample(now_s, |subject| match subject {
+/// Whether the subject's meter is to be kept.
+fn exists(broker: &Broker, subject: &Subject) -> bool {
+    let view = broker.metadata().projections().peek();
+    match subject {
         Subject::Node => true,
         Subject::Peer(node) => broker.metadata().has_node(*node),
         Subject::Vhost(name) => view.vhost(name).is_some(),
@@ -71,7 +76,7 @@ fn sample(broker: &Broker, queues: &[(GroupId, QueueStats)], now_s: u64) {
         // A session's meter is kept alive by the session's recorder instead.
         Subject::Session(_) => false,
         Subject::Connection(id) => broker.connections().contains(*id),
-    });
+    }
 }
 
 impl Broker {

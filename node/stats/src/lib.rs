@@ -246,6 +246,21 @@ impl Stats {
         let previous = previous.unwrap_or(now_s.saturating_sub(self.settings.interval_s));
         for (subject, meter) in self.meters() {
             meter.sample(previous, now_s, subject.retention());
+        }
+        if self.settings.rates_mode == RatesMode::Detailed {
+            for (_, meter) in self.flows.list() {
+                meter.sample(previous, now_s, Retention::RATE);
+            }
+        }
+
+        self.prune(exists);
+        self.sampled_at.store(now_s, Relaxed);
+        self.first_sampled_at.fetch_min(now_s, Relaxed);
+    }
+
+    /// Drops the meters that no recorder holds and whose object is gone.
+    pub fn prune(&self, exists: impl Fn(&Subject) -> bool) {
+        for (subject, meter) in self.meters() {
             let is_unused = || Arc::strong_count(&meter) == 2;
             if is_unused() && !exists(&subject) {
                 let mut meters = self.meters.lock();
@@ -254,18 +269,14 @@ impl Stats {
                 }
             }
         }
+
         for (flow, meter) in self.flows.list() {
-            if self.settings.rates_mode == RatesMode::Detailed {
-                meter.sample(previous, now_s, Retention::RATE);
-            }
             drop(meter);
             let exchange = flow.exchange.clone().map(|name| Subject::Exchange(Arc::clone(&flow.vhost), name));
             if !exchange.iter().chain(&flow.queue.map(Subject::Queue)).all(&exists) {
                 self.flows.remove(&flow);
             }
         }
-        self.sampled_at.store(now_s, Relaxed);
-        self.first_sampled_at.fetch_min(now_s, Relaxed);
     }
 }
 
@@ -284,5 +295,13 @@ mod tests {
         assert!(stats.find(&queue).is_some());
         stats.sample(15, |_| false);
         assert!(stats.find(&queue).is_none());
+    }
+
+    #[test]
+    fn meters_are_pruned_without_a_sample() {
+        let stats = Stats::new(StatsSettings { enabled: false, ..StatsSettings::default() });
+        stats.meter(Subject::Queue(GroupId(7))).add(Metric::Declarations, 1);
+        stats.prune(|subject| *subject == Subject::Node);
+        assert_eq!((stats.meters().len(), stats.sampled_at()), (1, 0));
     }
 }
