@@ -66,9 +66,9 @@ fn message(line: LogLine, node: &str) -> Message {
     Message::new(&mut BytesMut::new(), LOG_EXCHANGE, line.level.as_bytes(), &properties.to_bytes(), line.text)
 }
 
-/// Creates the exchange whenever its virtual host appears. The watch on policies fires for a new virtual host too.
+/// Creates the exchange whenever its virtual host appears.
 async fn maintain(metadata: Metadata, vhost: Arc<str>) {
-    let mut changes = metadata.policies_changed();
+    let mut changes = metadata.vhost_created();
     loop {
         if !declare(&metadata, &vhost).await {
             tokio::time::sleep(RETRY).await;

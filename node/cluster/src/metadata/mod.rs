@@ -106,6 +106,8 @@ struct Shared {
     observers: RwLock<Vec<Arc<dyn Observer>>>,
     /// Sent to whenever policies changed.
     policies: watch::Sender<()>,
+    /// Sent to whenever a virtual host was created.
+    new_vhosts: watch::Sender<()>,
     /// Sent to whenever records of nodes changed.
     nodes: watch::Sender<()>,
     /// Whether this node's tree has caught up since the process began.
@@ -210,6 +212,7 @@ impl Metadata {
                 publishing: Mutex::default(),
                 observers: RwLock::default(),
                 policies: watch::Sender::new(()),
+                new_vhosts: watch::Sender::new(()),
                 nodes: watch::Sender::new(()),
                 current: AtomicBool::new(false),
                 queue_defaults,
@@ -324,6 +327,11 @@ impl Metadata {
     /// Changes whenever records of nodes changed.
     pub fn nodes_changed(&self) -> watch::Receiver<()> {
         self.shared.nodes.subscribe()
+    }
+
+    /// Changes whenever a virtual host was created.
+    pub fn vhost_created(&self) -> watch::Receiver<()> {
+        self.shared.new_vhosts.subscribe()
     }
 
     /// Changes whenever policies changed.

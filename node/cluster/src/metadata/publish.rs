@@ -91,7 +91,11 @@ impl Shared {
                     }
                 }
                 RecordChange::Vhost(delta) => {
-                    policies = true;
+                    // The watchers of policies scan all virtual hosts, and a new one gives them nothing to do.
+                    policies |= delta.old.is_some();
+                    if delta.created().is_some() {
+                        self.new_vhosts.send_replace(());
+                    }
                     if let Some(vhost) = delta.created().or(delta.removed()) {
                         self.observers
                             .read()
@@ -124,5 +128,25 @@ impl Shared {
         if nodes {
             self.nodes.send_replace(());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_metastore::records::Vhost;
+    use warren_proto::ids::NodeId;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_new_virtual_host_starts_no_scan_of_policies() {
+        let source = Metadata::detached(NodeId(1));
+        source.write(Vhost::named("shop").create(None)).await.unwrap();
+
+        let metadata = Metadata::detached(NodeId(2));
+        let policies = metadata.policies_changed();
+        let created = metadata.vhost_created();
+        metadata.shared.install(source.tree(), Reference::new(1, 0), Absent::Deleted);
+        assert!(created.has_changed().unwrap() && !policies.has_changed().unwrap());
     }
 }
