@@ -425,7 +425,11 @@ impl<M: StateMachine> Driver<M> {
 
     /// Messages to a node were dropped: leaders find out anew what its members have.
     pub fn peer_lost(&mut self, node: NodeId) {
-        self.each(|group, _| group.peer_unreachable(node));
+        // Leaders have probed the node's members since it was reported down. In a failover every new leader sends one
+        // an append in vain, and visiting all groups each time would take quadratic work.
+        if !self.shared.down.contains(&node) {
+            self.each(|group, _| group.peer_unreachable(node));
+        }
     }
 
     /// Does something to every group; `f` returns whether that gave the group work.

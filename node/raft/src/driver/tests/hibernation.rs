@@ -224,3 +224,16 @@ fn a_leader_that_is_closed_while_its_group_sleeps_is_replaced_and_not_created_ag
         assert!(!c.driver(old).remove_group(GROUP));
     }
 }
+
+#[test]
+fn appends_that_are_dropped_for_a_dead_node_give_other_groups_no_work() {
+    let (mut c, leader) = sleeping(1);
+    let status = c.status(leader).unwrap();
+    let dead = status.membership.voters().find(|member| member.uid != status.me).unwrap().node;
+    let driver = c.driver(leader);
+    driver.peer_down(dead);
+    while driver.poll(&mut Default::default()) {}
+
+    driver.peer_lost(dead);
+    assert!(!driver.has_work());
+}
