@@ -117,18 +117,19 @@ impl Session {
     /// the client goes to `out`, as in [`handle`](Self::handle).
     pub fn tick(&mut self, out: &mut Vec<Output>) {
         let now = Instant::now();
+        let visited = self.driver.streams.begin_tick(self.consuming.consumers().queues());
 
         // The event that announced a queue's deletion may have been lost, so the metadata is checked too.
         let metadata = self.driver.router.metadata();
         let is_deleted = |stream: &OrderedStream| !stream.is_closed() && !metadata.has_queue(stream.target().group);
-        for group in self.driver.streams.select(is_deleted) {
+        for group in self.driver.streams.select_among(&visited, is_deleted) {
             self.queue_gone(group, out);
         }
         if self.publishing.needs_flush() {
             self.flush();
         }
 
-        let due = self.driver.streams.select(|stream| {
+        let due = self.driver.streams.select_among(&visited, |stream| {
             stream.poll_timeout().is_some_and(|at| at <= now)
                 || stream.home_status() != self.driver.router.home_status(stream.target())
         });
@@ -139,8 +140,8 @@ impl Session {
             });
         }
 
-        self.driver.report_paused_publishes();
-        self.cancel_consumers_of_ended_queues(out);
+        self.driver.report_paused_publishes(&visited);
+        self.cancel_consumers_of_ended_queues(&visited, out);
         // Resume all waiting consumers if the window has room, so that one whose queue does not answer cannot hold up
         // the others.
         self.share_window(usize::MAX);
@@ -152,8 +153,7 @@ impl Session {
         self.flush_streams(now);
         self.send();
 
-        // The simulation checks the invariants here, because a tick visits all streams and consumers anyway, and also
-        // runs when a session closes.
+        // The simulation checks the invariants here, because a tick also runs when a session closes.
         if warren_env::is_simulated() {
             self.check_invariants();
         }
@@ -178,10 +178,12 @@ impl Session {
 
     /// Cancels the consumers of transient queues that have ended with their node, so that clients declare them anew.
     /// The queue is still sent each cancel, in case a firewall has only made its node look dead.
-    fn cancel_consumers_of_ended_queues(&mut self, out: &mut Vec<Output>) {
+    fn cancel_consumers_of_ended_queues(&mut self, groups: &[GroupId], out: &mut Vec<Output>) {
         let router = &self.driver.router;
-        let ended =
-            self.driver.streams.select(|stream| stream.is_home_lost() && router.has_ended_with_home(stream.target()));
+        let ended = self
+            .driver
+            .streams
+            .select_among(groups, |stream| stream.is_home_lost() && router.has_ended_with_home(stream.target()));
         for group in ended {
             let consumers = self.consuming.consumers().of(group).map(|(_, consumer)| consumer);
             let live = consumers.filter(|consumer| !consumer.cancelled && !consumer.cancelling);

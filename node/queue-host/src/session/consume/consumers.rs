@@ -56,6 +56,11 @@ impl Consumers {
         self.by_queue.range((group, 0)..=(group, usize::MAX)).map(|(_, number)| (*number, &self.all[*number]))
     }
 
+    /// The queue of each consumer.
+    pub fn queues(&self) -> impl Iterator<Item = GroupId> {
+        self.by_queue.iter().map(|(group, _)| *group)
+    }
+
     /// Changes the consumers of one queue that were not cancelled.
     pub fn update_live(&mut self, group: GroupId, mut change: impl FnMut(&mut SessionConsumer)) {
         for (_, number) in self.by_queue.range((group, 0)..=(group, usize::MAX)) {

@@ -202,10 +202,11 @@ impl Driver {
         receiver
     }
 
-    /// Tells the node's intake which large messages wait for a paused queue.
-    pub fn report_paused_publishes(&self) {
+    /// Tells the node's intake which large messages wait for a paused queue among `groups`.
+    pub fn report_paused_publishes(&self, groups: &[GroupId]) {
         let intake = &self.router.sessions().budget().intake;
-        for stream in self.streams.values().filter(|stream| stream.pending().may_have_large()) {
+        let streams = groups.iter().filter_map(|group| self.streams.get(group));
+        for stream in streams.filter(|stream| stream.pending().may_have_large()) {
             let is_paused = self.router.is_paused(stream.target());
             if is_paused || intake.has_paused() {
                 stream.pending().charges().for_each(|charge| charge.set_paused(is_paused));

@@ -13,6 +13,9 @@ use warren_raft::meter::Charge;
 use crate::budget::Budget;
 use crate::session::ordered::OrderedStream;
 
+/// The idle streams that a tick visits on average. A session with no more streams than this visits all at each tick.
+const IDLE_PER_TICK: usize = 16;
+
 /// How many streams are in each state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::session) struct Load {
@@ -73,6 +76,8 @@ struct Slot {
     is_dirty: bool,
     /// Whether it is listed in [`StreamTable::deferred`].
     is_deferred: bool,
+    /// Whether it is listed in [`StreamTable::active`].
+    is_active: bool,
 }
 
 #[derive(Default)]
@@ -105,6 +110,10 @@ pub(in crate::session) struct StreamTable {
     dirty: VecDeque<GroupId>,
     /// Streams whose publishes wait for room in the virtual host's admission window or the node's budget, oldest first.
     deferred: VecDeque<GroupId>,
+    /// Streams that have [needed a tick](needs_tick) since the last one.
+    active: Vec<GroupId>,
+    /// The cost of the last visit to all streams, less what ticks and new streams have paid off since.
+    sweep_debt: usize,
 }
 
 impl StreamTable {
@@ -130,6 +139,8 @@ impl StreamTable {
     ) -> &mut OrderedStream {
         let slot = self.slots.entry(group).or_insert_with(|| {
             self.sums.changing.push(group);
+            // New streams hasten the next sweep, or those to deleted queues could pile up faster than ticks find them.
+            self.sweep_debt = self.sweep_debt.saturating_sub(2);
             Box::new(Slot {
                 stream: new(),
                 in_flight: budget.publishes.charge(0),
@@ -137,6 +148,7 @@ impl StreamTable {
                 is_counted: false,
                 is_dirty: false,
                 is_deferred: false,
+                is_active: false,
             })
         });
         self.sums.exempt(slot)
@@ -150,6 +162,9 @@ impl StreamTable {
         if self.slots.capacity() > 8 * self.slots.len().max(1) {
             self.slots.shrink_to(2 * self.slots.len());
         }
+        if self.active.len() > 2 * self.slots.len() {
+            self.active.retain(|group| self.slots.contains_key(group));
+        }
         Some(stream)
     }
 
@@ -161,6 +176,34 @@ impl StreamTable {
     /// session while it iterates.
     pub fn select(&self, is_wanted: impl Fn(&OrderedStream) -> bool) -> Vec<GroupId> {
         self.values().filter(|stream| is_wanted(stream)).map(|stream| stream.target().group).collect()
+    }
+
+    /// [`select`](Self::select) among the streams to `groups`.
+    pub fn select_among(&self, groups: &[GroupId], is_wanted: impl Fn(&OrderedStream) -> bool) -> Vec<GroupId> {
+        groups.iter().copied().filter(|group| self.get(group).is_some_and(&is_wanted)).collect()
+    }
+
+    /// The queues that a tick has to visit: those that are `consumed`, and those whose streams [need it](needs_tick).
+    /// An idle stream only has to be freed if its queue is deleted, so a sweep over all comes the more rarely the more
+    /// there are.
+    pub fn begin_tick(&mut self, consumed: impl Iterator<Item = GroupId>) -> Vec<GroupId> {
+        self.recount();
+        self.active.retain(|group| {
+            let Some(slot) = self.slots.get_mut(group) else { return false };
+            slot.is_active = needs_tick(&slot.stream);
+            slot.is_active
+        });
+
+        self.sweep_debt = self.sweep_debt.min(self.slots.len()).saturating_sub(IDLE_PER_TICK);
+        if self.sweep_debt == 0 {
+            self.sweep_debt = self.slots.len();
+            return self.select(|_| true);
+        }
+
+        let mut groups: Vec<_> = self.active.iter().copied().chain(consumed).collect();
+        groups.sort_unstable();
+        groups.dedup();
+        groups
     }
 
     /// The totals over all streams. The cost grows with the number of streams that were changed since the last
@@ -194,6 +237,10 @@ impl StreamTable {
             if !slot.is_dirty && slot.stream.wants_transmit() {
                 slot.is_dirty = true;
                 self.dirty.push_back(group);
+            }
+            if !slot.is_active && needs_tick(&slot.stream) {
+                slot.is_active = true;
+                self.active.push(group);
             }
         }
     }
@@ -236,7 +283,7 @@ impl StreamTable {
     pub fn check_invariants(&self) {
         let mut sums = Load::default();
         let mut counted = 0;
-        for Slot { stream, in_flight, held, is_dirty, is_deferred, .. } in
+        for Slot { stream, in_flight, held, is_dirty, is_deferred, is_active, .. } in
             self.slots.values().map(Box::as_ref).filter(|slot| slot.is_counted)
         {
             sums = sums.combine(Load::of(stream), |a, b| a + b);
@@ -244,11 +291,17 @@ impl StreamTable {
             assert_eq!(in_flight.bytes(), stream.pending().memory_in_flight(), "wrong charge for publishes in flight");
             assert_eq!(held.bytes(), stream.memory_held(), "wrong charge for held publishes");
             assert!(*is_dirty || *is_deferred || !stream.wants_transmit(), "no flush would transmit a stream");
+            assert!(*is_active || !needs_tick(stream), "no tick would visit a stream");
         }
 
         assert_eq!(self.sums.counted, sums, "the sums differ from the streams");
         assert_eq!(counted + self.sums.changing.len(), self.slots.len(), "a stream is counted twice or not at all");
     }
+}
+
+/// Whether a stream waits for a reply, a timeout or its queue's node.
+fn needs_tick(stream: &OrderedStream) -> bool {
+    !stream.pending().is_empty() || stream.poll_timeout().is_some() || stream.is_home_lost()
 }
 
 /// Sets a charge only if its value has changed, because all sessions of the node contend for the same meter.
@@ -294,5 +347,24 @@ mod tests {
 
         streams.pop_deferred();
         assert!(!streams.has_deferred());
+    }
+
+    #[test]
+    fn ticks_visit_busy_and_consumed_queues_always_and_idle_ones_rarely() {
+        let mut streams = StreamTable::default();
+        stream(&mut streams).publish(publish(1));
+        for number in 1..100 * IDLE_PER_TICK as u64 {
+            let mut other = StreamTable::default();
+            stream(&mut other);
+            streams.slots.insert(GroupId(GROUP.0 + number), other.slots.remove(&GROUP).unwrap());
+        }
+
+        let consumed = GroupId(GROUP.0 + 1);
+        for _ in 0..2 {
+            assert_eq!(streams.begin_tick([consumed].into_iter()).len(), streams.len());
+            for _ in 1..100 {
+                assert_eq!(streams.begin_tick([consumed].into_iter()), [GROUP, consumed]);
+            }
+        }
     }
 }
