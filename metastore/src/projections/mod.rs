@@ -17,6 +17,7 @@ mod headers;
 mod hop_limit;
 mod jms_topic;
 mod load;
+mod pattern_cache;
 mod permission;
 mod policies;
 mod queue_target;

@@ -1,7 +1,8 @@
-//! Permissions with their expressions compiled.
+//! Permissions, and the expressions that they match names with.
 
 use std::sync::Arc;
 
+use super::pattern_cache::compiled;
 use crate::records::{Permission, Stored};
 
 /// Bytes of an expression, at most; a longer one matches nothing.
@@ -43,7 +44,7 @@ impl ResourcePattern {
         if expression.is_empty() || expression.len() > MAX_PATTERN {
             return ResourcePattern::Nothing;
         }
-        if matches!(expression, ".*" | "^.*" | "^.*$" | ".*$") {
+        if matches_everything(expression) {
             return ResourcePattern::Everything;
         }
         let expression = &crate::pcre::translate(expression);
@@ -85,23 +86,19 @@ impl ResourcePattern {
     }
 }
 
+fn matches_everything(expression: &str) -> bool {
+    matches!(expression, ".*" | "^.*" | "^.*$" | ".*$")
+}
+
 /// What a user may do in a vhost.
 #[derive(Clone, Debug)]
 pub struct PermissionView {
     record: Arc<Stored<Permission>>,
-    configure: ResourcePattern,
-    write: ResourcePattern,
-    read: ResourcePattern,
 }
 
 impl PermissionView {
     pub(super) fn new(record: Stored<Permission>) -> Self {
-        PermissionView {
-            configure: ResourcePattern::new(&record.configure),
-            write: ResourcePattern::new(&record.write),
-            read: ResourcePattern::new(&record.read),
-            record: Arc::new(record),
-        }
+        PermissionView { record: Arc::new(record) }
     }
 
     /// The expressions as they were set.
@@ -111,11 +108,26 @@ impl PermissionView {
 
     /// Whether the user may do this to the queue or exchange of this name.
     pub fn allows(&self, access: Access, resource: &str) -> bool {
+        self.allows_with(access, resource, |name| self.pattern(access).matches(name))
+    }
+
+    /// [`allows`](Self::allows) for a caller that remembers verdicts. Unless everything is allowed, `matches` is asked
+    /// whether the [pattern](Self::pattern) matches a name.
+    pub fn allows_with(&self, access: Access, resource: &str, matches: impl FnOnce(&str) -> bool) -> bool {
         let name = if resource.is_empty() { DEFAULT_EXCHANGE } else { resource };
+        matches_everything(self.expression(access)) || matches(name)
+    }
+
+    /// One of the expressions. It is compiled now unless it is cached.
+    pub fn pattern(&self, access: Access) -> Arc<ResourcePattern> {
+        compiled(self.expression(access))
+    }
+
+    fn expression(&self, access: Access) -> &str {
         match access {
-            Access::Configure => self.configure.matches(name),
-            Access::Write => self.write.matches(name),
-            Access::Read => self.read.matches(name),
+            Access::Configure => &self.record.configure,
+            Access::Write => &self.record.write,
+            Access::Read => &self.record.read,
         }
     }
 

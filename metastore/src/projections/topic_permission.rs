@@ -1,7 +1,8 @@
-//! Topic permissions with their expressions compiled.
+//! Topic permissions and the variables in their expressions.
 
 use std::sync::Arc;
 
+use super::pattern_cache::compiled;
 use super::permission::{Access, ResourcePattern};
 use crate::records::{Stored, TopicPermission};
 
@@ -12,17 +13,12 @@ const EMPTY: &str = "^$";
 #[derive(Clone, Debug)]
 pub struct TopicPermissionView {
     record: Arc<Stored<TopicPermission>>,
-    write: ResourcePattern,
-    read: ResourcePattern,
+    client_id: Option<Box<str>>,
 }
 
 impl TopicPermissionView {
     pub(super) fn new(record: Stored<TopicPermission>) -> Self {
-        TopicPermissionView {
-            write: pattern(&record.write, &record),
-            read: pattern(&record.read, &record),
-            record: Arc::new(record),
-        }
+        TopicPermissionView { record: Arc::new(record), client_id: None }
     }
 
     /// Whether an expression uses `{client_id}`.
@@ -32,10 +28,7 @@ impl TopicPermissionView {
 
     /// The permission as it applies to one MQTT client.
     pub fn with_client_id(&self, client_id: &str) -> Self {
-        let compile = |text: &str| pattern(&text.replace("{client_id}", &regex::escape(client_id)), &self.record);
-        let write = compile(&self.record.write);
-        let read = compile(&self.record.read);
-        TopicPermissionView { record: Arc::clone(&self.record), write, read }
+        TopicPermissionView { record: Arc::clone(&self.record), client_id: Some(client_id.into()) }
     }
 
     /// The expressions as they were set.
@@ -46,19 +39,27 @@ impl TopicPermissionView {
     /// Whether the user may do this with a topic: write with a routing key, read with a binding key. What is not UTF-8
     /// is matched as U+FFFD. There is nothing to configure.
     pub fn allows(&self, access: Access, topic: &[u8]) -> bool {
-        let topic = &*String::from_utf8_lossy(topic);
-        match access {
-            Access::Write => self.write.matches(topic),
-            Access::Read => self.read.matches(topic),
-            Access::Configure => false,
+        self.pattern(access).matches(&String::from_utf8_lossy(topic))
+    }
+
+    /// One of the expressions, with its variables replaced. It is compiled now unless it is cached.
+    pub fn pattern(&self, access: Access) -> Arc<ResourcePattern> {
+        let expression = match access {
+            Access::Write => &self.record.write,
+            Access::Read => &self.record.read,
+            Access::Configure => return Arc::new(ResourcePattern::Nothing),
+        };
+        match &self.client_id {
+            Some(client_id) => pattern(&expression.replace("{client_id}", &regex::escape(client_id)), &self.record),
+            None => pattern(expression, &self.record),
         }
     }
 }
 
-fn pattern(expression: &str, of: &TopicPermission) -> ResourcePattern {
+fn pattern(expression: &str, of: &TopicPermission) -> Arc<ResourcePattern> {
     match expression {
-        "" => ResourcePattern::new(EMPTY),
-        _ => ResourcePattern::new(&expanded(expression, of)),
+        "" => compiled(EMPTY),
+        _ => compiled(&expanded(expression, of)),
     }
 }
 

@@ -3,6 +3,7 @@
 mod account;
 mod login;
 mod principal;
+mod verdicts;
 mod watch;
 
 use std::sync::Arc;

@@ -8,9 +8,10 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use warren_auth::{Authority, Client, Login, Question, Token};
 use warren_cluster::metadata::Metadata;
-use warren_metastore::projections::{TopicPermissionView, VhostView};
-use warren_metastore::records::{Stored, TopicPermission, User};
+use warren_metastore::projections::VhostView;
+use warren_metastore::records::User;
 
+use super::verdicts::Verdicts;
 use super::{Permission, Resource};
 
 /// One login. Rights belong to it and not to the name: two tokens of one user may grant different things, and neither
@@ -25,8 +26,7 @@ pub struct Principal {
     pub(super) token: ArcSwapOption<Token>,
     refreshes: AtomicU64,
     client: Client,
-    /// The last topic permission that was compiled with this client's identifier, beside its source.
-    own_topics: ArcSwapOption<(Arc<Stored<TopicPermission>>, TopicPermissionView)>,
+    verdicts: Verdicts,
 }
 
 impl fmt::Debug for Principal {
@@ -45,7 +45,7 @@ impl Principal {
             token: ArcSwapOption::new(login.token.map(Arc::new)),
             refreshes: AtomicU64::new(0),
             client,
-            own_topics: ArcSwapOption::empty(),
+            verdicts: Verdicts::default(),
         })
     }
 
@@ -116,7 +116,10 @@ impl Principal {
     pub(super) fn may_use(&self, metadata: &Metadata, vhost: &str, permission: Permission, on: Resource<'_>) -> bool {
         self.decide(vhost, Question::Resource(permission, on), || {
             let view = metadata.projections().peek();
-            view.permission(vhost, &self.name).is_some_and(|granted| granted.allows(permission, on.name()))
+            let Some(granted) = view.permission(vhost, &self.name) else { return false };
+            granted.allows_with(permission, on.name(), |name| {
+                self.verdicts.matches(granted.record(), permission, name, || granted.pattern(permission))
+            })
         })
     }
 
@@ -135,14 +138,10 @@ impl Principal {
     /// The metadata's decision about a topic. Without a topic permission on the exchange, all topics are allowed.
     pub(super) fn has_topic(&self, vhost: &VhostView, exchange: &str, permission: Permission, topic: &[u8]) -> bool {
         let Some(shared) = vhost.topic_permission(&self.name, exchange) else { return true };
-        let Some(client_id) = self.client.client_id.as_ref().filter(|_| shared.names_client_id()) else {
-            return shared.allows(permission, topic);
+        let compile = || match &self.client.client_id {
+            Some(client_id) => shared.with_client_id(client_id).pattern(permission),
+            None => shared.pattern(permission),
         };
-        let own = self.own_topics.load_full().filter(|own| Arc::ptr_eq(&own.0, shared.record())).unwrap_or_else(|| {
-            let own = Arc::new((Arc::clone(shared.record()), shared.with_client_id(client_id)));
-            self.own_topics.store(Some(Arc::clone(&own)));
-            own
-        });
-        own.1.allows(permission, topic)
+        self.verdicts.matches(shared.record(), permission, &String::from_utf8_lossy(topic), compile)
     }
 }
