@@ -106,6 +106,7 @@ impl StateMachine for MetaMachine {
             let own = outcome.request.filter(|r| r.origin == self.shared.origin).map(|request| request.seq);
             self.shared.publish(meta.reference, outcome.changes, self.machine.tree(), own);
             if let Some(seq) = own {
+                self.shared.applied_seq.fetch_max(seq, Ordering::Relaxed);
                 finished.push((seq, outcome.reply));
             }
         }

@@ -94,6 +94,8 @@ struct Shared {
     origin: u64,
     projections: Projections,
     pending: Mutex<Pending>,
+    /// The highest sequence number among this process's applied commands.
+    applied_seq: AtomicU64,
     /// Completed writes whose replies the machine still remembers, and may forget.
     replied: Mutex<Vec<RequestId>>,
     /// The newest timestamp in the group's log, in ms. It never goes back, so after a leader with a fast clock it is
@@ -206,6 +208,7 @@ impl Metadata {
                 origin,
                 projections: Projections::new(),
                 pending: Mutex::default(),
+                applied_seq: AtomicU64::new(0),
                 replied: Mutex::default(),
                 log_ms: AtomicU64::new(0),
                 leaderless: Mutex::default(),
@@ -424,6 +427,7 @@ impl Metadata {
             if Instant::now() >= next_round {
                 next_round = Instant::now() + RETRY;
                 let leader = self.leader();
+                resends.note_progress(seq, self.shared.applied_seq.load(Ordering::Relaxed));
                 if resends.is_due(leader.filter(|leader| self.reaches(*leader)))
                     && let Some(leader) = leader
                 {
