@@ -15,6 +15,7 @@ use warren_raft::machine::{
 };
 
 use super::Shared;
+use super::compression::{decompress, is_compressed};
 
 /// Bytes that each command counts as reclaimable beyond its length, so that small commands lead to snapshots too.
 const RECLAIMABLE_PER_COMMAND: u64 = 512;
@@ -100,6 +101,7 @@ impl StateMachine for MetaMachine {
                 continue;
             }
 
+            let command = decompress(command);
             let outcome = self.machine.apply(meta, &command);
             self.reclaimable += RECLAIMABLE_PER_COMMAND + command.len() as u64;
             self.shared.report_own(&outcome);
@@ -144,7 +146,9 @@ impl StateMachine for MetaMachine {
     }
 
     fn is_brief(&self, batch: &Bytes) -> bool {
-        let is_brief = |command: Bytes| !migration::Command::matches(&command) && Machine::is_brief(&command);
+        let is_brief = |command: Bytes| {
+            !migration::Command::matches(&command) && !is_compressed(&command) && Machine::is_brief(&command)
+        };
         batch.len() <= BRIEF_BATCH && Batch::parse(batch.clone()).is_ok_and(|batch| batch.iter().all(is_brief))
     }
 

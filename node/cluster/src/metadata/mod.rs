@@ -1,6 +1,7 @@
 //! This node's access to the metadata tree: reads from the local tree and its projections, writes through the leader.
 
 pub mod batch;
+mod compression;
 mod detached;
 mod follow;
 pub(crate) mod gate;
@@ -34,6 +35,7 @@ use warren_queues::quorum::Config;
 use warren_raft::runtime::Host;
 use warren_raft::transport::Transport;
 
+pub use compression::decompress;
 pub use lag::RouteBarrier;
 pub use machine::MetaMachine;
 
@@ -149,6 +151,10 @@ pub struct WriteLimits {
 impl Shared {
     fn has_warren_0_7(&self) -> bool {
         self.flags.get().and_then(Weak::upgrade).is_some_and(|flags| flags.has_warren_0_7())
+    }
+
+    fn has_warren_0_8(&self) -> bool {
+        self.flags.get().and_then(Weak::upgrade).is_some_and(|flags| flags.has_warren_0_8())
     }
 
     /// The index that all other running nodes are known to have applied; `u64::MAX` if replies do not wait for them.
@@ -412,10 +418,13 @@ impl Metadata {
             // Acknowledges nothing, since a copy of an earlier request may still be in flight.
             acked_below: 0,
         };
-        let command = Bytes::from(write.to_bytes(Some(&request)));
+        let mut command = Bytes::from(write.to_bytes(Some(&request)));
         if command.len() > MAX_COMMAND {
             self.shared.pending.lock().end(seq);
             return (Err(WriteError::Refused(MetaError::TxnTooLarge)), 0);
+        }
+        if self.shared.has_warren_0_8() {
+            command = compression::compress(command, write.ops().len());
         }
 
         let mut copies = 0;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::convert::identity;
 use std::path::Path;
 
+use warren_broker::metadata::decompress;
 use warren_broker::policy;
 use warren_broker::queue::protocol::Body;
 use warren_metastore::machine::{self, Machine};
@@ -65,7 +66,7 @@ pub fn metadata(logs: &Logs) -> Option<Tree> {
             match migration::Command::from_bytes(&command).map(|step| migration.apply(meta, step)) {
                 Some(Some(migrated)) => machine = migrated,
                 Some(None) => {}
-                None => drop(machine.apply(meta, &command)),
+                None => drop(machine.apply(meta, &decompress(command))),
             }
         }
     });
