@@ -26,7 +26,7 @@ pub struct MetadataSettings {
 impl Default for MetadataSettings {
     fn default() -> Self {
         MetadataSettings {
-            limits: WriteLimits { timeout: Duration::from_secs(30), fail_fast_after: None },
+            limits: WriteLimits { timeout: Duration::from_secs(30), is_timeout_set: false, fail_fast_after: None },
             visibility_wait: None,
             leader_wait_timeout: Duration::from_secs(5 * 60),
             voter_replacement: Duration::from_secs(10 * 60),

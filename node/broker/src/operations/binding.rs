@@ -52,7 +52,7 @@ impl Topology {
         let binding = binding(&cx.vhost, &spec);
         self.check_room_for(&binding)?;
 
-        match self.metadata.write(self.rules().put_binding(&binding)).by(&cx.user.name).await {
+        match cx.on_behalf(self.metadata.write(self.rules().put_binding(&binding))).await {
             Ok(reply) if Binding::is_new(&reply) && source.kind.is_recent_history() => {
                 // Boxed, since the future holds a whole session and would enlarge that of every bind.
                 Box::pin(self.replay_history(&source, &binding)).await;
@@ -78,7 +78,7 @@ impl Topology {
     pub async fn unbind(&self, cx: &Context, spec: BindingSpec) -> Result<(), BrokerError> {
         let spec = cleaned(spec);
         self.check_binding(cx, &spec)?;
-        let deleted = self.delete_binding(&binding(&cx.vhost, &spec), &cx.user.name).await;
+        let deleted = cx.on_behalf(self.delete_binding(&binding(&cx.vhost, &spec), &cx.user.name)).await;
         deleted.map_err(|error| write_failed(error, "unbinding", &spec.destination))
     }
 

@@ -119,7 +119,7 @@ impl Topology {
         // Create the holding queue in the same command, so that no node ever sees the exchange without it.
         let holding = wanted.hold().map(|hold| self.plan_holding_queue(&wanted, hold)).transpose()?;
         let create = holding.iter().fold(create, |create, queue| create.and(queue.create_for_exchange(&name)));
-        let reply = match self.metadata.write(create).by(&cx.user.name).await {
+        let reply = match cx.on_behalf(self.metadata.write(create)).await {
             Ok(reply) => Ok(reply),
             Err(WriteError::Refused(error)) => Err(error),
             Err(error) => return Err(write_failed(error, "declaring exchange", &name)),
@@ -153,7 +153,7 @@ impl Topology {
 
         let mode = if if_unused { DeleteExchange::IfUnused } else { DeleteExchange::Always };
         let deleting = self.metadata.write(Exchange::delete(&cx.vhost, &name, mode));
-        match deleting.by(&cx.user.name).with_details(RequestDetails::of(self.requester(cx), [])).await {
+        match cx.on_behalf(deleting).with_details(RequestDetails::of(self.requester(cx), [])).await {
             Ok(_) => Ok(()),
             Err(WriteError::Refused(MetaError::Aborted { code: AbortCode::NoSuchExchange })) => Ok(()),
             Err(WriteError::Refused(MetaError::Aborted { code: AbortCode::InUse })) => {

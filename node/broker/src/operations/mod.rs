@@ -28,9 +28,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use warren_cluster::alarms::Alarms;
-use warren_cluster::events::Requester;
+use warren_cluster::events::{Attributed, Requester};
 use warren_cluster::feature_flags::FeatureFlags;
-use warren_cluster::metadata::{Metadata, WriteError};
+use warren_cluster::metadata::{Metadata, WriteError, in_line_of};
 use warren_metastore::tree::MetaError;
 use warren_proto::ids::NodeId;
 use warren_proto::table::{FieldTable, TableRef};
@@ -71,6 +71,12 @@ pub struct Context {
 impl Context {
     /// The `connection` of a caller that has none, such as a request of the HTTP API.
     pub const NO_CONNECTION: u64 = 0;
+
+    /// Attributes the metadata writes of `work` to the user. Those of a connection wait in their virtual host's line.
+    fn on_behalf<F: Future>(&self, work: F) -> impl Future<Output = F::Output> {
+        let vhost = (self.connection != Context::NO_CONNECTION).then(|| Arc::clone(&self.vhost));
+        in_line_of(vhost, work.by(&self.user.name))
+    }
 }
 
 /// A metadata write that failed, as the client of an operation on `object` sees it.
@@ -79,6 +85,7 @@ fn write_failed(error: WriteError, what: &'static str, object: &str) -> BrokerEr
         WriteError::Timeout => {
             BrokerError::from(Unavailable::WriteTimedOut { operation: what, object: object.to_string() })
         }
+        WriteError::Slow => Unavailable::WriteTooSlow { operation: what, object: object.to_string() }.into(),
         WriteError::NoQuorum => BrokerError::from(Unavailable::WriteFailed {
             operation: what,
             object: object.to_string(),

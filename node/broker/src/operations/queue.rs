@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use warren_cluster::events::{Attributed, Importance, RequestDetails, Requester};
-use warren_cluster::metadata::WriteError;
 use warren_cluster::metadata::batch::{FEW, Item, write_all};
+use warren_cluster::metadata::{WriteError, in_line_of};
 use warren_cluster::policy;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
@@ -205,7 +205,7 @@ impl Topology {
         arguments::check_version(&spec.arguments, queue.machine_version, named)?;
 
         let create = self.within_queue_limit(&queue, queue.create_or_get());
-        let reply = match self.metadata.write(create).by(&cx.user.name).await {
+        let reply = match cx.on_behalf(self.metadata.write(create)).await {
             Ok(reply) => Ok(reply),
             Err(WriteError::Refused(error)) => Err(error),
             Err(error) => return Err(write_failed(error, "declaring queue", &spec.name)),
@@ -369,12 +369,11 @@ impl Topology {
         recheck_unprotected(&self.metadata, &queue, stats.messages()).await?;
         let details = RequestDetails::of(self.requester(cx), depth);
         if if_empty {
-            self.delete_queue_if::<BrokerError>(&target, Deletion::IfEmpty, STATS_TIMEOUT, &check)
-                .by(&cx.user.name)
+            cx.on_behalf(self.delete_queue_if::<BrokerError>(&target, Deletion::IfEmpty, STATS_TIMEOUT, &check))
                 .with_details(details)
                 .await?;
         } else {
-            self.delete_queue(&queue).by(&cx.user.name).with_details(details).await?;
+            cx.on_behalf(self.delete_queue(&queue)).with_details(details).await?;
         }
         Ok(stats.ready)
     }
@@ -409,15 +408,16 @@ impl Topology {
     #[warren_env::boxed]
     pub async fn delete_exclusive_queues(&self, connection: u64) {
         let owned = self.exclusive.lock().remove(&connection).unwrap_or_default().left(&self.metadata);
-        if owned.is_empty() {
-            return;
-        }
+        let Some(vhost) = owned.first().map(|target| Arc::clone(&target.vhost)) else { return };
 
         for target in &owned {
             self.classic.retire(target.record().group);
         }
         let outcome = match self.metadata.has_majority() {
-            true => self.delete_queues(&owned.iter().map(|target| target.record()).collect::<Vec<_>>()).await,
+            true => {
+                let records: Vec<_> = owned.iter().map(|target| target.record()).collect();
+                in_line_of(Some(vhost), self.delete_queues(&records)).await
+            }
             // Fail at once without a majority, so that the client's close is not delayed. The scan for orphaned queues
             // deletes them later.
             false => Err(Unavailable::NoMajority.into()),

@@ -54,7 +54,7 @@ impl TestService {
             Ok(reply) => Ok(Ok(reply)),
             Err(WriteError::Refused(why)) => Ok(Err(why)),
             Err(error @ (WriteError::NoQuorum | WriteError::Standby)) => Err(Status::aborted(error.to_string())),
-            Err(WriteError::Timeout) => Err(Status::deadline_exceeded(WriteError::Timeout.to_string())),
+            Err(error @ (WriteError::Timeout | WriteError::Slow)) => Err(Status::deadline_exceeded(error.to_string())),
         }
     }
 }

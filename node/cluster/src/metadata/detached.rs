@@ -12,7 +12,7 @@ use super::{Metadata, WriteError, WriteLimits};
 impl Metadata {
     /// An empty tree in memory. Writes apply at once, and are neither stored nor replicated.
     pub fn detached(node: NodeId) -> Self {
-        let limits = WriteLimits { timeout: Duration::ZERO, fail_fast_after: None };
+        let limits = WriteLimits { timeout: Duration::ZERO, is_timeout_set: false, fail_fast_after: None };
         let metadata = Metadata::new(node, 0, limits, Config::default());
         metadata.shared.detached.get_or_init(Mutex::default);
         metadata

@@ -2,6 +2,7 @@
 
 pub mod batch;
 mod compression;
+mod deadline;
 mod detached;
 mod follow;
 pub(crate) mod gate;
@@ -11,6 +12,7 @@ mod machine;
 mod marks;
 mod peers;
 mod pending;
+mod per_vhost;
 mod publish;
 mod reads;
 mod resend;
@@ -38,7 +40,10 @@ use warren_raft::transport::Transport;
 pub use compression::decompress;
 pub use lag::RouteBarrier;
 pub use machine::MetaMachine;
+pub use per_vhost::PerVhost;
+pub use window::in_line_of;
 
+use deadline::Deadline;
 use follow::Followed;
 use pending::Pending;
 use resend::Resends;
@@ -64,6 +69,9 @@ pub enum WriteError {
     /// No majority applied it in time. It may still happen.
     #[error("the metadata store timed out; it may have lost its majority")]
     Timeout,
+    /// Like `Timeout`, while this node hears a leader and a majority.
+    #[error("the metadata store timed out; it is busy or slow")]
+    Slow,
     /// Nothing was tried: there has been no leader for longer than `metadata_store.fail_fast_after`.
     #[error("no_quorum: the metadata store has lost its majority; nothing was done")]
     NoQuorum,
@@ -98,6 +106,8 @@ struct Shared {
     pending: Mutex<Pending>,
     /// The highest sequence number among this process's applied commands.
     applied_seq: AtomicU64,
+    /// When a write of this process last got its reply.
+    completed_at: Mutex<Option<Instant>>,
     /// Completed writes whose replies the machine still remembers, and may forget.
     replied: Mutex<Vec<RequestId>>,
     /// The newest timestamp in the group's log, in ms. It never goes back, so after a leader with a fast clock it is
@@ -142,8 +152,10 @@ pub struct Metadata {
 /// How long writes wait for a majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WriteLimits {
-    /// Bound of every write (`metadata_store.default_timeout`).
+    /// How long a write waits while no other completes (`metadata_store.default_timeout`).
     pub timeout: Duration,
+    /// Whether an operator has set `timeout`. It then bounds the whole wait, also behind other writes.
+    pub is_timeout_set: bool,
     /// Without a leader for so long, writes fail at once (`metadata_store.fail_fast_after`); `None`: never.
     pub fail_fast_after: Option<Duration>,
 }
@@ -215,6 +227,7 @@ impl Metadata {
                 projections: Projections::new(),
                 pending: Mutex::default(),
                 applied_seq: AtomicU64::new(0),
+                completed_at: Mutex::default(),
                 replied: Mutex::default(),
                 log_ms: AtomicU64::new(0),
                 leaderless: Mutex::default(),
@@ -366,17 +379,17 @@ impl Metadata {
     /// Applies a write and replies once this node has applied it and its projections show it.
     #[warren_env::boxed]
     pub async fn write(&self, write: Write) -> Result<Reply, WriteError> {
-        self.write_within(write, self.limits.timeout).await
+        self.write_by(write, Deadline::Since(Instant::now())).await
     }
 
     /// [`write`](Self::write) with a time limit of its own.
     #[warren_env::boxed]
     pub async fn write_within(&self, write: Write, timeout: Duration) -> Result<Reply, WriteError> {
+        self.write_by(write, Deadline::At(Instant::now() + timeout)).await
+    }
+
+    async fn write_by(&self, write: Write, deadline: Deadline) -> Result<Reply, WriteError> {
         if let Some(result) = self.try_detached(&write) {
-            return result;
-        }
-        let deadline = Instant::now() + timeout;
-        if let Some(result) = self.try_legacy(Some(&write), deadline).await {
             return result;
         }
         if self.fails_fast() {
@@ -387,12 +400,33 @@ impl Metadata {
         if user.is_some() && !is_copied(&write) && Standby::forbids(self.shared.projections.peek().tree(), &write) {
             return Err(WriteError::Standby);
         }
+
+        let metadata = self.clone();
+        let timeout = async move { metadata.passes(deadline).await };
         let commit = self.clone().commit(write, deadline).with_details(RequestDetails::current());
         let commit = Box::pin(commit.by(user.as_deref().unwrap_or(INTERNAL_USER)));
-        self.shared.window.run(deadline, commit).await.unwrap_or(Err(WriteError::Timeout))
+        match self.shared.window.run(timeout, commit).await {
+            None | Some(Err(WriteError::Timeout)) => Err(self.timeout_error()),
+            Some(result) => result,
+        }
     }
 
-    async fn commit(self, write: Write, deadline: Instant) -> Result<Reply, WriteError> {
+    /// Applies a write whose turn has come, in whichever store holds the metadata.
+    async fn commit(self, write: Write, deadline: Deadline) -> Result<Reply, WriteError> {
+        let deadline = self.time_of(deadline);
+        let result = match self.try_legacy(Some(&write), deadline).await {
+            Some(result) => result,
+            None => self.commit_to_raft(write, deadline).await,
+        };
+
+        // A command that is too large was never sent, so its refusal is no sign of progress.
+        if !matches!(result, Err(WriteError::Timeout | WriteError::Refused(MetaError::TxnTooLarge))) {
+            *self.shared.completed_at.lock() = Some(Instant::now());
+        }
+        result
+    }
+
+    async fn commit_to_raft(&self, write: Write, deadline: Instant) -> Result<Reply, WriteError> {
         loop {
             match self.request(&write, deadline).await {
                 // The log's time was ahead of the deadline that this node set. The request was sent only once and was
@@ -494,7 +528,7 @@ impl Metadata {
 
     /// Whether there has been no leader for `fail_fast_after`, so that writes fail at once.
     fn fails_fast(&self) -> bool {
-        let Some(limit) = self.limits.fail_fast_after else { return false };
+        let Some(limit) = self.limits.fail_fast_after.filter(|_| !self.is_legacy()) else { return false };
         self.shared.leaderless.lock().is_some_and(|since| since.elapsed() >= limit)
     }
 
@@ -565,7 +599,7 @@ impl Metadata {
                 }
             }
         };
-        tokio::time::timeout_at(deadline, fence).await.map_err(|_| WriteError::Timeout)
+        tokio::time::timeout_at(deadline, fence).await.map_err(|_| self.timeout_error())
     }
 }
 
@@ -587,7 +621,11 @@ mod tests {
     use super::*;
 
     fn unconnected() -> Metadata {
-        let limits = WriteLimits { timeout: Duration::from_millis(20), fail_fast_after: Some(Duration::from_secs(60)) };
+        let limits = WriteLimits {
+            timeout: Duration::from_millis(20),
+            is_timeout_set: false,
+            fail_fast_after: Some(Duration::from_secs(60)),
+        };
         Metadata::new(NodeId(1), 7, limits, Config::default())
     }
 

@@ -31,6 +31,10 @@ pub enum Unavailable {
          whether it was done"
     )]
     WriteTimedOut { operation: &'static str, object: String },
+    #[error(
+        "{operation} '{object}' timed out: the metadata store is busy or slow, and it is not known whether it was done"
+    )]
+    WriteTooSlow { operation: &'static str, object: String },
     #[error("{operation} '{object}' failed: {cause}")]
     WriteFailed { operation: &'static str, object: String, cause: String },
     #[error("the metadata store has lost its majority")]

@@ -189,7 +189,7 @@ impl From<WriteError> for Error {
     fn from(error: WriteError) -> Self {
         let text = error.to_string();
         match error {
-            WriteError::Timeout => Error::new(Code::Timeout, text),
+            WriteError::Timeout | WriteError::Slow => Error::new(Code::Timeout, text),
             WriteError::NoQuorum => Error::because(Cause::NoQuorum, text),
             WriteError::Refused(MetaError::Aborted { code: AbortCode::NoSuchUser }) => {
                 Error::new(Code::NoSuchUser, "the user does not exist")

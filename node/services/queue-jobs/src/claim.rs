@@ -42,7 +42,7 @@ impl JobOwnership {
         match metadata.write(write).await {
             Ok(_) => Ok(Some(JobOwnership { metadata, queue: Arc::clone(queue), id: job.id.clone(), exposed: 0 })),
             Err(WriteError::Refused(_) | WriteError::Standby) => Err(JobError::ClaimRefused),
-            Err(WriteError::Timeout | WriteError::NoQuorum) => Err(JobError::NoMajority),
+            Err(WriteError::Timeout | WriteError::Slow | WriteError::NoQuorum) => Err(JobError::NoMajority),
         }
     }
 

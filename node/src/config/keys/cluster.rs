@@ -92,10 +92,18 @@ pub(super) const FORMATION: &[Key] = &[
 ];
 
 pub(super) const METADATA: &[Key] = &[
-    key("metadata_store.default_timeout", "30s", "how long a change waits for a quorum")
-        .duration(|s| &mut s.metadata.limits.timeout)
-        .also(&["metadata_store.khepri.default_timeout"])
-        .shown_parsed(),
+    key(
+        "metadata_store.default_timeout",
+        "",
+        "how long a change waits for a quorum; if the key is set, this includes its wait behind other changes",
+    )
+    .parsed(|d, _, v| {
+        d.settings.metadata.limits.is_timeout_set = true;
+        set(&mut d.settings.metadata.limits.timeout, value::milliseconds(v))
+    })
+    .unset("30 s without progress")
+    .also(&["metadata_store.khepri.default_timeout"])
+    .shown(|s| millis(s.metadata.limits.timeout)),
     key(
         "metadata_store.fail_fast_after",
         "off",

@@ -426,7 +426,7 @@ impl From<WriteError> for Failure {
             _ => error.to_string(),
         };
         let kind = match error {
-            WriteError::Timeout => ImportFailure::Timeout,
+            WriteError::Timeout | WriteError::Slow => ImportFailure::Timeout,
             WriteError::NoQuorum => ImportFailure::NoQuorum,
             WriteError::Refused(_) | WriteError::Standby => ImportFailure::Rejected,
         };

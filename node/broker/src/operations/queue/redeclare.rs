@@ -6,7 +6,10 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use std::sync::Arc;
 use tokio::time::Instant;
+
+use warren_cluster::metadata::in_line_of;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::table::FieldTable;
@@ -80,7 +83,7 @@ impl Topology {
             return Ok(Some(declared));
         }
 
-        self.delete_queue(&existing).await?;
+        in_line_of(Some(Arc::clone(&existing.vhost)), self.delete_queue(&existing)).await?;
         Ok(None)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use warren_broker::Broker;
 use warren_broker::direct_reply::ReplyAddress;
 use warren_broker::error::no_queue;
+use warren_broker::metadata::in_line_of;
 use warren_broker::operations::QueueSpec;
 use warren_metastore::records::{Queue, Stored};
 use warren_proto::ids::SessionRef;
@@ -61,7 +62,8 @@ impl Drop for TemporaryQueue {
         let record = Arc::clone(&self.record);
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
-            if let Err(error) = broker.topology().delete_queue(&record).await {
+            let deleting = in_line_of(Some(Arc::clone(&record.vhost)), broker.topology().delete_queue(&record));
+if let Err(error) = deleting.await {
                 tracing::warn!(queue = &*record.name, vhost = &*record.vhost, %error, "failed to delete temporary queue");
             }
         });
