@@ -34,7 +34,11 @@ impl Running {
         self.sessions.drain().filter_map(|(_, session)| session).for_each(|session| session.end(&mut self.io));
         self.io.transport.release_intake();
         let _ = timeout(TEARDOWN_TIMEOUT, std::mem::take(&mut self.io.operations).count()).await;
-        self.registration.unlist().await;
+        if matches!(end, End::Lost(_)) {
+            self.io.transport.release_socket_during(self.registration.unlist()).await;
+        } else {
+            self.registration.unlist().await;
+        }
         // Release the claim on the container id before sending `close`, since the client may reconnect at once.
         self.claim = None;
 

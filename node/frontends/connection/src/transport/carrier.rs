@@ -53,6 +53,8 @@ impl Peer {
 pub enum Carrier {
     Socket(Socket),
     Http2(Box<Http2Stream>),
+    /// The client has left, and its socket is closed.
+    Released(Box<Peer>),
 }
 
 impl Carrier {
@@ -61,6 +63,7 @@ impl Carrier {
         match self {
             Carrier::Socket(socket) => Peer::of(socket),
             Carrier::Http2(stream) => Peer::clone(&stream.peer),
+            Carrier::Released(peer) => Peer::clone(peer),
         }
     }
 
@@ -68,6 +71,7 @@ impl Carrier {
         match self {
             Carrier::Socket(socket) => socket.peer_addr(),
             Carrier::Http2(stream) => stream.peer.address,
+            Carrier::Released(peer) => peer.address,
         }
     }
 
@@ -82,6 +86,7 @@ impl Carrier {
         match self {
             Carrier::Socket(socket) => socket.readable().await,
             Carrier::Http2(stream) => poll_fn(|cx| stream.poll_readable(cx).map(Ok)).await,
+            Carrier::Released(_) => Ok(()),
         }
     }
 
@@ -89,6 +94,7 @@ impl Carrier {
         match self {
             Carrier::Socket(socket) => socket.writable().await,
             Carrier::Http2(stream) => poll_fn(|cx| stream.poll_capacity(cx, 1).map(|_| Ok(()))).await,
+            Carrier::Released(_) => Ok(()),
         }
     }
 
@@ -96,6 +102,7 @@ impl Carrier {
         match self {
             Carrier::Socket(socket) => socket.closed().await,
             Carrier::Http2(stream) => poll_fn(|cx| stream.poll_reset(cx).map(Ok)).await,
+            Carrier::Released(_) => Ok(()),
         }
     }
 
@@ -103,6 +110,7 @@ impl Carrier {
         match self {
             Carrier::Socket(socket) => socket.try_read_buf(buffer),
             Carrier::Http2(stream) => stream.try_read_buf(buffer),
+            Carrier::Released(_) => Ok(0),
         }
     }
 
@@ -120,6 +128,7 @@ impl Carrier {
                 Ok(len)
             }
             Carrier::Http2(stream) => stream.try_write_buf(bytes),
+            Carrier::Released(_) => Err(io::ErrorKind::BrokenPipe.into()),
         }
     }
 
@@ -131,6 +140,7 @@ impl Carrier {
                 tokio::io::copy(socket, &mut tokio::io::sink()).await.map(drop)
             }
             Carrier::Http2(stream) => stream.shutdown().await.map_err(io::Error::other),
+            Carrier::Released(_) => Ok(()),
         }
     }
 
@@ -138,6 +148,7 @@ impl Carrier {
         match self {
             Carrier::Socket(socket) => socket.abort(),
             Carrier::Http2(stream) => stream.abort(),
+            Carrier::Released(_) => {}
         }
     }
 }

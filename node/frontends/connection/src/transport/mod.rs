@@ -37,6 +37,10 @@ const MAX_UNSENT_BEFORE_LOGIN: usize = 16 << 10;
 /// The input up to which [`Transport::read_rest`] reads, whatever the intake says.
 const MAX_REST: usize = 1 << 20;
 
+/// How long a lost client's socket stays open while its connection ends. A client that has only closed its sending side
+/// can usually still take the end of the stream as the sign that its queues are gone.
+const RELEASE_AFTER: Duration = Duration::from_millis(500);
+
 /// How a protocol's bytes are wrapped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
@@ -487,6 +491,26 @@ impl Transport {
             self.abort();
         }
         Linger::TimedOut
+    }
+
+    /// Closes the socket of a client that has left. The input stays, and further reads find the end of the stream.
+    pub fn release_socket(&mut self) {
+        if self.has_output() {
+            self.abort();
+        }
+        self.carrier = Carrier::Released(Box::new(self.carrier.peer()));
+        self.stalled_since = None;
+        self.mute();
+    }
+
+    /// Awaits the `cleanup` after a lost client, and closes the socket if that lasts. A crowd that reconnects needs the
+    /// descriptors while its old connections wait for the metadata.
+    pub async fn release_socket_during(&mut self, cleanup: impl Future) {
+        let mut cleanup = std::pin::pin!(cleanup);
+        if timeout(RELEASE_AFTER, &mut cleanup).await.is_err() {
+            self.release_socket();
+            cleanup.await;
+        }
     }
 
     /// Makes dropping the transport reset the connection and discard what the kernel has not sent.

@@ -34,7 +34,11 @@ impl Connection {
         // Close the session before the socket, so that a client that reconnects at once finds its messages back in
         // their queues.
         let _ = socket.while_waiting(timeout(TEARDOWN_TIMEOUT, session.close())).await;
-        socket.while_waiting(registration.unlist()).await;
+        if matches!(end, End::Lost(_)) {
+            socket.transport.release_socket_during(registration.unlist()).await;
+        } else {
+            socket.while_waiting(registration.unlist()).await;
+        }
         socket.close(&end, last_receipt.as_deref()).await;
     }
 }

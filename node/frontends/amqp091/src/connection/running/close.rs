@@ -65,7 +65,7 @@ impl Running {
                 self.await_close_ok(&error).await
             }
             End::Lost(error) => {
-                let _ = ending.await;
+                self.framed.transport.release_socket_during(ending).await;
                 Err(error)
             }
         }
