@@ -15,7 +15,7 @@ pub enum HoldReason {
     DiskAlarm,
     /// The virtual host is at its quota.
     Quota,
-    /// This node has yet to apply a change of queues, exchanges or bindings.
+    /// This node has yet to apply a change of queues, exchanges or bindings, or a write of this connection.
     Metadata,
     /// Queues, or the file of a transaction, have yet to take earlier publishes.
     Queues,

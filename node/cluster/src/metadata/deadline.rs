@@ -43,8 +43,8 @@ impl Metadata {
         }
     }
 
-    /// Blames a lost majority only if this node sees none.
-    pub(super) fn timeout_error(&self) -> WriteError {
+    /// The error for a write that was given up. It blames a lost majority only if this node sees none.
+    pub fn timeout_error(&self) -> WriteError {
         if !self.is_legacy() && self.reaches_leader() { WriteError::Slow } else { WriteError::Timeout }
     }
 }

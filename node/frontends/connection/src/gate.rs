@@ -75,10 +75,16 @@ impl Gate {
     #[inline]
     pub fn check(&mut self, transport: &Transport, demand: Demand) -> Option<HoldReason> {
         let reason = self.verdict(transport, demand);
+        self.show(reason);
+        reason
+    }
+
+    /// Shows `reason` in listings and metrics until the next [`check`](Self::check).
+    #[inline]
+    pub fn show(&mut self, reason: Option<HoldReason>) {
         if std::mem::replace(&mut self.reason, reason) != reason {
             self.connection.set_hold_reason(reason);
         }
-        reason
     }
 
     /// The result of the latest [`check`](Self::check).

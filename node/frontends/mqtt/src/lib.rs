@@ -29,7 +29,7 @@ mod subscriptions;
 mod sweeper;
 mod transport;
 mod warnings;
-mod write_limiter;
+mod writes;
 
 pub use metrics::metrics;
 pub use service::Mqtt;

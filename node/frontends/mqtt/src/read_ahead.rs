@@ -37,6 +37,19 @@ impl ReadAhead {
 
     /// Removes the packets that may pass from `input`, and returns them. Both parts keep their order.
     pub fn take_passing(&mut self, input: &mut BytesMut) -> BytesMut {
+        self.take(input, &[kind::PINGREQ, kind::PUBACK, kind::PUBREC, kind::PUBCOMP])
+    }
+
+    /// Removes only the pings from `input`, and returns their number.
+    pub fn take_pings(&mut self, input: &mut BytesMut) -> usize {
+        // The acknowledgements stay, so the next search has to pass over this input again.
+        let searched = self.searched;
+        let mut pings = self.take(input, &[kind::PINGREQ]);
+        self.searched = searched;
+        std::iter::from_fn(|| packet_len(&pings).map(|len| pings.split_to(len))).count()
+    }
+
+    fn take(&mut self, input: &mut BytesMut, kinds: &[u8]) -> BytesMut {
         let armed = input.len().saturating_sub(self.unarmed);
         let mut passing = BytesMut::new();
         let mut at = self.searched;
@@ -44,7 +57,7 @@ impl ReadAhead {
             let end = at + len;
             match input[at] {
                 kind::DISCONNECT => break,
-                kind::PINGREQ | kind::PUBACK | kind::PUBREC | kind::PUBCOMP => {
+                first if kinds.contains(&first) => {
                     passing.extend_from_slice(&input[at..end]);
                     self.unarmed -= end.saturating_sub(armed).min(len);
                 }
@@ -96,5 +109,14 @@ mod tests {
         assert_eq!(packet_len(&packet), Some(132));
         assert_eq!(packet_len(&packet[..131]), None);
         assert_eq!(packet_len(&[0xFF; 8]), None);
+    }
+
+    #[test]
+    fn taking_the_pings_leaves_the_acknowledgements_to_a_later_search() {
+        let mut input = BytesMut::from(&[PING, PUBLISH, PUBACK, PING].concat()[..]);
+        let mut ahead = ReadAhead::default();
+        assert_eq!(ahead.take_pings(&mut input), 2);
+        assert_eq!(ahead.take_passing(&mut input), PUBACK);
+        assert_eq!(input, PUBLISH);
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use warren_broker::metadata::WriteError;
 use warren_metastore::machine::Write;
 use warren_metastore::records::{MqttRetained, RetainedUsage};
@@ -14,10 +15,10 @@ use warren_proto::message::Message;
 
 use crate::service::Mqtt;
 
-/// How long a read or a write waits for the metadata store. The connection does nothing else meanwhile.
+/// How long a read waits for the metadata store, and a write for a majority.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Messages in one metadata command. Their bytes are bounded by one message plus one read of the socket.
-const WRITES_PER_COMMAND: usize = 500;
+pub const WRITES_PER_COMMAND: usize = 500;
 /// Steps of a search after which other tasks get a turn.
 const STEPS_PER_TURN: usize = 1024;
 
@@ -65,20 +66,18 @@ pub async fn search(tree: &Tree, vhost: &str, pattern: &str, mut found: impl FnM
 
 impl Mqtt {
     /// Commits retained publishes. A message over a limit deletes the outdated one of its topic.
-    /// Each command begins with a `guard`, which aborts it if the publisher has lost its client identifier.
+    /// The command begins with a `guard`, which aborts it if the publisher has lost its client identifier.
     pub(crate) async fn retain(
         &self,
         vhost: &Arc<str>,
-        updates: Updates,
-        mut guard: impl FnMut() -> Write,
+        updates: &[(String, Message)],
+        guard: Write,
+        since: Instant,
     ) -> Result<(), WriteError> {
-        let updates: Vec<_> = updates.into_iter().collect();
-        for chunk in updates.chunks(WRITES_PER_COMMAND) {
-            let (writes, _reservation) = self.plan(vhost, chunk);
-            let write = writes.into_iter().fold(guard(), Write::and);
-            self.broker.metadata().write_within(write, STORE_TIMEOUT).await?;
-        }
-        Ok(())
+        let (writes, _reservation) = self.plan(vhost, updates);
+        let write = writes.into_iter().fold(guard, Write::and);
+        let bytes = updates.iter().map(|(_, message)| message.encoded_len()).sum();
+        self.writes_of(vhost).retained.write(write, bytes, since).await
     }
 
     /// The writes for some updates, and the room that they need.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::Either;
+use warren_broker::metadata::PerVhost;
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
 use warren_connection::{Admitted, Framing, Refusal, Slots, Transport, websocket};
@@ -16,7 +17,7 @@ use crate::retained::Quotas;
 use crate::settings::Settings;
 use crate::transport::{OPTIONS, endpoint};
 use crate::warnings::Warnings;
-use crate::write_limiter::WriteLimiter;
+use crate::writes::Writes;
 use crate::{connection, sweeper};
 
 /// The MQTT frontend of a node.
@@ -26,10 +27,7 @@ pub struct Mqtt {
     pub(crate) quotas: Quotas,
     pub(crate) outage: Outage,
     pub(crate) warnings: Warnings,
-    /// For connections that end.
-    pub(crate) closing: WriteLimiter,
-    /// For delayed wills and sessions that expire.
-    pub(crate) expiring: WriteLimiter,
+    pub(crate) writes: PerVhost<Writes>,
     connections: Slots,
     websockets: Slots,
     tasks: Tasks,
@@ -46,8 +44,7 @@ impl Mqtt {
             quotas: Default::default(),
             outage: Default::default(),
             warnings: Default::default(),
-            closing: Default::default(),
-            expiring: Default::default(),
+            writes: Default::default(),
             connections,
             websockets,
             tasks: Default::default(),

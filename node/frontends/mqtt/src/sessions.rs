@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{MqttSession, Queue, Stored};
 use warren_proto::ids::{NodeId, SessionRef};
-use warren_proto::mqtt::Reason;
 use warren_proto::table::FieldTable;
 
 use crate::fault::Fault;
@@ -68,34 +68,22 @@ impl Mqtt {
         Ok(MqttSession::get(&self.broker.metadata().tree(), vhost, client_id)?)
     }
 
-    /// Applies writes as one command.
-    pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<(), Fault> {
+    /// Applies all of `writes` or none, for a caller that has had its turn.
+    pub(crate) async fn write(&self, vhost: &str, writes: Vec<Write>) -> Result<(), Fault> {
         if let Some(write) = writes.into_iter().reduce(Write::and) {
-            self.broker.metadata().write(write).await?;
+            self.writes_of(vhost).sessions.write(write, 0, Instant::now()).await?;
         }
         Ok(())
     }
 
     /// Applies writes that need not succeed, since a later sweep finds what they leave.
     pub(crate) async fn tidy(&self, mut writes: Vec<Write>) {
-        while !writes.is_empty() {
-            if let Err(fault) = self.write(writes.split_off(writes.len().saturating_sub(PER_COMMAND))).await {
-                return tracing::debug!(reason = fault.text, "failed to tidy MQTT records");
+        while let Some(write) =
+            writes.split_off(writes.len().saturating_sub(PER_COMMAND)).into_iter().reduce(Write::and)
+        {
+            if let Err(error) = self.broker.metadata().write(write).await {
+                return tracing::debug!(%error, "failed to tidy MQTT records");
             }
         }
-    }
-
-    /// Applies `writes` and creates the record anew, so that earlier connections can no longer change it.
-    pub(crate) async fn acquire(
-        &self,
-        mut writes: Vec<Write>,
-        record: MqttSession,
-    ) -> Result<Box<Stored<MqttSession>>, Fault> {
-        writes.extend([record.delete(), record.put()]);
-        self.write(writes).await?;
-        let stored = self.record_of(&record.vhost, &record.client_id)?.filter(|stored| owner(stored) == owner(&record));
-        stored
-            .map(Box::new)
-            .ok_or_else(|| Fault::new(Reason::SESSION_TAKEN_OVER, "another connection took the session"))
     }
 }

@@ -7,8 +7,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use tokio::time::Instant;
 use warren_broker::access::Principal;
 use warren_broker::clock::now_ms;
+use warren_broker::metadata::WriteError;
 use warren_broker::queue_rpc::registry::Sessions;
 use warren_broker::{PublishOptions, Publisher, Session};
 use warren_metastore::machine::Write;
@@ -19,6 +21,7 @@ use warren_proto::message::Message;
 use crate::connection::queued;
 use crate::fault::{Fault, is_fenced};
 use crate::service::Mqtt;
+use crate::writes::Writes;
 use crate::{retained, sessions};
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -52,26 +55,30 @@ pub async fn run(mqtt: Weak<Mqtt>) {
         mqtt.tidy(mqtt.sweep_takeovers(&broker.metadata().tree(), leads)).await;
 
         let is_lost = |node| !broker.metadata().has_node(node) || broker.queue_transport().is_evicted(node);
-        // Skip sessions while their write limiter is busy. They may be waiting in it already, and would be handled
+        // Skip sessions while their line is busy. They may be waiting in it already, and would be handled
         // twice.
-        let needs_work = |record: &Stored<MqttSession>| match (record.disconnected_ms, sessions::owner(record)) {
-            (Some(_), _) if mqtt.expiring.is_busy() => false,
-            (Some(_), _) => {
-                leads && mqtt.due_ms(record).is_some_and(|due| due <= now_ms() + INTERVAL.as_millis() as u64)
-            }
-            (None, owner) if owner.node == broker.me() => !mqtt.closing.is_busy() && !broker.sessions().contains(owner),
-            (None, owner) => leads && is_lost(owner.node),
-        };
+        let needs_work =
+            |record: &Stored<MqttSession>, lines: &Writes| match (record.disconnected_ms, sessions::owner(record)) {
+                (Some(_), _) if lines.expiring.is_busy() => false,
+                (Some(_), _) => {
+                    leads && mqtt.due_ms(record).is_some_and(|due| due <= now_ms() + INTERVAL.as_millis() as u64)
+                }
+                (None, owner) if owner.node == broker.me() => {
+                    !lines.closing.is_busy() && !broker.sessions().contains(owner)
+                }
+                (None, owner) => leads && is_lost(owner.node),
+            };
 
         let vhosts: Vec<Arc<str>> =
             broker.metadata().projections().peek().vhosts().map(|vhost| vhost.name.clone()).collect();
         for vhost in vhosts.into_iter().filter(|vhost| !broker.metadata().is_standby_vhost(vhost)) {
             let tree = broker.metadata().tree();
+            let lines = mqtt.writes_of(&vhost);
             let mut writes = Vec::new();
             for record in MqttSession::list(&tree, &vhost) {
                 tokio::task::consume_budget().await;
                 match record.disconnected_ms {
-                    _ if !needs_work(&record) => {}
+                    _ if !needs_work(&record, &lines) => {}
                     Some(_) => mqtt.schedule(&record),
                     None => writes.push(mark_disconnected(record)),
                 }
@@ -127,7 +134,8 @@ impl Mqtt {
         let client_id = record.client_id.clone();
         tokio::spawn(async move {
             tokio::time::sleep(wait).await;
-            let _turn = mqtt.expiring.take(&mqtt.broker).await;
+            let lines = mqtt.writes_of(&vhost);
+            let _turn = lines.expiring.turn_with_majority(&mqtt).await;
             if let Err(fault) = Box::pin(mqtt.apply_deadlines(&vhost, &client_id)).await {
                 tracing::debug!(vhost, client_id, reason = fault.text, "MQTT session left to the next sweep");
             }
@@ -149,7 +157,7 @@ impl Mqtt {
             // Take a lease on the will by postponing its due time. The will stays stored until it is published, because
             // this node may die, or not learn that its write has committed.
             record.will_due_ms = Some(now_ms() + WILL_LEASE_MS);
-            self.write(vec![guard, record.put()]).await?;
+            self.write(vhost, vec![guard, record.put()]).await?;
             // Make the remaining writes conditional on this being the same session. If this node stalls now, the client
             // may reconnect before the will is retained.
             guard = record.require_created(create_revision);
@@ -169,7 +177,7 @@ impl Mqtt {
         } else {
             writes.push(record.put());
         }
-        self.write(writes).await
+        self.write(vhost, writes).await
     }
 
     /// Publishes a stored will, and returns whether its queues have replied within [`WILL_TIMEOUT`]. The will was
@@ -191,7 +199,12 @@ impl Mqtt {
     pub(crate) async fn retain_will(&self, vhost: &Arc<str>, will: &Message, guard: &Write) -> Result<(), Fault> {
         if will.mqtt_attributes().retain && self.settings.retain {
             let update = [(will.routing_key_str().to_owned(), will.clone())];
-            match self.retain(vhost, update.into(), || guard.clone()).await {
+            let retained = tokio::select! {
+                biased;
+                result = self.retain(vhost, &update, guard.clone(), Instant::now()) => result,
+                () = self.outage_lasts(|| retained::STORE_TIMEOUT) => Err(WriteError::Timeout),
+            };
+            match retained {
                 Ok(()) => {}
                 Err(error) if is_fenced(&error) => return Err(error.into()),
                 Err(error) => {

@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use tokio::time::timeout;
 use warren_broker::intake::{Inflow, SMALL_READ};
 use warren_broker::{ConnectionInfo, Traffic};
 use warren_env::time::Instant;
 use warren_net::Socket;
-use warren_proto::egress::Egress;
+use warren_proto::egress::{Egress, FrameSink};
 
 pub(crate) use carrier::Carrier;
 pub use carrier::Peer;
@@ -370,6 +370,24 @@ impl Transport {
         }
         self.traffic.pending.store(self.output.len() as u64, Relaxed);
         failure.map_or(Ok(total), Err)
+    }
+
+    /// Like [`try_write`](Self::try_write), but holds back the output that was added since the last write, and puts
+    /// `urgent` ahead of it. Not for protocols that [mark their messages](Self::end_message).
+    pub fn try_write_ahead(&mut self, urgent: &[u8]) -> io::Result<usize> {
+        // What the last write left over may begin in the middle of a frame, so it goes first.
+        let left_over = self.traffic.pending.load(Relaxed) as usize;
+        let mut held = std::mem::replace(&mut self.output, Egress::new());
+        self.output.buffer().put((&mut held).take(left_over));
+        self.output.buffer().put_slice(urgent);
+
+        let result = self.try_write();
+        if self.output.is_empty() {
+            self.output = held;
+        } else {
+            self.output.buffer().put(held);
+        }
+        result
     }
 
     /// When the socket last took bytes.

@@ -120,3 +120,22 @@ async fn a_muted_transport_discards_output_and_reads_to_the_end() {
     assert_eq!(&receive(&mut transport, 4).await.unwrap()[..], b"last");
     assert_eq!(receive(&mut transport, 1).await.unwrap_err().kind(), ErrorKind::UnexpectedEof);
 }
+
+#[tokio::test]
+async fn urgent_bytes_pass_held_output_and_a_released_socket_keeps_its_input() {
+    let (mut transport, mut client) = pair().await;
+    client.write_all(b"ab").await.unwrap();
+    receive(&mut transport, 1).await.unwrap();
+
+    transport.output.buffer().put_slice(b"held");
+    transport.writable().await.unwrap();
+    assert_eq!(transport.try_write_ahead(b"pong ").unwrap(), 5);
+    transport.flush().await.unwrap();
+
+    transport.release_socket();
+    let mut received = String::new();
+    client.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "pong held");
+    assert_eq!(transport.try_read().unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    assert_eq!(transport.input, b"b"[..]);
+}

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use twox_hash::XxHash64;
+use warren_broker::metadata::in_line_of;
 use warren_broker::session::Checkpoint;
 use warren_broker::session::confirms::{Resolved, Token, UNREPORTED};
 use warren_broker::{Delivered, Settlement};
@@ -259,7 +260,7 @@ impl Connection {
             assignments.settling.push((self.session.checkpoint(), std::mem::take(&mut assignments.settled)));
         }
         let applied = assignments.settling.extract_if(.., |(checkpoint, _)| self.session.has_settled(checkpoint));
-        self.mqtt.mark_settled(applied.flat_map(|(_, settled)| settled).collect());
+        self.mqtt.mark_settled(&self.caller.vhost, applied.flat_map(|(_, settled)| settled).collect());
         self.assignments = Some(assignments).filter(|assignments| !assignments.is_empty());
         stuck.into_iter().for_each(|tag| self.settle(tag, Settlement::Requeue { failed: false }));
     }
@@ -267,12 +268,12 @@ impl Connection {
 
 impl Mqtt {
     /// Writes in the background. New assignments wait for the same metadata, so these cannot pile up.
-    pub(super) fn mark_settled(self: &Arc<Self>, assignments: Vec<MqttAssignment>) {
+    pub(super) fn mark_settled(self: &Arc<Self>, vhost: &Arc<str>, assignments: Vec<MqttAssignment>) {
         if assignments.is_empty() {
             return;
         }
         let mqtt = Arc::clone(self);
         let writes = MqttAssignment::settle(&self.broker.metadata().tree(), assignments);
-        tokio::spawn(async move { mqtt.tidy(writes).await });
+        tokio::spawn(in_line_of(Some(Arc::clone(vhost)), async move { mqtt.tidy(writes).await }));
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 use warren_broker::PublishOptions;
 use warren_broker::clock::now_ms;
@@ -14,6 +13,7 @@ use warren_proto::egress::FrameSink;
 use warren_proto::message::Message;
 use warren_proto::mqtt::{Properties, Reason, Version, write};
 
+use super::waiting::unless_taken_over;
 use super::{Connection, Will, queued};
 use crate::fault::{End, Fault};
 use crate::held_wills;
@@ -22,6 +22,7 @@ use crate::service::Mqtt;
 use crate::sessions;
 use crate::stats::MqttStats;
 use crate::transport::{close, write_or_mute};
+use crate::writes::{Turn, Writes};
 
 /// How long a connection waits for queues to apply its end. They still do afterwards.
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,10 +32,16 @@ const FORCED: [Reason; 3] = [Reason::SERVER_SHUTTING_DOWN, Reason::ADMINISTRATIV
 impl Connection {
     pub(super) async fn finish(mut self: Box<Self>, end: End) {
         self.write_acks();
-        let committed = self.commit().await;
+        let committed = Box::pin(self.commit()).await;
         self.session.flush();
         let stopping = matches!(&end, End::Error(fault) if fault.reason == Reason::SERVER_SHUTTING_DOWN);
+        let has_left = matches!(end, End::Lost(_));
         let reason = self.announce(committed.map_or_else(End::Error, |()| end));
+        // The will may wait in line for long, and the crowd needs the descriptors to come back.
+        if self.writes.closing.is_busy() && (has_left || reason == Reason::KEEP_ALIVE_TIMEOUT) {
+            self.transport.release_socket();
+        }
+
         if let Some(will) = self.will.take()
             && let Err(fault) = self.publish_will(*will, stopping).await
         {
@@ -43,7 +50,7 @@ impl Connection {
         // Normally the session is saved before the socket closes, so that a client that reconnects finds it. If many
         // sessions wait to be saved, close at once: the claim on the client identifier still makes a new connection
         // wait for the save.
-        if self.mqtt.closing.is_busy() {
+        if self.writes.closing.is_busy() {
             self.release_while(move |transport| close(transport, reason)).await;
         } else {
             close(self.release().await, reason).await;
@@ -90,13 +97,14 @@ impl Connection {
         }
 
         let mqtt = Arc::clone(&self.mqtt);
+        let lines = Arc::clone(&self.writes);
         let retained = message.mqtt_attributes().retain;
-        if retained && mqtt.closing.is_busy() {
+        if retained && lines.closing.is_busy() {
             self.cancel_consumers();
         }
-        let turn = if retained { take_turn(&mqtt, &mut self.claim).await } else { None };
+        let turn = if retained { take_turn(&mqtt, &lines, &mut self.claim).await } else { None };
         let message = message.with_received_at(now_ms());
-        self.confirm_will(&message, stopping).await?;
+        Box::pin(self.confirm_will(&message, stopping)).await?;
         drop(turn);
         if !stopping {
             mqtt.broker.metadata().await_routes(&self.caller.vhost).await;
@@ -148,6 +156,8 @@ impl Connection {
 
     async fn release_while<F: Future>(mut self: Box<Self>, meanwhile: impl FnOnce(Transport) -> F) -> F::Output {
         let writes = self.last_writes();
+        let lines = Arc::clone(&self.writes);
+        let vhost = Arc::clone(&self.caller.vhost);
         let Connection { mqtt, session, transport, record, client_id, mut claim, registration, assignments, .. } =
             *self;
         let closed = session.close();
@@ -156,10 +166,10 @@ impl Connection {
             // For a session without a record, skip the writes while there is no majority. The periodic sweeps delete
             // what it leaves behind.
             let saves = record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority());
-            let turn = if saves { take_turn(&mqtt, &mut claim).await } else { None };
+            let turn = if saves { take_turn(&mqtt, &lines, &mut claim).await } else { None };
             let mut saving = std::pin::pin!(async {
                 if saves {
-                    match mqtt.write(writes).await {
+                    match Box::pin(mqtt.write(&vhost, writes)).await {
                         Ok(()) => record.iter().for_each(|record| mqtt.schedule(record)),
                         Err(fault) => {
                             tracing::warn!(
@@ -172,7 +182,7 @@ impl Connection {
                 }
                 drop(turn);
                 if let (Ok(_), Some(assignments)) = (timeout(TEARDOWN_TIMEOUT, closed).await, assignments) {
-                    mqtt.mark_settled(assignments.into_settled());
+                    mqtt.mark_settled(&vhost, assignments.into_settled());
                 }
             });
             tokio::select! {
@@ -215,13 +225,6 @@ async fn awaited_in_vain(mqtt: &Mqtt, claim: &mut ClientIdGuard, stopping: bool)
     mqtt.majority_lost().await;
 }
 
-/// A connection whose client is back skips the queue: its will must precede what the new one publishes.
-async fn take_turn<'a>(mqtt: &'a Mqtt, claim: &mut ClientIdGuard) -> Option<SemaphorePermit<'a>> {
-    if claim.takeover.is_terminated() {
-        return None;
-    }
-    tokio::select! {
-        turn = mqtt.closing.take(&mqtt.broker) => turn,
-        _ = &mut claim.takeover => None,
-    }
+async fn take_turn<'a>(mqtt: &Mqtt, lines: &'a Writes, claim: &mut ClientIdGuard) -> Turn<'a> {
+    unless_taken_over(claim, lines.closing.turn_with_majority(mqtt)).await
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
 use warren_broker::metadata::WriteError;
 use warren_broker::session::confirms::Token;
 use warren_broker::{BrokerError, PublishOptions, QueuedMessage, Route, Settlement};
@@ -11,7 +12,7 @@ use warren_proto::mqtt::Reason;
 
 use super::Connection;
 use crate::fault::{Fault, is_fenced};
-use crate::retained::Updates;
+use crate::retained::{Updates, WRITES_PER_COMMAND};
 
 /// Copies of staged publishes, one for each queue, at which the batch ends.
 const MAX_STAGED_COPIES: usize = 8192;
@@ -89,13 +90,15 @@ impl Connection {
         let requested = self.requested();
         let mut staged = std::mem::take(&mut self.staged);
         if unsaved {
-            let writes = self.take_requests().into_iter().chain(self.save_record()).collect();
-            if let Err(fault) = self.mqtt.write(writes).await {
+            let write = self.take_requests().into_iter().chain(self.save_record()).reduce(Write::and);
+            if let Some(write) = write
+                && let Err(error) = self.change_session(|_| write).await
+            {
                 // Send nothing more and save nothing, so that the client and the queues see the same as if this node
                 // had crashed before the batch.
                 self.transport.mute();
                 self.record = None;
-                return Err(fault);
+                return Err(error.into());
             }
         }
 
@@ -133,18 +136,24 @@ impl Connection {
         Ok(())
     }
 
-    /// Stores retained messages. It does not wait for a lost majority to return, because the connection does nothing
-    /// else meanwhile.
+    /// Stores retained messages. It does not wait for a lost majority to return, because the connection delivers
+    /// nothing meanwhile.
     async fn retain(&mut self, updates: Updates) -> Result<(), WriteError> {
         if updates.is_empty() {
             return Ok(());
         }
         let mqtt = Arc::clone(&self.mqtt);
         let vhost = Arc::clone(&self.caller.vhost);
-        let connection = &mut *self;
-        let storing = mqtt.retain(&vhost, updates, move || connection.fence());
-        mqtt.with_majority(storing).await.unwrap_or(Err(WriteError::NoQuorum))?;
-        self.fenced();
+        let writes = Arc::clone(&self.writes);
+
+        for chunk in Vec::from_iter(updates).chunks(WRITES_PER_COMMAND) {
+            // Only the connections that have a turn watch the majority. If it is lost, the whole line fails at once.
+            let since = Instant::now();
+            let _turn = self.await_turn(&writes.retaining, since).await?;
+            let storing = mqtt.with_majority(mqtt.retain(&vhost, chunk, self.fence(), since));
+            self.await_write(Box::pin(storing), since).await.unwrap_or(Err(WriteError::NoQuorum))?;
+            self.fenced();
+        }
         Ok(())
     }
 

@@ -4,14 +4,18 @@
 //! the new connection records the takeover in the metadata instead: at once if it has a will, and otherwise with its
 //! first write.
 
+use std::sync::Arc;
+
 use warren_broker::events::Attributed;
 use warren_metastore::machine::Write;
 use warren_metastore::records::{MqttSession, MqttTakeover};
 use warren_metastore::tree::Tree;
+use warren_proto::mqtt::Reason;
 
 use super::Connection;
 use crate::fault::Fault;
 use crate::service::Mqtt;
+use crate::sessions::owner;
 
 impl Connection {
     fn missed_takeover(&self) -> MqttTakeover {
@@ -46,19 +50,23 @@ impl Connection {
         self.claim.missed_by = Box::default();
     }
 
-    /// Applies writes as one command, unless this connection was replaced.
-    pub(super) async fn write(&mut self, mut writes: Vec<Write>) -> Result<(), Fault> {
-        writes.insert(0, self.fence());
-        self.mqtt.write(writes).by(&self.caller.user.name).await?;
+    /// Applies all of `writes` or none, and none if this connection was replaced.
+    pub(super) async fn write(&mut self, writes: Vec<Write>) -> Result<(), Fault> {
+        let user = Arc::clone(&self.caller.user);
+        let fenced = |connection: &mut Self| writes.into_iter().fold(connection.fence(), Write::and);
+        Box::pin(self.change_session(fenced)).by(&user.name).await?;
         self.fenced();
         Ok(())
     }
 
     /// The same, and creates the session's record anew, so that earlier connections can no longer change it.
     pub(super) async fn acquire(&mut self, mut writes: Vec<Write>, record: MqttSession) -> Result<(), Fault> {
-        writes.insert(0, self.fence());
-        self.record = Some(self.mqtt.acquire(writes, record).by(&self.caller.user.name).await?);
-        self.fenced();
+        writes.extend([record.delete(), record.put()]);
+        self.write(writes).await?;
+
+        let stored = self.mqtt.record_of(&record.vhost, &record.client_id)?;
+        let taken = || Fault::new(Reason::SESSION_TAKEN_OVER, "another connection took the session");
+        self.record = Some(Box::new(stored.filter(|stored| owner(stored) == owner(&record)).ok_or_else(taken)?));
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use crate::fault::End;
 use crate::read_ahead::packet_len;
 
 /// The input up to which a connection reads behind a held publish.
-const READ_AHEAD: usize = 64 << 10;
+pub const READ_AHEAD: usize = 64 << 10;
 
 impl Connection {
     /// Whether the next packet is a complete PUBLISH for which the node lacks current routes.

@@ -6,6 +6,7 @@ mod close;
 mod commit;
 mod delayed;
 mod deliver;
+mod door;
 mod fencing;
 mod held;
 mod open;
@@ -21,6 +22,7 @@ mod run;
 mod shares;
 mod subscribe;
 mod timer;
+mod waiting;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -48,6 +50,7 @@ use crate::service::Mqtt;
 use crate::sessions::Queues;
 use crate::stats::{MqttState, MqttStats};
 use crate::subscriptions::Subscriptions;
+use crate::writes::Writes;
 
 /// An admitted connection. What few connections need is boxed, since most are idle.
 struct Connection {
@@ -58,6 +61,8 @@ struct Connection {
     caller: Context,
     registration: Registration,
     claim: ClientIdGuard,
+    /// Whether CONNACK was sent, which no other packet may precede.
+    is_greeted: bool,
     /// In seconds; 0 is off.
     keep_alive: u16,
     /// Time to the next tick; zero if something has happened since the last.
@@ -73,6 +78,7 @@ struct Connection {
     queues: Queues,
     flows: Flows,
     staged: commit::Staged,
+    writes: Arc<Writes>,
 
     /// The connection as a client of queues.
     session: Session,

@@ -23,7 +23,7 @@ use warren_proto::mqtt::{
 use warren_proto::table::{FieldTable, FieldValue};
 
 use super::publish::check_limits;
-use super::{Connection, Registration, Will};
+use super::{Connection, Registration, Will, door};
 use crate::encoder::Encoder;
 use crate::fault::Fault;
 use crate::flows::Identity;
@@ -85,8 +85,8 @@ async fn first_packet(transport: &mut Transport, framing: Framing, settings: &Se
     transport.receive(parse).await?
 }
 
-async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) -> Option<Box<Connection>> {
-    let (fault, mut transport) = match admit(&mqtt, &transport, connect).await {
+async fn accept(mqtt: Arc<Mqtt>, mut transport: Transport, connect: &Connect<'_>) -> Option<Box<Connection>> {
+    let (fault, mut transport) = match admit(&mqtt, &mut transport, connect).await {
         Err(fault) => (fault, transport),
         Ok(admitted) => {
             let mut connection = Connection::new(mqtt, transport, connect, admitted);
@@ -95,7 +95,7 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
                 close(connection.release().await, Reason::PACKET_TOO_LARGE).await;
                 return None;
             };
-            match connection.open_session(connect).await {
+            match Box::pin(connection.open_session(connect)).await {
                 Ok(present) => {
                     // Build the properties again, since a resumed session may have kept its earlier expiry interval.
                     let properties = connection.connack_properties(connect).unwrap_or(properties);
@@ -118,11 +118,21 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
     None
 }
 
-async fn admit(mqtt: &Mqtt, transport: &Transport, connect: &Connect<'_>) -> Result<Admitted, Fault> {
+async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) -> Result<Admitted, Fault> {
     let broker = &mqtt.broker;
     broker.feature_flags().require_warren_0_2("MQTT").map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
     let login = mqtt.login(connect, transport).await?;
-    let admission = mqtt.admit(&login, transport.framing()).await?;
+
+    // Check the limits only after the wait, in which a crowd's old connections end.
+    let writes = mqtt.writes_of(&login.vhost);
+    let turn = door::wait(mqtt, &writes, transport).await?;
+    door::pass(turn, Box::pin(claim(mqtt, login, transport.framing(), connect))).await
+}
+
+/// Takes a place within the limits on connections, and the client identifier.
+async fn claim(mqtt: &Mqtt, login: Login, framing: Framing, connect: &Connect<'_>) -> Result<Admitted, Fault> {
+    let broker = &mqtt.broker;
+    let admission = mqtt.admit(&login, framing).await?;
     if let Some(will) = &connect.will {
         check_limits(&mqtt.settings, connect.version, will.topic, will.qos, will.retain)?;
     }
@@ -224,12 +234,14 @@ impl Connection {
             transport,
             version: connect.version,
             client_id: login.client_id,
+            writes: mqtt.writes_of(&login.vhost),
             publisher: Publisher::new(Arc::clone(broker), Arc::clone(&login.user), Arc::clone(&login.vhost)),
             caller: Context { user: login.user, vhost: login.vhost, connection: connection.id },
             gate: Gate::new(&registration),
             read_ahead: None,
             registration: Registration::new(registration),
             claim,
+            is_greeted: false,
             keep_alive,
             pause: Duration::ZERO,
             will: None,
@@ -280,6 +292,7 @@ impl Connection {
         self.flows
             .released()
             .for_each(|packet_id| write::ack(out, self.version, Ack::Pubrel, packet_id, Reason::SUCCESS));
+        self.is_greeted = true;
         self.transport.last_read = tokio::time::Instant::now();
         write_or_mute(&mut self.transport);
         self.transport.shrink();

@@ -1,0 +1,68 @@
+//! Admits new connections only as fast as the metadata takes the writes of their virtual host's earlier ones.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use warren_connection::Transport;
+use warren_proto::mqtt::Reason;
+
+use super::waiting::LONG_WAIT;
+use crate::fault::Fault;
+use crate::service::Mqtt;
+use crate::writes::{Turn, Writes};
+
+/// How long a connection keeps its turn. One that waits for a silent node or a stuck predecessor must not keep others out.
+const MAX_TURN: Duration = Duration::from_secs(1);
+
+/// Waits for a turn to connect. Fails if the client leaves, or the node is drained meanwhile.
+pub async fn wait<'a>(mqtt: &Mqtt, writes: &'a Writes, transport: &mut Transport) -> Result<Turn<'a>, Fault> {
+    let earlier = [&writes.closing, &writes.changing, &writes.retaining];
+    if !writes.opening.is_busy() && !earlier.iter().any(|line| line.is_busy()) {
+        return Ok(writes.opening.turn().await);
+    }
+
+    let in_line = async {
+        let turn = writes.opening.turn().await;
+        for line in earlier {
+            // A clean session needs no majority, so it does not wait for writes that do.
+            drop(mqtt.with_majority(line.turn()).await?);
+        }
+        turn
+    };
+    let hangup = async {
+        sleep(LONG_WAIT).await;
+        transport.readable(false).await
+    };
+
+    let turn = tokio::select! {
+        biased;
+        // A client that has left must not stay in line: it would later take over from its own next connection. If it
+        // has sent packets behind its CONNECT, those count, so it goes ahead at once.
+        _ = hangup => {
+            let _ = transport.try_read();
+            if transport.input.is_empty() {
+                return Err(Fault::new(Reason::SERVER_UNAVAILABLE, "the client left while it waited for its turn"));
+            }
+            None
+        }
+        // After a timeout the client goes ahead too, and fails only if it needs the metadata.
+        turn = mqtt.broker.metadata().within_timeout(Instant::now(), in_line) => turn.ok().flatten(),
+    };
+
+    // A drain closes only the connections that are registered.
+    if mqtt.broker.maintenance().is_in_maintenance() {
+        return Err(Fault::new(Reason::SERVER_UNAVAILABLE, "the node is in maintenance mode"));
+    }
+    Ok(turn)
+}
+
+/// Awaits `work`, and passes the turn on when that ends or has taken too long.
+pub async fn pass<T>(turn: Turn<'_>, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    if let Ok(done) = timeout(MAX_TURN, &mut work).await {
+        return done;
+    }
+    drop(turn);
+    work.await
+}
