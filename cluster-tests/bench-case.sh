@@ -184,6 +184,7 @@ case $case in
   mqtt-idle) mqtt mqtt-connections --connections "$(scaled 5000)" ;;
   mqtt-connect) mqtt mqtt-connections --connections "$(scaled 10000)" --subscribe 0 ;;
   mqtt-qos[012]) mqtt mqtt --duration "$seconds" --qos "${case#mqtt-qos}" ;;
+  mqtt-fleet) mqtt mqtt --fleet "$(scaled 2000)" ;;
   mqtt-pairs) mqtt mqtt --duration "$seconds" --qos 1 --publishers 20 ;;
   mqtt-fanout) mqtt mqtt --duration "$seconds" --subscribers 100 ;;
   fill-quorum) fill quorum 100 ;;

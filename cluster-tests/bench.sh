@@ -129,7 +129,7 @@ applies() {
 }
 
 # These need other plugins or an empty broker, or measure growth, which memory that other cases have freed would hide.
-has_own_broker() { [[ $1 = *-idle || $1 = fill-* || $1 = http-* || $1 = shovel || $1 = backup || $1 = neighbours ]]; }
+has_own_broker() { [[ $1 = *-idle || $1 = fill-* || $1 = http-* || $1 = shovel || $1 = backup || $1 = neighbours || $1 = mqtt-fleet ]]; }
 
 # run_case BROKER CASE
 run_case() {

@@ -125,6 +125,7 @@ OTHER = {
     ],
     "Failover and declarations": [
         Figure("slowest confirm when the leader's node is killed", 3, "failover", "max_ms", " ms"),
+        Figure("an MQTT fleet is back online after an outage", 3, "mqtt-fleet", "return_seconds", " s"),
         *(
             Figure(f"{kind} queues {phase}", 3, f"declare-{kind}", f"{phase}.per_second", "/s")
             for kind in ("classic", "quorum")

@@ -52,7 +52,7 @@ bench() {
 BENCH_SECONDS=$lone_seconds bench 3 rabbit3 limit confirm-only confirm confirm-ack confirm-8k
 bench 3 rabbit3 ordinary-idle ordinary-trickle ordinary-one-queue ordinary-services
 bench 3 rabbit3 get workers paced declare-classic declare-quorum \
-  services small headers amqp10-small large tls many huge mebibyte queues200 fanout-classic fanout stream-large failover neighbours
+  services small headers amqp10-small large tls many huge mebibyte queues200 fanout-classic fanout stream-large failover neighbours mqtt-fleet
 bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large classic-4k classic-huge small large \
   native-small native-replay native-large stomp-small stomp-classic-small
 # RabbitMQ needs minutes to declare that many quorum queues.

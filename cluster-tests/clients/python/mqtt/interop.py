@@ -82,6 +82,8 @@ def test_the_load_generator_works(case: Case) -> None:
     report = perf("mqtt --qos 2 --duration 2 --warmup 0 --window 20")
     assert report["received_per_second"] > 0 and report["dropped"] == 0, report
     equal(perf("mqtt-connections --connections 20 --subscribe 0")["connections"], 20)
+    fleet = perf("mqtt --fleet 20")
+    equal((fleet["devices"], fleet["refused"], fleet["thrown_out"]), (20, 0, 0))
 
 
 def test_qos_0_deliveries_are_traced(case: Case) -> None:

@@ -56,6 +56,10 @@ pub struct Options {
     /// Seconds to run before measuring
     #[arg(long, default_value_t = 1)]
     warmup: u32,
+    /// Instead, times a fleet of devices that connect, are all cut off, and return at once
+    #[arg(long, value_name = "DEVICES", value_parser = value_parser!(u32).range(1..))]
+    #[arg(conflicts_with_all = ["qos", "publishers", "subscribers", "size", "window", "persistent", "duration", "warmup"])]
+    fleet: Option<u32>,
 }
 
 struct Totals {
@@ -80,6 +84,10 @@ struct Topic {
 
 /// Blocks until the run ends.
 pub fn run(options: Options) -> Result<Report, Error> {
+    if let Some(devices) = options.fleet {
+        return super::fleet::run(options.target, devices);
+    }
+
     let totals = Totals {
         published: 0,
         dropped: 0,

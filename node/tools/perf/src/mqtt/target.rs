@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use warren_client::mqtt::Client;
 use warren_net::{Socket, tcp};
-use warren_proto::mqtt::{Connect, Qos, SubscriptionOptions, Version, kind, write};
+use warren_proto::mqtt::{Connect, Qos, SubscriptionOptions, Version, Will, kind, write};
 
 pub const VERSION: Version = Version::V311;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,15 +34,27 @@ pub struct Target {
 impl Target {
     /// Opens the connection with this number.
     pub async fn connect(&self, number: u32, clean_start: bool) -> io::Result<Client> {
+        self.connect_with(number, clean_start, None, REPLY_TIMEOUT).await
+    }
+
+    /// [`connect`](Self::connect) with a will, and a timeout for each reply.
+    pub async fn connect_with(
+        &self,
+        number: u32,
+        clean_start: bool,
+        will: Option<Will<'_>>,
+        timeout: Duration,
+    ) -> io::Result<Client> {
         let address = self.address[number as usize % self.address.len()].as_str();
         let stream = tcp::connect(address).await.map_err(|error| io::Error::other(format!("{address}: {error}")))?;
         stream.set_nodelay(true)?;
-        let mut client = Client::new(Socket::new(stream)?, REPLY_TIMEOUT);
+        let mut client = Client::new(Socket::new(stream)?, timeout);
 
         let client_id = &format!("perf-{}-{number}", std::process::id());
         let user_name = self.user.as_deref();
         let password = self.password.as_deref().map(str::as_bytes);
-        let connect = Connect { version: VERSION, clean_start, client_id, user_name, password, ..Connect::default() };
+        let connect =
+            Connect { version: VERSION, clean_start, client_id, will, user_name, password, ..Connect::default() };
         write::connect(client.output(), &connect);
         match client.reply(kind::CONNACK).await?.body[..] {
             [_, 0] => Ok(client),
