@@ -14,6 +14,7 @@ mod clients;
 mod clocks;
 mod controls;
 mod costs;
+mod crowd;
 mod damage;
 mod defects;
 mod departure;

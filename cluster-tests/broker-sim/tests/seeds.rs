@@ -339,6 +339,11 @@ fn the_traffic_of_busy_metadata_follows_its_writes() {
 }
 
 #[test]
+fn a_crowd_slows_only_itself_and_nobody_is_thrown_out() {
+    passes("run 1 --script crowd");
+}
+
+#[test]
 fn seeds_with_slow_and_stalled_disks() {
     passes("sweep --from 2000 --count 15 --jobs 1 --with StalledDisk");
 }

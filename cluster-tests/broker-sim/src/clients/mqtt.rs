@@ -47,6 +47,11 @@ impl Connection {
 
     /// With an `expiry` in seconds, it resumes a session.
     pub async fn open_with(node: usize, client_id: &str, expiry: Option<u32>, will: Option<Will<'_>>) -> Attempt<Self> {
+        Connection::dial(node, client_id, expiry, will).await?.admitted().await
+    }
+
+    /// A connection that has yet to be [admitted](Self::admitted).
+    pub async fn dial(node: usize, client_id: &str, expiry: Option<u32>, will: Option<Will<'_>>) -> Attempt<Self> {
         let socket = uri(node, MQTT_PORT, "guest").dial().await?;
         let (input, mut output, early) = Default::default();
         let encoded = expiry.map(|seconds| [&[SESSION_EXPIRY][..], &seconds.to_be_bytes()].concat());
@@ -57,7 +62,7 @@ impl Connection {
         let connect =
             Connect { version: VERSION, clean_start, keep_alive: 0, properties, client_id, will, user_name, password };
         write::connect(&mut output, &connect);
-        let mut connection = Connection {
+        Ok(Connection {
             socket,
             input,
             output,
@@ -66,9 +71,12 @@ impl Connection {
             early,
             session_present: false,
             endures_silence: false,
-        };
-        match connection.reply(kind::CONNACK).await?[..] {
-            [flags, 0, ..] => Ok(Connection { session_present: flags == 1, ..connection }),
+        })
+    }
+
+    pub async fn admitted(mut self) -> Attempt<Self> {
+        match self.reply(kind::CONNACK).await?[..] {
+            [flags, 0, ..] => Ok(Connection { session_present: flags == 1, ..self }),
             ref refusal => Err(format!("CONNACK {:#x}", refusal.get(1).unwrap_or(&0)).into()),
         }
     }

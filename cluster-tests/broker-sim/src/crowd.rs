@@ -1,0 +1,136 @@
+//! An MQTT fleet that is several times larger than what a node writes at once, on disks so slow that its devices wait
+//! for longer than any timeout of a lone client.
+
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use warren_broker::operations::Actor;
+use warren_broker::operations::admin::VhostChange;
+use warren_client::Uri;
+use warren_client::amqp091::Client;
+use warren_metastore::records::{MqttRetained, Permission};
+use warren_proto::amqp091::QueueDeclare;
+use warren_proto::mqtt::{Properties, Publish, Qos, Will, kind};
+
+use crate::clients::mqtt::Connection;
+use crate::clients::uri;
+use crate::faults::{Fault, Order};
+use crate::grey::scripts::{await_repair, is_sound};
+use crate::node::AMQP_PORT;
+use crate::system::now;
+use crate::trace::note;
+use crate::world::{Attempt, World};
+
+const DEVICES: usize = 1_000;
+/// The node of all clients.
+const NODE: usize = 1;
+const WRITE_MS: u64 = 1_700;
+const SLOW_FOR_MS: u64 = 60_000;
+const NEIGHBOUR: &str = "shop";
+
+pub async fn run(world: &World) -> Attempt {
+    let neighbour = connect_neighbour(world).await?;
+    let fleet = all((0..DEVICES).map(connect)).await?;
+
+    world.disks.ordered_ms.set(Some(WRITE_MS));
+    world.order.set(Some(Order { fault: Fault::AllDisksSlow, node: NODE, lasts_ms: SLOW_FOR_MS }));
+    sleep(Duration::from_millis(2 * world.plan.step_ms)).await;
+    tokio::try_join!(storm(world, fleet), keep_declaring(world, neighbour))?;
+    Ok(())
+}
+
+async fn storm(world: &World, fleet: Vec<(usize, Connection)>) -> Attempt {
+    // A device gives up on a node that leaves its pings unanswered for less time than this takes.
+    let began = now();
+    let fleet = all(fleet.into_iter().map(report_online)).await?;
+    note!("the fleet has reported after {} ms", now() - began);
+
+    // All leave while their last publishes still wait, and some return while the wills do.
+    all(fleet.into_iter().map(|(device, mut connection)| async move {
+        retain(&mut connection, &format!("dev/{device}/reading"), b"last");
+        connection.next(Duration::ZERO).await
+    }))
+    .await?;
+    let returns = |device: &usize| device.is_multiple_of(4);
+    let returned = all((0..DEVICES).filter(returns).map(|device| async move {
+        let (_, mut connection) = connect(device).await?;
+        connection.subscribe(&format!("dev/{device}/cmd/#"), Qos::One).await?;
+        report_online((device, connection)).await
+    }))
+    .await?;
+    note!("{} devices are back after {} ms", returned.len(), now() - began);
+
+    await_repair(world).await;
+    sleep(Duration::from_millis(2 * WRITE_MS)).await;
+    let tree = world.nodes[0].borrow().broker().ok_or("the node is down")?.0.metadata().tree();
+    for device in 0..DEVICES {
+        for (topic, value) in [("reading", "last"), ("status", if returns(&device) { "online" } else { "offline" })] {
+            let stored = MqttRetained::get(&tree, "/", &format!("dev.{device}.{topic}"));
+            if !stored.is_some_and(|stored| stored.container.ends_with(value.as_bytes())) {
+                return Err(format!("dev/{device}/{topic} does not end with '{value}'").into());
+            }
+        }
+    }
+    all(returned.into_iter().map(|(_, connection)| connection.disconnect())).await.map(drop)
+}
+
+async fn all<T: 'static>(steps: impl Iterator<Item = impl Future<Output = Attempt<T>> + 'static>) -> Attempt<Vec<T>> {
+    let mut tasks = JoinSet::new();
+    for step in steps {
+        tasks.spawn_local(step);
+    }
+    tasks.join_all().await.into_iter().collect()
+}
+
+async fn connect(device: usize) -> Attempt<(usize, Connection)> {
+    let topic = &format!("dev/{device}/status");
+    let will = Will { qos: Qos::One, retain: true, properties: Properties::default(), topic, payload: b"offline" };
+    let mut connection = Connection::dial(NODE, &format!("device-{device}"), None, Some(will)).await?;
+
+    // No ping can be answered before CONNACK.
+    connection.endures_silence = true;
+    let mut connection = connection.admitted().await?;
+    connection.endures_silence = false;
+    Ok((device, connection))
+}
+
+fn retain(connection: &mut Connection, topic: &str, payload: &[u8]) {
+    connection.publish(&Publish { qos: Qos::One, retain: true, packet_id: 1, topic, payload, ..Publish::default() });
+}
+
+async fn report_online((device, mut connection): (usize, Connection)) -> Attempt<(usize, Connection)> {
+    retain(&mut connection, &format!("dev/{device}/status"), b"online");
+    if let Some(reason @ 0x80..) = connection.reply(kind::PUBACK).await?.get(2) {
+        return Err(format!("the status of device {device} was rejected with {reason:#x}").into());
+    }
+
+    // It sends no pings while it waits for the rest of the fleet.
+    connection.endures_silence = true;
+    Ok((device, connection))
+}
+
+async fn connect_neighbour(world: &World) -> Attempt<Client> {
+    let set_up = world.operate(NODE, |broker| async move {
+        broker.accounts().add_vhost(&Actor::Operator, NEIGHBOUR, &VhostChange::default()).await?;
+        let grant =
+            Permission { user: "guest".into(), vhost: NEIGHBOUR.into(), configure: ".*".into(), ..Default::default() };
+        broker.accounts().set_permissions(&Actor::Operator, grant).await
+    });
+    set_up.await?;
+
+    let uri = Uri { vhost: NEIGHBOUR.into(), heartbeat: None, ..uri(NODE, AMQP_PORT, "guest") };
+    Ok(Client::open(&uri, "neighbour").await?)
+}
+
+/// A declaration waits for the write that is under way and for its own, whatever the size of the fleet.
+async fn keep_declaring(world: &World, mut client: Client) -> Attempt {
+    while !is_sound(world) {
+        let began = now();
+        client.call(QueueDeclare { exclusive: true, ..Default::default() }).await?;
+        if now() - began > 3 * WRITE_MS {
+            return Err(format!("a neighbour's declaration took {} ms", now() - began).into());
+        }
+    }
+    Ok(())
+}
