@@ -14,6 +14,7 @@ use super::Connection;
 use crate::fault::Fault;
 use crate::retained::STORE_TIMEOUT;
 use crate::subscriptions::{SessionQueue, Subscription, shared_queue};
+use crate::transport::write_or_mute;
 
 /// These keep a command within the metadata store's size limit.
 const FILTERS_PER_COMMAND: usize = 64;
@@ -36,8 +37,7 @@ impl Connection {
         let shallow = filters.iter().all(|(filter, _)| topic::depth(filter) <= self.mqtt.settings.max_topic_slashes);
         Violation::malformed("the topic filter has too many levels").unless(shallow)?;
         self.check_reply_fits(filters.len())?;
-        self.commit().await?;
-        self.session.flush();
+        self.finish_earlier_packets().await?;
         self.write_deferred().await?;
         if self.record.is_none() && filters.iter().any(|(filter, _)| filter.starts_with(topic::SHARE)) {
             let record = self.new_record();
@@ -55,6 +55,17 @@ impl Connection {
         }
         write::suback(self.transport.output.buffer(), self.version, packet_id, &reasons);
         result
+    }
+
+    /// Sends on what earlier packets have caused, including their replies, since the next write may wait behind a crowd.
+    async fn finish_earlier_packets(&mut self) -> Result<(), Fault> {
+        self.commit().await?;
+        self.session.flush();
+        // The commit may have added deliveries whose state is not saved yet.
+        if !self.needs_commit() {
+            write_or_mute(&mut self.transport);
+        }
+        Ok(())
     }
 
     /// A SUBACK or UNSUBACK has a byte for each filter and cannot be split. A request that could get no reply is
@@ -143,8 +154,7 @@ impl Connection {
 
     pub(super) async fn unsubscribe(&mut self, packet_id: u16, filters: Vec<&str>) -> Result<(), Fault> {
         self.check_reply_fits(filters.len())?;
-        self.commit().await?;
-        self.session.flush();
+        self.finish_earlier_packets().await?;
         let mut reasons = Vec::new();
         for chunk in filters.chunks(FILTERS_PER_COMMAND) {
             let mut changes = Changes::default();
