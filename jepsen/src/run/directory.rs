@@ -4,18 +4,29 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Makes the run's directory in the store, and links to it.
 pub(crate) fn create(store: &Path, kind: &str, seed: u64) -> io::Result<PathBuf> {
     let above = store.join(kind);
     fs::create_dir_all(&above)?;
-    let name = format!("{}-{seed}", utc(SystemTime::now()));
-    let directory = above.join(&name);
-    fs::create_dir(&directory)?;
+    let name = create_named(&above, SystemTime::now(), seed)?;
+
     relink(&above.join("latest"), Path::new(&name))?;
     relink(&store.join("latest"), &Path::new(kind).join(&name))?;
-    directory.canonicalize()
+    above.join(name).canonicalize()
+}
+
+/// Makes a directory that is named after the time and the seed. If a run with that seed began in the same second, this
+/// one takes the next free second, so that names keep their form and their order.
+fn create_named(above: &Path, mut time: SystemTime, seed: u64) -> io::Result<String> {
+    loop {
+        let name = format!("{}-{seed}", utc(time));
+        match fs::create_dir(above.join(&name)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => time += Duration::from_secs(1),
+            result => return result.map(|()| name),
+        }
+    }
 }
 
 fn relink(link: &Path, target: &Path) -> io::Result<()> {
@@ -58,9 +69,14 @@ fn civil(days: i64) -> (i64, i64, i64) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    #[test]
+    fn runs_of_one_second_and_seed_get_their_own_directories() {
+        let store = tempfile::tempdir().unwrap();
+        let names = [1, 1, 2].map(|seed| create_named(store.path(), UNIX_EPOCH, seed).unwrap());
+        assert_eq!(names, ["19700101T000000-1", "19700101T000001-1", "19700101T000000-2"]);
+    }
 
     #[test]
     fn times_are_told_in_utc() {
