@@ -394,7 +394,7 @@ impl Server {
             registration.stop().await;
         }
         tokio::select! {
-            stopped = tokio::time::timeout(settings.shutdown_timeout, broker.shutdown()) => match stopped {
+            stopped = tokio::time::timeout(settings.shutdown_timeout, broker.shutdown(settings.shutdown_timeout)) => match stopped {
                 Ok(()) => tracing::info!("stopped"),
                 Err(_) => tracing::warn!("graceful shutdown timed out"),
             },

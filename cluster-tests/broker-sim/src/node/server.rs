@@ -97,7 +97,7 @@ pub async fn serve(config: NodeConfig, mqtt_queue_type: QueueKind, control: Arc<
         standby.stop().await;
     }
     listeners.close().await;
-    if tokio::time::timeout(SHUTDOWN_TIMEOUT, broker.shutdown()).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, broker.shutdown(SHUTDOWN_TIMEOUT)).await.is_err() {
         violation!("an orderly stop took more than {SHUTDOWN_TIMEOUT:?}");
     }
 }

@@ -54,7 +54,8 @@ const SNAPSHOT_COPIES: u64 = 3;
 
 /// How long shutdown waits for a feature flag change that this node coordinates.
 const FLAG_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long shutdown waits for client connections to close. Their commits finish first.
+/// How long shutdown waits for client connections to close while no metadata write completes. Their commits
+/// finish first.
 const CLOSE_TIMEOUT: Duration = CloseReason::COMMIT_GRACE.saturating_add(Duration::from_secs(1));
 
 /// The boot phase in which a node without data waits to form or join a cluster, possibly for ever.
@@ -169,19 +170,17 @@ impl Broker {
         Ok(Recovered { broker, changes, reports, corruption, lost_writes })
     }
 
-    /// Stops gracefully: closes client connections, transfers leadership and closes the databases.
+    /// Stops gracefully: closes client connections, transfers leadership and closes the databases. `timeout` is how long
+    /// the caller will wait for that.
     #[warren_env::boxed]
-    pub async fn shutdown(&self) {
+    pub async fn shutdown(&self, timeout: Duration) {
         if tokio::time::timeout(FLAG_CHANGE_TIMEOUT, self.flags.controller().idle()).await.is_err() {
             tracing::warn!("stopping during a feature flag change; the other nodes will resolve it");
         }
 
         self.router.announce_stop().await;
-        self.sessions.close_all(&CloseReason::Shutdown);
-        let deadline = Instant::now() + CLOSE_TIMEOUT;
-        while self.sessions.connection_count() > 0 && Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        // The other half is left for the queues, which have messages to pass on and to store.
+        self.close_connections(CLOSE_TIMEOUT.max(timeout / 2)).await;
 
         self.dead_letters().drain().await;
         if self.flags.has_warren_0_4() {
@@ -196,6 +195,24 @@ impl Broker {
         }
         self.stop_hosts().await;
         self.transport.shutdown().await;
+    }
+
+    /// Closes all client connections. A crowd's wills take turns at the metadata, and exist nowhere else, so the wait
+    /// goes on up to `limit` while writes complete.
+    async fn close_connections(&self, limit: Duration) {
+        let began = Instant::now();
+        self.sessions.stop();
+
+        while let connections @ 1.. = self.sessions.connection_count() {
+            if self.metadata.last_progress(began).elapsed() >= CLOSE_TIMEOUT {
+                return;
+            }
+            if began.elapsed() >= limit {
+                tracing::warn!(connections, "stopping before all connections have closed; raise shutdown.timeout");
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
     }
 
     /// Stops the queues, the metadata and the background tasks.

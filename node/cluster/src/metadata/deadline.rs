@@ -28,12 +28,17 @@ impl Metadata {
         }
     }
 
+    /// When this node last completed a write, or `since` if that is later.
+    pub fn last_progress(&self, since: Instant) -> Instant {
+        self.shared.completed_at.lock().unwrap_or(since).max(since)
+    }
+
     /// The time of `deadline` if no further write completes.
     pub(super) fn time_of(&self, deadline: Deadline) -> Instant {
         match deadline {
             Deadline::At(time) => time,
             Deadline::Since(since) if self.limits.is_timeout_set => since + self.limits.timeout,
-            Deadline::Since(since) => self.shared.completed_at.lock().unwrap_or(since).max(since) + self.limits.timeout,
+            Deadline::Since(since) => self.last_progress(since) + self.limits.timeout,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -39,6 +39,7 @@ pub struct Sessions {
     queue_drops: QueueDrops,
     shards: [Mutex<FxHashMap<u64, EventSender>>; SHARDS],
     connections: Mutex<HashMap<u64, EventSender>>,
+    is_stopping: AtomicBool,
     calls: Mutex<FxHashMap<u64, oneshot::Sender<ToSession>>>,
 }
 
@@ -58,6 +59,7 @@ impl Sessions {
             queue_drops: QueueDrops::default(),
             shards: std::array::from_fn(|_| Mutex::default()),
             connections: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
             calls: Mutex::default(),
         }
     }
@@ -183,6 +185,17 @@ impl Sessions {
     pub fn close_session(&self, session: SessionRef, reason: CloseReason) -> bool {
         self.contains(session)
             && self.shard(session.id).lock().get(&session.id).is_some_and(|s| s.send(SessionEvent::Close(reason)))
+    }
+
+    /// Asks every connection to close, because the node stops.
+    pub fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        self.close_all(&CloseReason::Shutdown);
+    }
+
+    /// Whether [`stop`](Self::stop) was called. A connection that is added from then on is not asked to close.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
     }
 
     /// Asks every connection to close.

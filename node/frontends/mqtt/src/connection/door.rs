@@ -15,7 +15,7 @@ use crate::writes::{Turn, Writes};
 /// How long a connection keeps its turn. One that waits for a silent node or a stuck predecessor must not keep others out.
 const MAX_TURN: Duration = Duration::from_secs(1);
 
-/// Waits for a turn to connect. Fails if the client leaves, or the node is drained meanwhile.
+/// Waits for a turn to connect. Fails if the client leaves meanwhile.
 pub async fn wait<'a>(mqtt: &Mqtt, writes: &'a Writes, transport: &mut Transport) -> Result<Turn<'a>, Fault> {
     let earlier = [&writes.closing, &writes.changing, &writes.retaining];
     if !writes.opening.is_busy() && !earlier.iter().any(|line| line.is_busy()) {
@@ -49,12 +49,19 @@ pub async fn wait<'a>(mqtt: &Mqtt, writes: &'a Writes, transport: &mut Transport
         // After a timeout the client goes ahead too, and fails only if it needs the metadata.
         turn = mqtt.broker.metadata().within_timeout(Instant::now(), in_line) => turn.ok().flatten(),
     };
+    Ok(turn)
+}
 
-    // A drain closes only the connections that are registered.
-    if mqtt.broker.maintenance().is_in_maintenance() {
+/// Fails if the node has closed its connections since a client arrived. That client was not registered then, so it
+/// would stay, and lose its will when the node stops. Operators can reopen the listeners of a node that `was_drained`.
+pub fn check_open(mqtt: &Mqtt, was_drained: bool) -> Result<(), Fault> {
+    if mqtt.broker.sessions().is_stopping() {
+        return Err(Fault::new(Reason::SERVER_UNAVAILABLE, "the node is shutting down"));
+    }
+    if !was_drained && mqtt.broker.maintenance().is_in_maintenance() {
         return Err(Fault::new(Reason::SERVER_UNAVAILABLE, "the node is in maintenance mode"));
     }
-    Ok(turn)
+    Ok(())
 }
 
 /// Awaits `work`, and passes the turn on when that ends or has taken too long.

@@ -121,12 +121,17 @@ async fn accept(mqtt: Arc<Mqtt>, mut transport: Transport, connect: &Connect<'_>
 async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) -> Result<Admitted, Fault> {
     let broker = &mqtt.broker;
     broker.feature_flags().require_warren_0_2("MQTT").map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
+    let was_drained = broker.maintenance().is_in_maintenance();
     let login = mqtt.login(connect, transport).await?;
 
     // Check the limits only after the wait, in which a crowd's old connections end.
     let writes = mqtt.writes_of(&login.vhost);
     let turn = door::wait(mqtt, &writes, transport).await?;
-    door::pass(turn, Box::pin(claim(mqtt, login, transport.framing(), connect))).await
+    door::check_open(mqtt, was_drained)?;
+
+    let admitted = door::pass(turn, Box::pin(claim(mqtt, login, transport.framing(), connect))).await?;
+    door::check_open(mqtt, was_drained)?;
+    Ok(admitted)
 }
 
 /// Takes a place within the limits on connections, and the client identifier.
