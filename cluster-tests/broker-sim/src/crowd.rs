@@ -33,10 +33,37 @@ pub async fn run(world: &World) -> Attempt {
     let neighbour = connect_neighbour(world).await?;
     let fleet = all((0..DEVICES).map(connect)).await?;
 
+    slow_down_disks(world).await;
+    tokio::try_join!(storm(world, fleet), keep_declaring(world, neighbour))?;
+    Ok(())
+}
+
+/// The fleet's node stops, and needs several times as long for the wills as it waits for a connection that is stuck.
+pub async fn stop(world: &World) -> Attempt {
+    let devices = 0..DEVICES * 2 / 3;
+    let _fleet = all(devices.clone().map(connect)).await?;
+    slow_down_disks(world).await;
+    world.nodes[NODE].borrow_mut().stop();
+
+    sleep(Duration::from_millis(SLOW_FOR_MS)).await;
+    for device in devices {
+        check_retained(world, device, "status", "offline")?;
+    }
+    Ok(())
+}
+
+async fn slow_down_disks(world: &World) {
     world.disks.ordered_ms.set(Some(WRITE_MS));
     world.order.set(Some(Order { fault: Fault::AllDisksSlow, node: NODE, lasts_ms: SLOW_FOR_MS }));
     sleep(Duration::from_millis(2 * world.plan.step_ms)).await;
-    tokio::try_join!(storm(world, fleet), keep_declaring(world, neighbour))?;
+}
+
+fn check_retained(world: &World, device: usize, topic: &str, value: &str) -> Attempt {
+    let tree = world.nodes[0].borrow().broker().ok_or("the node is down")?.0.metadata().tree();
+    let stored = MqttRetained::get(&tree, "/", &format!("dev.{device}.{topic}"));
+    if !stored.is_some_and(|stored| stored.container.ends_with(value.as_bytes())) {
+        return Err(format!("dev/{device}/{topic} does not end with '{value}'").into());
+    }
     Ok(())
 }
 
@@ -63,14 +90,9 @@ async fn storm(world: &World, fleet: Vec<(usize, Connection)>) -> Attempt {
 
     await_repair(world).await;
     sleep(Duration::from_millis(2 * WRITE_MS)).await;
-    let tree = world.nodes[0].borrow().broker().ok_or("the node is down")?.0.metadata().tree();
     for device in 0..DEVICES {
-        for (topic, value) in [("reading", "last"), ("status", if returns(&device) { "online" } else { "offline" })] {
-            let stored = MqttRetained::get(&tree, "/", &format!("dev.{device}.{topic}"));
-            if !stored.is_some_and(|stored| stored.container.ends_with(value.as_bytes())) {
-                return Err(format!("dev/{device}/{topic} does not end with '{value}'").into());
-            }
-        }
+        check_retained(world, device, "reading", "last")?;
+        check_retained(world, device, "status", if returns(&device) { "online" } else { "offline" })?;
     }
     all(returned.into_iter().map(|(_, connection)| connection.disconnect())).await.map(drop)
 }

@@ -104,6 +104,8 @@ pub enum Script {
     BusyMetadata,
     /// On slow disks, an MQTT fleet that returns at once loses nothing, and holds up no other virtual host
     Crowd,
+    /// On slow disks, a node that stops retains the wills of its whole MQTT fleet
+    CrowdAtStop,
     /// A scrub has damage repaired while the queue hibernates
     Scrub,
     /// A deleted classic queue passes on its dead letters after a stop or crash of its node, and then leaves the store
@@ -223,6 +225,7 @@ impl Script {
             Script::QuietQueueInStall => crate::grey::scripts::quiet_queue_in_stall(&world).await,
             Script::AllDisksSlow => crate::grey::scripts::all_disks_slow(&world).await,
             Script::RepliesToNewQueues => crate::grey::scripts::replies_to_new_queues(&world).await,
+            Script::CrowdAtStop => crate::crowd::stop(&world).await,
             Script::Crowd => crate::crowd::run(&world).await,
             Script::BusyMetadata => crate::grey::scripts::busy_metadata(&world).await,
             Script::Scrub => crate::damage::scrub(&world).await,

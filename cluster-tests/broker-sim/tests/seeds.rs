@@ -344,6 +344,11 @@ fn a_crowd_slows_only_itself_and_nobody_is_thrown_out() {
 }
 
 #[test]
+fn a_node_that_stops_retains_the_wills_of_a_crowd() {
+    passes("run 1 --script crowd-at-stop");
+}
+
+#[test]
 fn seeds_with_slow_and_stalled_disks() {
     passes("sweep --from 2000 --count 15 --jobs 1 --with StalledDisk");
 }
