@@ -133,10 +133,8 @@ impl QueueRouter {
                 || self.home_status(target) == HomeStatus::Restarting;
         }
         let members = target.members();
-        let reachable = members.iter().filter(|member| transport.is_up(member.node)).count();
         let may_return = |node| self.is_expected_back(node) || !transport.is_gone(node);
-        reachable <= members.len() / 2
-            && members.iter().filter(|member| may_return(member.node)).count() > members.len() / 2
+        self.is_absent(target) && members.iter().filter(|member| may_return(member.node)).count() > members.len() / 2
     }
 
     /// Whether a queue lacks its node or its majority, for whatever reason.
