@@ -18,6 +18,8 @@ const LINGER_TICK: Duration = Duration::from_millis(100);
 /// Replaces [`LINGER_TICK`] while the session waits only for nodes that are gone. Thousands of sessions may do so, and
 /// a node's return wakes them.
 const ABSENT_TICK: Duration = Duration::from_secs(1);
+/// How long a close is slowed on purpose. AMQP 0-9-1 reports a close that takes 5 s as a fault.
+const SLOWED_CLOSE: Duration = Duration::from_secs(4);
 
 impl Session {
     /// Ends the session. Pending publishes are still sent to their queues. As soon as a queue has all of them, it
@@ -67,7 +69,8 @@ impl Session {
     /// Runs the session without its connection until its queues have everything, or the time is up.
     async fn linger(mut self, mut receiver: EventReceiver, done: oneshot::Sender<()>) {
         let mut linger = Linger::new(Instant::now(), done, &self.driver.router.sessions().budget().closed_channels);
-        let mut ticked_at = Instant::now();
+        let closed_at = Instant::now();
+        let mut ticked_at = closed_at;
 
         self.flush();
         self.driver.streams.values().for_each(|stream| self.driver.expedite(stream.target().group));
@@ -84,7 +87,7 @@ impl Session {
             // The caller need not wait for queues whose node is gone, although the session goes on trying them.
             let awaits_only_gone_nodes = !self.publishing.has_unplaced()
                 && self.driver.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost());
-            if awaits_only_gone_nodes && !self.must_slow_caller() {
+            if awaits_only_gone_nodes && (!self.must_slow_caller() || closed_at.elapsed() >= SLOWED_CLOSE) {
                 linger.release_caller();
             }
 
