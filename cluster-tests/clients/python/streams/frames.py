@@ -155,3 +155,9 @@ def test_a_quota_holds_publishers(case: Case) -> None:
 def test_a_client_may_log_in_anonymously(case: Case) -> None:
     client = Client(case, opened=False)
     equal([client.call(AUTHENTICATE, text("ANONYMOUS") + sized(b"")), client.open(case.vhost)], [1, 1])
+
+
+def test_a_second_login_is_checked_like_the_first(case: Case) -> None:
+    client = Client(case)
+    equal([client.log_in(b"guest"), client.log_in(b"wrong"), client.input.read()], [1, 8, b""])
+    equal(Client(case).call(AUTHENTICATE, text("PLAIN") + sized(b"\0other\0guest")), 21)

@@ -79,6 +79,11 @@ impl Principal {
         !matches!(self.authority, Authority::Unrestricted)
     }
 
+    /// Whether it logged in with a token.
+    pub fn has_token(&self) -> bool {
+        self.token.load().is_some()
+    }
+
     /// Time until its token expires; zero once it has.
     pub fn time_left(&self) -> Option<Duration> {
         self.token.load().as_ref()?.time_left()

@@ -18,7 +18,8 @@ use warren_net::{Handler, Socket};
 use warren_proto::stream::{Call, Code, FrameWriter, Request, key};
 
 use crate::context::Context;
-use crate::handshake::{Handshake, Opened, out_of_order, reauthenticate};
+use crate::handshake::{Handshake, Opened, out_of_order};
+use crate::login::reauthenticate;
 use crate::publish::Publishers;
 use crate::subscribe::Subscriptions;
 use crate::subscription::Notice;
@@ -224,8 +225,10 @@ impl Connection {
             Call::Unsubscribe(id) => {
                 self.subscriptions.by_id.remove(&id).map(drop).ok_or(Code::SubscriptionIdDoesNotExist)
             }
-            Call::SaslAuthenticate { mechanism, response } => reauthenticate(&self.cx, &mechanism, &response)
-                .inspect_err(|code| end = Some(End::Refused(*code, "the new secret is refused".into()))),
+            Call::SaslAuthenticate { mechanism, response } => {
+                end = reauthenticate(&self.cx, &self.wire.transport, &mechanism, &response).await.err();
+                if let Some(End::Refused(code, _)) = &end { Err(*code) } else { Ok(()) }
+            }
             Call::Close => {
                 end = Some(End::Closed);
                 Ok(())

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use warren_broker::access::Principal;
-use warren_broker::stats::Protocol;
 use warren_broker::{Broker, ConnectionInfo, identity};
-use warren_connection::{Admitted, LoginAttempt, PlainResponse, Refusal, Slots, admit};
+use warren_connection::{Admitted, Refusal, Slots, admit};
 use warren_proto::stream::{Call, Code, FrameWriter, Properties, Request, key};
 use warren_proto::table::FieldTable;
 
-use crate::context::Context;
+use crate::login::Login;
 use crate::transport::{End, Wire};
 use crate::{Mechanism, Settings};
 
@@ -79,14 +78,8 @@ impl Handshake<'_> {
                     .code(Code::Ok)
                     .array(self.settings.mechanisms.iter().map(Mechanism::name), FrameWriter::string),
                 Call::SaslAuthenticate { mechanism, response } => {
-                    let user = self.authenticate(&mechanism, &response).await;
-                    let attempt = LoginAttempt {
-                        protocol: Protocol::Stream,
-                        claimed: PlainResponse::parse(&response).map_or("", |plain| plain.user),
-                        user: user.as_deref().ok(),
-                        failure_delay: self.settings.auth_failure_delay,
-                    };
-                    attempt.finish(self.broker, &self.wire.transport).await;
+                    let login = Login { broker: self.broker, settings: self.settings, transport: &self.wire.transport };
+                    let user = login.attempt(&mechanism, &response).await;
                     let code = if let Err(End::Refused(code, _)) = &user { *code } else { Code::Ok };
                     self.wire.send(reply.code(code));
                     return Ok((properties, user?, mechanism));
@@ -108,28 +101,6 @@ impl Handshake<'_> {
         ]);
         all.extend(self.settings.server_properties.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         all.into_iter().collect()
-    }
-
-    async fn authenticate(&self, mechanism: &str, response: &[u8]) -> Result<Arc<Principal>, End> {
-        let refused = |code, text: &str| End::Refused(code, text.to_owned());
-        let peer = self.wire.transport.peer();
-        let user = match self.settings.mechanisms.iter().find(|offered| offered.name() == mechanism) {
-            None => return Err(refused(Code::SaslMechanismNotSupported, "the mechanism is not offered")),
-            Some(Mechanism::Plain) => {
-                let PlainResponse { user, password, .. } = PlainResponse::parse(response)
-                    .ok_or_else(|| refused(Code::SaslError, "malformed SASL response"))?;
-                self.broker.access().authenticate(user, password, peer.client()).await
-            }
-            Some(Mechanism::Anonymous { user, password }) => {
-                self.broker.access().authenticate(user, password.as_bytes(), peer.client()).await
-            }
-            Some(Mechanism::External(from)) => {
-                let certificate =
-                    peer.certificate().ok_or_else(|| refused(Code::AuthenticationFailure, "no client certificate"))?;
-                self.broker.access().authenticate_certificate(certificate, *from, peer.client()).await
-            }
-        };
-        user.map_err(|error| End::Refused(Code::AuthenticationFailure, error.to_string()))
     }
 
     /// Returns the frame size and heartbeat, and the correlation and virtual host of `Open`.
@@ -165,17 +136,4 @@ impl Handshake<'_> {
 
 pub fn out_of_order() -> End {
     End::Refused(Code::UnknownFrame, "command is not allowed at this point".into())
-}
-
-/// Takes a new secret on an open connection.
-pub fn reauthenticate(cx: &Context, mechanism: &str, response: &[u8]) -> Result<(), Code> {
-    if mechanism != cx.connection.info.auth_mechanism {
-        return Err(Code::SaslCannotChangeMechanism);
-    }
-    let PlainResponse { user, password: secret, .. } = PlainResponse::parse(response).ok_or(Code::SaslError)?;
-    // Compare the name only for an internal user. With a token, the user's name comes from the token itself.
-    if cx.caller.user.is_internal() && user != &*cx.caller.user.name {
-        return Err(Code::SaslCannotChangeUsername);
-    }
-    cx.broker.access().update_secret(&cx.caller.user, secret, &cx.caller.vhost).map_err(|_| Code::AuthenticationFailure)
 }

@@ -10,6 +10,7 @@ mod calls;
 mod connection;
 mod context;
 mod handshake;
+mod login;
 mod metadata;
 mod publish;
 mod registration;
