@@ -103,6 +103,8 @@ def test_bad_frames_end_their_connection(case: Case) -> None:
         client = Client(case)
         client.send(key, content)
         equal(client.expect(CLOSE)[5], code)
+        client.send(CLOSE | RESPONSE, struct.pack(">IH", 1, 1))
+        equal(client.input.read(), b"")
 
 
 def test_an_operator_ends_a_connection_without_a_close_command(case: Case) -> None:

@@ -333,7 +333,7 @@ impl Connection {
         // RabbitMQ sends `Close` only for a frame that it cannot take, and some clients crash on it. For any other
         // reason it just closes the socket, and they reconnect.
         if let End::Refused(code @ (Code::UnknownFrame | Code::FrameTooLarge), reason) = end {
-            self.wire.send(FrameWriter::new(key::CLOSE).u32(1).code(code).string(reason));
+            self.wire.announce_close(code, &reason).await;
         }
         self.wire.close().await;
     }

@@ -4,13 +4,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use warren_broker::stats::Stats;
 use warren_connection::websocket::CloseStatus;
 use warren_connection::{Linger, Transport, TransportOptions};
 use warren_net::Socket;
 use warren_proto::egress::FrameSink;
-use warren_proto::stream::{Code, FrameError, FrameWriter, Request, split_frame};
+use warren_proto::stream::{Code, FrameError, FrameWriter, Request, key, split_frame};
 
 /// Reads are large, because one `Publish` frame carries a whole batch.
 const OPTIONS: TransportOptions = TransportOptions {
@@ -76,6 +76,29 @@ impl Wire {
         self.transport.took(frame.len());
         self.request_bytes = frame.len();
         Request::decode(frame)
+    }
+
+    /// Sends `Close`, and waits briefly for the reply. The Java client reports an unknown cause if the socket ends
+    /// before it has handled the command.
+    pub async fn announce_close(&mut self, code: Code, reason: &str) {
+        self.send(FrameWriter::new(key::CLOSE).u32(1).code(code).string(reason));
+
+        // The wait must not keep the intake's budget from other connections, so only small frames are read from here on.
+        self.transport.input = BytesMut::new();
+        self.transport.release_intake();
+        self.frame_max = OPTIONS.min_read;
+
+        let reply = async {
+            loop {
+                match self.request().await {
+                    Ok(Request::Closed) => return,
+                    Ok(_) => {}
+                    // The start of the next frame is unknown, so wait for the client to close the socket instead.
+                    Err(_) => return self.transport.discard_input().await,
+                }
+            }
+        };
+        let _ = tokio::time::timeout(OPTIONS.close_timeout, reply).await;
     }
 
     /// Writes the rest and closes. A client that keeps its end open is reset.
