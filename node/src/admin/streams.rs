@@ -24,6 +24,11 @@ pub async fn restart(broker: &Broker, request: &Request) -> CommandResult {
     let replicas = streams::status(broker, &stream).await;
     let best = replicas.iter().filter(|replica| replica.role == "replica").min_by_key(|replica| replica.missing_bytes);
     let node = request.non_empty("preferred-leader-node").or(best.map(|replica| replica.node.as_str()));
+
+    // The only replica would win any election, so there is nothing to do while it leads.
+    if node.is_none() && matches!(&replicas[..], [only] if only.role == "writer") {
+        return done();
+    }
     let node = node.ok_or_else(|| unavailable("the stream has no other running replica"))?;
     reply(members::transfer_leadership(broker, OPERATOR, &stream, node).await)
 }

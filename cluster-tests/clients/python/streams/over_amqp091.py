@@ -115,3 +115,10 @@ def test_properties_and_address_survive(case: Case) -> None:
     method, properties, body = reader.got[0]
     sent.headers["x-stream-offset"] = 0
     equal((method.exchange, method.routing_key, properties, body), ("amq.topic", "k", sent, b"body"))
+
+
+def test_a_stream_with_one_replica_can_be_restarted(case: Case) -> None:
+    case.queue(messages=1, initial_cluster_size=1)
+    case.ctl("restart_stream", "-p", case.vhost, "q")
+    case.channel.basic_publish("", "q", "1")
+    assert case.depth() == 2
