@@ -39,6 +39,27 @@ fn behind_a_proxy_the_client_has_the_address_in_the_header() {
 }
 
 #[test]
+fn the_stream_protocol_can_be_behind_a_proxy_alone() {
+    let tap = Tap::default();
+    let ports = PortBlock::new();
+    let listener = format!("stream.listeners.tcp.1 = 127.0.0.1:{}", ports.amqp(0));
+    let cluster = Setup::new().line("stream.proxy_protocol = true").line(&listener).start(1);
+    let node = &cluster[0];
+    node.ctl_ok(&["await_startup"]);
+
+    // A heartbeat before the login is refused, and the log then names the client's address.
+    let proxy = tap.relay(ports.amqp(0), b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 5552\r\n");
+    for (port, logged) in [(proxy, "192.0.2.7:4711"), (ports.amqp(0), "invalid PROXY header")] {
+        let mut client = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
+        std::io::Write::write_all(&mut client, &[0, 0, 0, 4, 0, 23, 0, 1].repeat(4)).unwrap();
+        await_log(node, logged);
+    }
+
+    let uri = format!("amqp://127.0.0.1:{}/%2f", node.amqp_port());
+    runtime().block_on(async { Connection::connect(&uri, ConnectionProperties::default()).await.map(drop) }).unwrap();
+}
+
+#[test]
 fn a_load_balancers_checks_are_not_logged() {
     let pki = Pki::new();
     let ports = PortBlock::new();

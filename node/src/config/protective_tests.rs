@@ -110,6 +110,7 @@ const RESTRICTIONS: &str = r#"
     stream.max_connections = 5
     stream.max_super_stream_partitions = 5
     stream.max_uncompressed_sub_entry_batch_size = 500
+    stream.proxy_protocol = true
     vhost_max = 5
     vm_memory_high_watermark.absolute = 1GB | vm_memory_high_watermark.relative = 0.1
     web_amqp.allow_origins.1 = https://example.com

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use warren_broker::plugins::Plugin;
 use warren_broker::stream::Endpoint;
+use warren_net::ListenerOptions;
 use warren_stream::{Mechanism, Tuning};
 
 use super::{Context, Drafts, Frontend, ListenerKind, LocalListener};
@@ -97,6 +98,9 @@ const KEYS: &[Key] = &[
     key("stream.advertised_tls_port", "", "the same for clients with TLS")
         .parsed(|d, _, v| set(&mut d.settings.frontends.stream.ssl.advertised_port, value::port(v).map(Some)))
         .unset("the first TLS listener's"),
+    key("stream.proxy_protocol", "", "connections begin with a PROXY header")
+        .parsed(|d, _, v| set(&mut d.settings.frontends.stream.proxy_protocol, value::boolean(v).map(Some)))
+        .unset("as `proxy_protocol`"),
     key("stream.frame_max", "1048576", "largest frame from a client, in bytes; 0 leaves it to `max_message_size`")
         .parsed(|d, _, v| {
             set(&mut d.settings.frontends.stream.tuning.frame_max, value::integer(v, 0..=512 << 20).map(|n| n as u32))
@@ -131,6 +135,8 @@ pub struct Settings {
     tcp: StreamListeners,
     /// With TLS.
     ssl: StreamListeners,
+    /// Whether connections begin with a PROXY header. By default, they do if AMQP connections do.
+    proxy_protocol: Option<bool>,
     /// Limits.
     tuning: Tuning,
 }
@@ -170,7 +176,10 @@ fn start(context: &Context<'_>) -> Vec<Service> {
         .streams()
         .clients
         .advertise(endpoints, Box::new(move || plugins.borrow().is_enabled(Plugin::Stream)));
-    [PLAIN, SECURE].map(|kind| kind.service(settings, plain.clone(), handler.clone())).into()
+
+    let proxy_protocol = settings.frontends.stream.proxy_protocol.unwrap_or(plain.proxy_protocol);
+    let options = ListenerOptions { proxy_protocol, ..plain.clone() };
+    [PLAIN, SECURE].map(|kind| kind.service(settings, options.clone(), handler.clone())).into()
 }
 
 impl Settings {
