@@ -13,7 +13,11 @@ pub enum Missing {
     Stream { name: String, vhost: String },
     #[error("home node of durable queue '{queue}' in vhost '{vhost}' is down or inaccessible")]
     HomeNode { queue: String, vhost: String },
-    #[error("stream '{stream}' in vhost '{vhost}' has no running replica")]
+    // RabbitMQ's AMQP 1.0 client for Java retries a consumer only if it finds the words after the colon.
+    #[error(
+        "stream '{stream}' in vhost '{vhost}' has no running replica: the stream queue does not have a running replica \
+         on the local node or any other"
+    )]
     RunningReplica { stream: String, vhost: String },
     #[error("no queue '{name}' in vhost '{vhost}'")]
     Queue { name: String, vhost: String },
@@ -66,4 +70,18 @@ pub enum Failure {
     UnreadableMessage,
     #[error("the queue answered {reply}")]
     UnexpectedSessionReply { reply: String },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_have_the_words_that_the_java_client_looks_for() {
+        let stream = Missing::RunningReplica { stream: "s".into(), vhost: "/".into() }.to_string();
+        assert!(stream.contains("stream queue does not have a running replica on the local node"), "{stream}");
+
+        let queue = Missing::Queue { name: "q".into(), vhost: "/".into() }.to_string();
+        assert!(queue.contains("no queue '") && queue.contains("in vhost '"), "{queue}");
+    }
 }
