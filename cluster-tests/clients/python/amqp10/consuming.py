@@ -2,9 +2,10 @@
 
 import time
 
+import pytest
 from proton import Delivery, Described, Message, symbol, timestamp, ulong
 
-from amqp10.case import becomes, both_types, equal
+from amqp10.case import Case, becomes, both_types, equal
 from amqp10.raw import SETTLED, Pair, make
 
 
@@ -189,6 +190,33 @@ def test_the_consumer_timeout(case):
         equal((raw.expect("disposition", role=False, first=0).state.kind, case.depth()), ("released", 1))
         raw.settle(0, outcome="released")
         equal(raw.message(link).delivery_count, 0)
+
+
+@pytest.mark.parametrize("mirrored", [False, True])
+@pytest.mark.parametrize("single", [False, True])
+def test_a_stalled_receiver_of_a_classic_queue_keeps_its_link(case: Case, mirrored: bool, single: bool) -> None:
+    name = f"q-{mirrored}-{single}"
+    if mirrored:
+        case.ctl("set_policy", "-p", case.vhost, name, name, '{"ha-mode": "all"}')
+    arguments = {"x-queue-type": "classic", "x-consumer-timeout": 300, "x-single-active-consumer": single}
+    case.channel.queue_declare(name, durable=True, auto_delete=not single, arguments=arguments)
+    for body in "01":
+        case.channel.basic_publish("", name, body)
+
+    raw = case.raw()
+    link = raw.receiver(f"/queues/{name}", 10)
+    equal(raw.bodies(link, 2), [0, 1])
+    equal(raw.expect("disposition", role=False, first=0).state.kind, "released")
+    becomes(lambda: case.depth(name), 2)
+
+    other = case.raw(2)
+    successor = other.receiver(f"/queues/{name}", 1, mode=SETTLED)
+    equal(other.bodies(successor, 1), [0])
+    other.detach(successor)
+
+    # The late settlement ends the pause, and does not remove the requeued message.
+    raw.settle(1)
+    equal((raw.bodies(link, 1), raw.seen("detach")), ([1], []))
 
 
 def test_filters_are_not_echoed(case):

@@ -4,6 +4,7 @@ use warren_broker::Output;
 use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::queue_rpc::protocol::ToSession;
 use warren_broker::session::CreditEvent;
+use warren_connection::log_client;
 use warren_proto::amqp10::condition;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
@@ -130,7 +131,19 @@ impl Session {
             CreditEvent::State { available, drained, active } => {
                 self.windows.send_flow(link.report(available, drained, active), io)
             }
-            CreditEvent::Released { delivery_tags } => self.report_released(&delivery_tags, io),
+            CreditEvent::Released { delivery_tags } => {
+                if let (Origin::Queue(queue), count @ 1..) = (&link.origin, delivery_tags.len()) {
+                    let client = &self.cx.connection.info;
+                    log_client!(
+                        warn,
+                        client,
+                        queue = &*queue.name,
+                        count,
+                        "consumer timed out; requeued its deliveries"
+                    );
+                }
+                self.report_released(&delivery_tags, io)
+            }
         }
         Ok(())
     }

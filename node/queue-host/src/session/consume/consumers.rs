@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use warren_proto::ids::GroupId;
 
 use super::consumer::{SessionConsumer, client_tag};
+use super::flow::stall::StallTimer;
 
 /// The consumers of a session. A cancelled consumer stays here until its client has settled all its deliveries.
 ///
@@ -110,6 +111,14 @@ impl Consumers {
         let number = *self.by_tag.get(client_tag(tag))?;
         let consumer = &self.all[number as usize];
         (consumer.group == group && consumer.handle.tag == *tag).then_some(number)
+    }
+
+    /// The stall timer of a consumer, or of the one that has [replaced](Self::replace) it.
+    #[inline]
+    pub fn stall_timer(&mut self, number: u32) -> Option<&mut StallTimer> {
+        let consumer = self.all.get(number as usize)?;
+        let current = if consumer.cancelled { self.number_of(&consumer.tag)? } else { number };
+        self.all[current as usize].credit.as_mut()?.stall_timer.as_mut()
     }
 
     /// Marks a consumer as ended. Removes it at once if it has no unacknowledged deliveries.

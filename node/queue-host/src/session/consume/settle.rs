@@ -156,7 +156,11 @@ fn settle_one(
 
 /// Stops counting a delivery as unsettled. A cancelled consumer goes with its last delivery.
 #[inline]
-fn forget(consumers: &mut Consumers, window: &mut SharedWindow, delivery: Unacked) {
+pub(super) fn forget(consumers: &mut Consumers, window: &mut SharedWindow, delivery: Unacked) {
+    if let Some(timer) = consumers.stall_timer(delivery.consumer) {
+        timer.settled();
+    }
+
     let Some(consumer) = consumers.get_mut(delivery.consumer as usize) else { return };
     consumer.unsettled -= 1;
     if consumer.shares_window {

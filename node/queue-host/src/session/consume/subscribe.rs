@@ -113,8 +113,7 @@ impl Consuming {
 
         reporting.note_consumer(driver.router.metadata(), target, &spec);
 
-        self.last_tag += 1;
-        let tag = Bytes::from([&spec.tag, &b"\0"[..], self.last_tag.to_string().as_bytes()].concat());
+        let tag = self.unique_tag(&spec.tag);
         let request = QueueRequest::Attach {
             tag: tag.clone(),
             no_ack: spec.no_ack,
@@ -153,6 +152,12 @@ impl Consuming {
         });
         driver.stream_to(target);
         (number, request)
+    }
+
+    /// A new tag by which a queue is to know the client's consumer.
+    pub(super) fn unique_tag(&mut self, client_tag: &[u8]) -> Bytes {
+        self.last_tag += 1;
+        Bytes::from([client_tag, &b"\0"[..], self.last_tag.to_string().as_bytes()].concat())
     }
 
     /// Adds a consumer's cancel to the next flush, and returns its queue. `None` for an unknown tag.
@@ -201,6 +206,11 @@ impl Consuming {
     /// Reattaches a consumer that its queue has forgotten: the queue restarted, or considered the session lost.
     pub(super) fn reattach(&mut self, driver: &mut Driver, number: u32) {
         let consumer = &self.consumers[number as usize];
+        // A stalled consumer stays away until it resumes, or it could become the single active one and block the others.
+        if consumer.credit.as_ref().is_some_and(|credit| credit.is_paused() && credit.is_single_active()) {
+            return;
+        }
+
         let Some(attach) = consumer.attach.clone().filter(|_| !consumer.cancelling) else { return };
         let Some(correlation) = driver.command(consumer.group, *attach) else { return };
         let number = self.replace_consumer(driver, number);
@@ -266,7 +276,7 @@ impl Consuming {
     }
 
     /// Handles deliveries that the queue has requeued after the consumer timeout. Returns the tag of the consumer if
-    /// the session has to cancel it. Only a consumer that grants credit to a quorum queue survives a timeout. Late
+    /// the session has to cancel it. Only a consumer that grants credit to a quorum queue survives this. Late
     /// settlements have no effect on the messages.
     pub fn on_consumer_timeout(
         &mut self,

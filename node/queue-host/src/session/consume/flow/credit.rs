@@ -10,6 +10,7 @@ use warren_env::time::Instant;
 use warren_proto::ids::{NodeId, Reference};
 use warren_queues::CreditState;
 
+use super::stall::StallTimer;
 use crate::queue_rpc::protocol::QueueRequest;
 
 /// How long to wait for deliveries that a credit reply reports as sent, before requesting them again.
@@ -42,7 +43,7 @@ pub enum CreditEvent {
         /// Whether the consumer is the single active one; `None` if unchanged.
         active: Option<bool>,
     },
-    /// The queue took deliveries back after the consumer timeout. No more follow until they are settled.
+    /// The queue took deliveries back after the consumer timeout, and the consumer is paused.
     Released {
         /// The tags of those deliveries, in ascending order.
         delivery_tags: Vec<u64>,
@@ -65,6 +66,8 @@ enum Request {
 pub(in crate::session) struct Credit {
     /// Set while the client waits for the reply to its attach.
     pub attaching_since: Option<Instant>,
+    /// Set if the session enforces the consumer timeout in place of the queue.
+    pub stall_timer: Option<StallTimer>,
     /// The most credit that the queue holds at a time.
     batch: u32,
     /// Whether the queue has a single active consumer.
@@ -92,6 +95,31 @@ impl Credit {
     pub fn grant(&mut self, grant: CreditGrant) {
         self.wanted = CreditGrant { echo: grant.echo || self.wanted.echo, ..grant };
         self.changed = true;
+        if let Some(timer) = &mut self.stall_timer {
+            timer.granted();
+        }
+    }
+
+    /// How many more deliveries the client wants.
+    pub fn remaining(&self) -> u32 {
+        self.wanted.credit
+    }
+
+    /// Whether the queue serves only one consumer at a time.
+    pub fn is_single_active(&self) -> bool {
+        self.single_active
+    }
+
+    /// Whether the consumer has stalled, so that its queue is to get no credit.
+    pub fn is_paused(&self) -> bool {
+        self.stall_timer.as_ref().is_some_and(StallTimer::is_paused)
+    }
+
+    /// The session removes the consumer from its queue. If it was the single active one, returns the event that ends
+    /// its turn.
+    pub fn removed(&mut self) -> Option<CreditEvent> {
+        self.request = Request::None;
+        self.set_active(false).map(|_| CreditEvent::State { available: 0, drained: false, active: Some(false) })
     }
 
     /// The queue has attached the consumer, without credit.
@@ -131,7 +159,7 @@ impl Credit {
         let credit = self.wanted.credit.min(self.batch);
         let left = self.limit.saturating_sub(next_msg_id);
         let runs_low = left < credit.into() && left <= (self.batch / 2).into();
-        if !matches!(self.request, Request::None) || !(self.changed || self.stale || runs_low) {
+        if self.is_paused() || !matches!(self.request, Request::None) || !(self.changed || self.stale || runs_low) {
             return None;
         }
 

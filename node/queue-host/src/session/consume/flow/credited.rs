@@ -5,15 +5,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queues::MsgIds;
 
 use super::credit::{Credit, CreditEvent, CreditGrant};
+use super::stall::{StallTimer, UNREACHED_TIMEOUT_MS};
 use crate::error::Unavailable;
 use crate::queue_rpc::protocol::{Modification, QueueReply, QueueRequest, Settlement};
 use crate::queue_rpc::router::QUEUE_TIMEOUT;
 use crate::session::consume::consumer::{ConsumerSpec, SessionConsumer};
 use crate::session::consume::deliver::Output;
+use crate::session::consume::settle::forget;
 use crate::session::consume::{Consuming, has_single_active_consumer};
 use crate::session::driver::Driver;
 use crate::session::ordered::OrderedStream;
@@ -26,10 +29,14 @@ impl Consuming {
         driver: &mut Driver,
         reporting: &mut Reporting,
         target: &Arc<QueueTarget>,
-        spec: ConsumerSpec,
+        mut spec: ConsumerSpec,
         batch: u32,
     ) {
-        let credit = Credit::new(batch, has_single_active_consumer(target));
+        let mut credit = Credit::new(batch, has_single_active_consumer(target));
+        if target.kind == QueueKind::Classic && spec.timeout_ms.is_none() && !spec.no_ack {
+            spec.timeout_ms = Some(UNREACHED_TIMEOUT_MS);
+            credit.stall_timer = Some(StallTimer::default());
+        }
         self.subscribe_in_background(driver, reporting, target, spec, Some(Box::new(credit)));
     }
 
@@ -70,12 +77,12 @@ impl Consuming {
         // One command for each consumer. The sort is stable, so the client's order stays within each.
         taken.sort_by_key(|delivery| delivery.consumer);
         for run in taken.chunk_by(|a, b| a.consumer == b.consumer) {
-            let Some(consumer) = self.consumers.get_mut(run[0].consumer as usize) else { continue };
-            consumer.unsettled -= run.len();
+            let Some(consumer) = self.consumers.get(run[0].consumer as usize) else { continue };
             let key = consumer.handle.key;
             let ids = run.iter().map(|delivery| delivery.msg_id).collect();
             let modification = Box::new(modification.clone());
             driver.command(run[0].group, QueueRequest::Modify { key, ids, modification });
+            run.iter().for_each(|delivery| forget(&mut self.consumers, &mut self.window, *delivery));
         }
     }
 

@@ -4,4 +4,5 @@ pub(in crate::session) mod credit;
 mod credited;
 pub(super) mod overdraft;
 mod prefetch;
+pub(super) mod stall;
 pub(super) mod window;
