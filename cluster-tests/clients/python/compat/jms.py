@@ -1,8 +1,9 @@
 """The frames that Qpid JMS sends."""
 
 import pytest
-from amqp10.raw import SETTLED, UNSETTLED, make
-from proton import Described, symbol, ulong
+from amqp10.case import Case
+from amqp10.raw import BODY, SETTLED, UNSETTLED, make, properties, section
+from proton import Described, byte, symbol, ulong
 
 COPY, TOPIC = symbol("copy"), symbol("topic")
 
@@ -45,6 +46,42 @@ def test_each_subscriber_of_a_topic_gets_its_messages(amqp):
 
     amqp.queue("news")
     assert (raw.publish(raw.sender(None, target=target)).kind, amqp.depth("news")) == ("accepted", 1)
+
+
+def test_only_a_plain_topic_accepts_a_message_without_a_route(amqp: Case) -> None:
+    raw = amqp.raw()
+    for address, outcome in [("news", "accepted"), ("/topic/news", "released"), ("/exchanges/amq.topic/a", "released")]:
+        target = make("target", address=address)
+        target.value.append(TOPIC)
+        assert raw.publish(raw.sender(None, target=target)).kind == outcome
+
+
+def test_an_anonymous_producer_sends_to_marked_plain_names(amqp: Case) -> None:
+    amqp.queue()
+    raw = amqp.raw()
+    link = raw.sender(None)
+    subscriber = raw.receiver(None, credit=1, source=make("source", address="news", capabilities=TOPIC))
+
+    def send(to: str, kind: int) -> str:
+        return raw.publish(link, section(0x72, {symbol("x-opt-jms-dest"): byte(kind)}) + properties(to=to) + BODY).kind
+
+    assert [send("q", 0), send("q", 1), send("news", 1), send("unheard", 1)] == ["accepted"] * 4
+    assert [send("missing", 0), send("q", 2), send("/exchanges/amq.topic/a", 1)] == ["rejected", "rejected", "released"]
+    assert raw.publish(link, properties(to="q") + BODY).kind == "rejected"
+    assert (amqp.depth(), raw.expect("transfer", handle=subscriber).payload[-4:]) == (2, b"body")
+
+
+def test_a_queue_that_jms_creates_is_durable(amqp: Case) -> None:
+    raw = amqp.raw()
+    raw.sender("existing")
+    for name in ["existing", "read"]:
+        raw.receiver(None, source=make("source", address=name, capabilities=symbol("queue")))
+    target = make("target", address="written")
+    target.value.append(symbol("queue"))
+    raw.sender(None, target=target)
+
+    listed = amqp.ctl("list_queues", "-s", "-p", amqp.vhost, "name", "durable")
+    assert dict(map(str.split, listed.splitlines())) == {"existing": "false", "read": "true", "written": "true"}
 
 
 def test_what_cannot_be_done_is_refused(amqp):

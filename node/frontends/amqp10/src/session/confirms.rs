@@ -16,6 +16,8 @@ struct Unconfirmed {
     /// `None` if the client has settled it and wants no outcome.
     id: Option<DeliveryId>,
     size: u32,
+    /// Whether it is accepted even if it reaches no queue.
+    is_for_topic: bool,
 }
 
 /// The publishes of a session whose outcome has not been sent.
@@ -28,10 +30,10 @@ pub struct Confirms {
 
 impl Confirms {
     #[inline]
-    pub fn track(&mut self, link: LinkId, delivery: Delivery, size: usize) -> Token {
+    pub fn track(&mut self, link: LinkId, delivery: Delivery, size: usize, is_for_topic: bool) -> Token {
         self.bytes += size;
-        let number =
-            self.waiting.push(Unconfirmed { link, id: (!delivery.settled).then_some(delivery.id), size: size as u32 });
+        let id = (!delivery.settled).then_some(delivery.id);
+        let number = self.waiting.push(Unconfirmed { link, id, size: size as u32, is_for_topic });
         if delivery.settled { number | UNREPORTED } else { number }
     }
 
@@ -70,6 +72,18 @@ impl Session {
             self.cx.broker.sessions().count_dropped_for(failures[0].group, failures[0].cause, presettled as u64);
 
             let fault = rejection(&self.cx, &failures[0]);
+            if fault.is_none() {
+                // A topic's last subscriber may leave while a message is on its way.
+                let of_topics = failures.iter().filter_map(|failure| {
+                    self.confirms
+                        .waiting
+                        .get_mut(failure.token & !UNREPORTED)
+                        .filter(|publish| publish.is_for_topic)?;
+                    self.confirmed(failure.token)
+                });
+                write_dispositions(channel, of_topics, Accepted {}, io);
+            }
+
             let ids = failures.iter().filter_map(|failure| self.confirmed(failure.token));
             match fault {
                 Some(fault) => write_dispositions(channel, ids, Rejected { error: Some(fault.error()) }, io),

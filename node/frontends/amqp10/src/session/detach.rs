@@ -9,7 +9,7 @@ use super::outgoing::consumer_tag;
 use super::{Io, Link, Session, unattached};
 use crate::fault::Fault;
 use crate::settings::ErrorScope;
-use crate::terminus::{Destination, Origin};
+use crate::terminus::{Destination, Origin, TOPIC_EXCHANGE};
 
 impl Session {
     /// Links cannot be resumed, so `closed` is only echoed.
@@ -87,6 +87,7 @@ impl Session {
                 }
                 Destination::Queue(_) if refreshed => self.cx.check_exchange(""),
                 Destination::Exchange { name, .. } if refreshed => self.cx.check_exchange(name),
+                Destination::Topic(_) if refreshed => self.cx.check_exchange(TOPIC_EXCHANGE),
                 _ => Ok(()),
             },
             Link::Outgoing(link) => match &link.origin {

@@ -12,7 +12,7 @@ use super::incoming::Delivery;
 use super::{Io, Link, Session, unattached};
 use crate::context::Context;
 use crate::fault::Fault;
-use crate::terminus::Destination;
+use crate::terminus::{Destination, TOPIC_EXCHANGE, jms, jms_destination};
 
 /// Sections before the body are remembered up to this size, in bytes.
 const MAX_CACHED_PREFIX: usize = 1024;
@@ -28,6 +28,8 @@ pub struct Prepared {
     head: Bytes,
     attributes: Attributes,
     route: Route,
+    /// Whether the message is for a JMS topic, and so needs no route.
+    is_for_topic: bool,
 }
 
 impl Prepared {
@@ -49,7 +51,11 @@ impl Prepared {
             return Ok(());
         }
         let sections = Sections::parse(payload)?;
+        let named = if matches!(to, Destination::Anonymous) { named_by_jms(&sections, cx)? } else { None };
+        let to = named.as_ref().unwrap_or(to);
         (self.head, self.route) = route(&sections, to, publisher, cx, arena)?;
+        self.is_for_topic = matches!(to, Destination::Topic(_));
+
         let header = sections.header;
         self.attributes =
             Attributes { delivery_count: 0, priority: header.priority, ttl_ms: header.ttl.map(u64::from) };
@@ -61,6 +67,13 @@ impl Prepared {
         payload.advance(len);
         Ok(())
     }
+}
+
+/// The destination of a message whose `to` is a plain name that is marked as a JMS queue or topic.
+fn named_by_jms(sections: &Sections<'_>, cx: &Context) -> Result<Option<Destination>, Fault> {
+    let Some(kind) = jms::destination_kind(sections.annotations) else { return Ok(None) };
+    let name = sections.properties().to.as_str().filter(|to| !to.starts_with('/'));
+    name.map(|name| jms_destination(cx, name, kind)).transpose()
 }
 
 /// Returns the stored head of a message, and its route.
@@ -81,6 +94,7 @@ fn route(
     let address;
     let (exchange, key) = match to {
         Destination::Queue(queue) => ("", &*queue.name),
+        Destination::Topic(key) => (TOPIC_EXCHANGE, &**key),
         Destination::Exchange { name, key } => (&**name, key.as_deref().or(properties.subject.as_str()).unwrap_or("")),
         Destination::Anonymous | Destination::Management => {
             let failed = |text: String| Fault::new(condition::PRECONDITION_FAILED, text);
@@ -145,9 +159,9 @@ impl Session {
         }
         // Track a confirm for pre-settled messages too, because the link's credit is renewed as confirms arrive.
         let message = QueuedMessage { head: prepared.head.clone(), body, attributes: prepared.attributes };
-        let token = Some(self.confirms.track(link.id, delivery, message.len()));
+        let token = Some(self.confirms.track(link.id, delivery, message.len(), prepared.is_for_topic));
         link.unconfirmed += 1;
-        let options = PublishOptions { token, mandatory: !delivery.settled };
+        let options = PublishOptions { token, mandatory: !delivery.settled && !prepared.is_for_topic };
         self.queues.submit(&prepared.route, message, options).map_err(|error| self.cx.fault(error))
     }
 

@@ -1,7 +1,7 @@
 //! Checks the JMS features that a terminus asks for. JMS clients only check that the reply to an attach has a terminus,
 //! so an unsupported feature must be refused rather than left out of the reply.
 
-use warren_proto::amqp10::{Source, Symbol, Value};
+use warren_proto::amqp10::{Map, Source, Symbol, Value};
 
 use super::COPY;
 use crate::fault::Fault;
@@ -19,6 +19,28 @@ fn has(capabilities: Value<'_>, name: &str) -> bool {
 /// Whether a terminus with these capabilities stands for a topic.
 pub fn is_topic(capabilities: Value<'_>) -> bool {
     has(capabilities, "topic")
+}
+
+/// Whether a terminus with these capabilities stands for a queue that is not temporary.
+pub fn is_queue(capabilities: Value<'_>) -> bool {
+    has(capabilities, "queue")
+}
+
+/// What a JMS program takes a name for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Queue,
+    Topic,
+}
+
+/// What a message's annotations say of its `to` address. `None` for a temporary destination too, since that never has a
+/// plain name.
+pub fn destination_kind(annotations: Map<'_>) -> Option<Kind> {
+    match annotations.get("x-opt-jms-dest")?.as_int()? {
+        0 => Some(Kind::Queue),
+        1 => Some(Kind::Topic),
+        _ => None,
+    }
 }
 
 /// Refuses a source that would get other messages than it asks for.

@@ -14,9 +14,11 @@ use warren_proto::amqp10::{Attach, Decode, Role, SenderSettleMode, Source, Symbo
 use crate::context::Context;
 use crate::fault::Fault;
 pub use temporary::{ReplyEndpoint, TemporaryQueue};
+pub use v1::jms_destination;
 
 /// The distribution mode that leaves messages where they are.
 pub const COPY: Symbol<'static> = Symbol("copy");
+pub const TOPIC_EXCHANGE: &str = "amq.topic";
 pub const TEMPORARY_QUEUE: &str = "temporary-queue";
 pub const VOLATILE_QUEUE: &str = "rabbitmq:volatile-queue";
 
@@ -26,6 +28,8 @@ pub enum Destination {
     Anonymous,
     /// An exchange. Without a routing key, each message's subject is used (address v1).
     Exchange { name: String, key: Option<String> },
+    /// A JMS topic: a key of [`TOPIC_EXCHANGE`] whose messages are accepted even without a subscriber.
+    Topic(String),
     /// A queue, through the default exchange.
     Queue(Arc<QueueTarget>),
     /// The management node.
