@@ -5,6 +5,7 @@
 #   setup.sh clients   the Python and Node.js clients that the cluster tests run, under $WARREN_TEST_ENV; slapd and rsyslog
 #   setup.sh jepsen    what breaks networks, disks and clocks in the consistency tests; Chromium, which shows their reports
 #   setup.sh java      a JDK and RabbitMQ's Java client, for the full-size test of atomic commits
+#   setup.sh maven     a JDK and Maven; Qpid JMS, Spring Boot and the stream client under $WARREN_TEST_ENV
 #   setup.sh browser   Chromium, in which the web UI is tested
 #   setup.sh containers  what builds and runs the image without an engine, and its tests' packages under $WARREN_TEST_ENV
 #   setup.sh hosts     the same, QEMU and Testcontainers; Helm, Prometheus, Kubernetes, etcd and CoreDNS under $WARREN_TOOLS
@@ -130,6 +131,9 @@ missing_for() {
     java)
       have javac || echo default-jdk-headless
       [ -e /usr/share/java/amqp-client.jar ] || echo librabbitmq-client-java ;;
+    maven)
+      have javac || echo default-jdk-headless
+      have mvn || echo maven ;;
     jepsen)
       have openssl || echo openssl
       # Optional without root: the tests that need them are skipped.
@@ -198,6 +202,17 @@ clients() {
   attempt python_env "$here/clients/python" "$env_dir/python"
   attempt node_env "$here/clients/node" "$env_dir/node"
   attempt rsyslog
+}
+
+maven() {
+  local pom=$here/clients/java/consumers/pom.xml target=$env_dir/java
+  current "$target/.installed" "$pom" && return 0
+  say "Java libraries into $target"
+  rm -rf "$target"
+  mkdir -p "$target"
+  cp "$pom" "$target/"
+  (cd "$target" && mvn --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=. </dev/null)
+  stamp "$target/.installed" "$pom"
 }
 
 has_conda() { have micromamba || have conda; }
@@ -313,7 +328,7 @@ fi
 
 for part in "$@"; do
   case $part in
-    build | clients | docs | hosts | lint | linters | nextest | registries | semver) "$part" ;;
+    build | clients | docs | hosts | lint | linters | maven | nextest | registries | semver) "$part" ;;
     containers) python_env "$here/containers" "$env_dir/containers" ;;
     figures) python_env "$here/figures" "$tools/figures" ;;
     browser | dist | java | jepsen) ;; # packages alone

@@ -6,6 +6,7 @@ mod channels;
 mod clients;
 mod compatibility;
 mod differential;
+mod java;
 mod mqtt;
 mod nesting;
 mod settings;
