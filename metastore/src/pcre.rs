@@ -20,6 +20,19 @@ impl Atom {
     }
 }
 
+/// Compiles a pattern that a broker has stored, such as a policy's.
+pub fn compile(pattern: &str) -> Result<fancy_regex::Regex, fancy_regex::Error> {
+    fancy_regex::Regex::new(&translate(pattern))
+}
+
+/// Compiles a filter on names with `build`, which chooses the engine and its limits.
+///
+/// A filter that the engine takes as written keeps that meaning, in which `\w` also matches `é`, since scripts rely
+/// on it. Any other filter is read as PCRE. An error refers to the text as written.
+pub fn compile_filter<R, E>(filter: &str, build: impl Fn(&str) -> Result<R, E>) -> Result<R, E> {
+    build(filter).or_else(|error| build(&translate(filter)).map_err(|_| error))
+}
+
 /// The equivalent of a PCRE pattern.
 pub fn translate(pattern: &str) -> String {
     let mut input = Cursor(pattern);
@@ -188,5 +201,13 @@ mod tests {
         for pattern in ["*", "[", "[]", "[a-", "[z-a]", "(", "a\\", "(?#", r"\p{"] {
             assert!(ResourcePattern::fault(pattern).is_some(), "{pattern}");
         }
+    }
+
+    #[test]
+    fn a_filter_is_translated_only_if_its_engine_refuses_it() {
+        let matches = |filter, name| super::compile_filter(filter, regex::Regex::new).unwrap().is_match(name);
+        assert!(matches(r"^jobs[\w-.]+$", "jobs-eu.1") && !matches(r"^jobs[\w-.]+$", "jobs/1"));
+        assert!(matches(r"^\w$", "é"));
+        assert!(super::compile_filter("[", regex::Regex::new).is_err());
     }
 }

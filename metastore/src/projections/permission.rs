@@ -69,7 +69,7 @@ impl ResourcePattern {
         if expression.is_empty() || !matches!(ResourcePattern::new(expression), ResourcePattern::Nothing) {
             return None;
         }
-        match fancy_regex::Regex::new(&crate::pcre::translate(expression)) {
+        match crate::pcre::compile(expression) {
             Err(error) => Some(error.to_string()),
             Ok(_) => Some("too large".to_owned()),
         }

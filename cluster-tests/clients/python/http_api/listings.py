@@ -75,6 +75,13 @@ def test_counts_add_up_over_nodes(case: Case) -> None:
     becomes(lambda: case.publish("q") and case.get("vhosts/$")["message_stats"]["publish_details"]["rate"] > 0, True)
 
 
+def test_name_filters_take_pcre(case: Case) -> None:
+    for name in ["tasks-a.1", "tasksé"]:
+        case.queue(quote(name))
+    for pattern, name in [(r"^tasks[\w-.]+$", "tasks-a.1"), (r"^\w+$", "tasksé")]:
+        equal(case.names(f"queues/$?page=1&use_regex=true&name={quote(pattern)}"), [name])
+
+
 def test_listing_wakes_no_group(case: Case) -> None:
     case.queue("sleeper", "quorum")
 

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use warren_env::blocking;
 use warren_env::time::Instant;
 use warren_management::listings::Rows;
+use warren_metastore::pcre;
 
 use crate::{ApiError, Call, Result};
 
@@ -164,10 +165,12 @@ fn filter(name: &str, is_regex: bool) -> Result<Regex> {
         return Err(ApiError::bad_request(format!("name is longer than {MAX_PATTERN} bytes")));
     }
     let pattern = if is_regex { name.into() } else { fancy_regex::escape(name) };
-    let regex = RegexBuilder::new(&format!("(?i){pattern}"))
-        .backtrack_limit(BACKTRACK_LIMIT)
-        .delegate_size_limit(1 << 20)
-        .build();
+    let regex = pcre::compile_filter(&pattern, |pattern| {
+        RegexBuilder::new(&format!("(?i){pattern}"))
+            .backtrack_limit(BACKTRACK_LIMIT)
+            .delegate_size_limit(1 << 20)
+            .build()
+    });
     regex.map_err(|error| ApiError::bad_request(format!("name is not a valid regular expression: {error}")))
 }
 

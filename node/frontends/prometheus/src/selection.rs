@@ -2,6 +2,7 @@
 
 use regex::{Regex, RegexBuilder};
 use warren_management::metrics::page::{Column, Page, Row, labels};
+use warren_metastore::pcre;
 
 /// Bytes of a `queue` pattern, and of its compiled form.
 const MAX_PATTERN: usize = 2000;
@@ -52,7 +53,10 @@ impl Selection {
                 "family" => selection.families.push(value.into_owned()),
                 "vhost" => selection.vhosts.push(value.into_owned()),
                 "queue" if selection.queues.is_some() || value.len() > MAX_PATTERN => return Err(BadQuery::TooMuch),
-                "queue" => selection.queues = Some(RegexBuilder::new(&value).size_limit(MAX_COMPILED).build()?),
+                "queue" => {
+                    let build = |pattern: &str| RegexBuilder::new(pattern).size_limit(MAX_COMPILED).build();
+                    selection.queues = Some(pcre::compile_filter(&value, build)?);
+                }
                 _ => {}
             }
         }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use fancy_regex::Regex;
 use serde_json::{Map, Value};
+use warren_metastore::pcre;
 
 use super::normalize::OPERATOR_POLICY;
 use super::{Definitions, Key, Kind};
@@ -35,9 +36,7 @@ impl Policies {
         let mut policies: HashMap<_, Vec<_>> = HashMap::new();
         for (key, body) in definitions {
             let Some(body) = policy_path(key).and_then(|path| body.pointer(path)) else { continue };
-            let Some(Ok(pattern)) =
-                body["pattern"].as_str().map(|pattern| Regex::new(&warren_metastore::pcre::translate(pattern)))
-            else {
+            let Some(Ok(pattern)) = body["pattern"].as_str().map(pcre::compile) else {
                 report
                     .warn(format!("{key}: its pattern is not supported, so its queues were not checked for mirroring"));
                 continue;

@@ -5,6 +5,7 @@
 
 use fancy_regex::Regex;
 use serde_json::Value;
+use warren_metastore::pcre;
 
 use super::Transfer;
 use super::destination::has_exact_puts;
@@ -72,7 +73,7 @@ impl Settings {
             let kinds = text(policy, "apply-to");
             let matches = |pattern: Regex| pattern.is_match(name.as_str()).unwrap_or(true);
             (matches!(kinds, "all" | "queues") || kinds.starts_with(text(&queue, "type")))
-                && Regex::new(text(policy, "pattern")).map_or(true, matches)
+                && pcre::compile(text(policy, "pattern")).map_or(true, matches)
         };
 
         let mut policies = Vec::new();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use fancy_regex::Regex;
+use warren_metastore::pcre;
 
 use super::Transfer;
 use super::limits::TARGET_API;
@@ -78,7 +79,7 @@ pub struct Options {
     #[arg(long)]
     pub vhost: Vec<String>,
     /// Limits the transfer to queues that match
-    #[arg(long, value_name = "REGEX")]
+    #[arg(long, value_name = "REGEX", value_parser = |text: &str| pcre::compile_filter(text, Regex::new))]
     pub queue_pattern: Option<Regex>,
     /// Also drains queues that are not federated
     #[arg(long)]

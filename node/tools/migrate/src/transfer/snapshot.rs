@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fancy_regex::Regex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use warren_client::republish::is_subscription;
+use warren_metastore::pcre;
 use warren_metastore::records::Hold;
 
 use super::options::Options;
@@ -206,7 +206,7 @@ fn selects(policy: &Value, (vhost, upstream): &Name, parameters: &[Value]) -> bo
     let set =
         parameters.iter().find(|set| set["component"] == SET && set["vhost"] == *vhost && set["name"] == policy[SET]);
     let matches =
-        |pattern| Regex::new(pattern).map_or(true, |pattern| pattern.is_match(upstream.as_str()).unwrap_or(true));
+        |pattern| pcre::compile(pattern).map_or(true, |pattern| pattern.is_match(upstream.as_str()).unwrap_or(true));
     policy[UPSTREAM] == *upstream
         || policy[SET] == "all"
         || set
