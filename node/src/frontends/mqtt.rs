@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use warren_amqp091::Compatibility;
 use warren_broker::plugins::Plugin;
 use warren_management::connections::ConnectionInfo;
 use warren_metastore::records::QueueKind;
@@ -443,6 +444,7 @@ impl Draft {
         }
         frontend.anonymous = settings.auth.anonymous.clone().filter(|_| !self.denies_anonymous);
         frontend.auth_failure_delay = settings.handshake.auth_failure_delay;
+        frontend.lenient_will_flags = settings.handshake.compatibility == Compatibility::RabbitMq42;
         frontend.certificate_login = self.certificate_login.then(LoginFrom::default);
         if let Some(LoginFrom::SubjectAltName(..)) = frontend.certificate_client_id {
             frontend.certificate_client_id = Some(LoginFrom::SubjectAltName(self.san_type, self.san_index));

@@ -65,6 +65,17 @@ pub enum ConnectError {
 impl Frame {
     /// Reads the first packet of a connection.
     pub fn connect(&self) -> Result<Connect<'_>, ConnectError> {
+        self.read_connect(&[Version::V31])
+    }
+
+    /// Like [`connect`](Self::connect), but also ignores a will's QoS and retain flag without a will in MQTT 3.1.1,
+    /// whose standard forbids them.
+    pub fn lenient_connect(&self) -> Result<Connect<'_>, ConnectError> {
+        self.read_connect(&[Version::V31, Version::V311])
+    }
+
+    /// In the `lenient` versions, the flags of a will may be set without a will.
+    fn read_connect(&self, lenient: &[Version]) -> Result<Connect<'_>, ConnectError> {
         Violation::protocol("the first packet must be CONNECT").unless(self.kind == kind::CONNECT)?;
         let reader = &mut Reader(&self.body);
         let version = match (reader.text()?, reader.u8()?) {
@@ -79,7 +90,7 @@ impl Frame {
         let flags = reader.u8()?;
         let has = |flag: u8| flags & flag != 0;
         let valid = !has(RESERVED)
-            && (has(WILL) || !has(WILL_QOS | WILL_RETAIN))
+            && (has(WILL) || !has(WILL_QOS | WILL_RETAIN) || lenient.contains(&version))
             && (version == Version::V5 || has(USER_NAME) || !has(PASSWORD));
         Violation::malformed("invalid connect flags").unless(valid)?;
         let connect = Connect {

@@ -19,6 +19,22 @@ fn connect_round_trips_in_every_version() {
 }
 
 #[test]
+fn the_flags_of_an_absent_will_are_ignored_only_in_mqtt_3() {
+    for (version, flags_at, admitted) in
+        [(Version::V31, 11, [true, true]), (Version::V311, 9, [false, true]), (Version::V5, 9, [false, false])]
+    {
+        for flag in [0x08, 0x10, 0x20] {
+            let connect = Connect { version, ..Connect::default() };
+            let mut bytes = BytesMut::new();
+            write::connect(&mut bytes, &connect);
+            bytes[flags_at] |= flag;
+            let frame = Frame::split(&mut bytes, 100).unwrap().unwrap();
+            assert_eq!([frame.connect(), frame.lenient_connect()].map(|read| read == Ok(connect)), admitted);
+        }
+    }
+}
+
+#[test]
 fn an_oversized_packet_fails_before_its_body_arrives() {
     let split = |max| Frame::split(&mut BytesMut::from(&[0x30, 100][..]), max).map_err(|violation| violation.reason);
     assert_eq!((split(102), split(101)), (Ok(None), Err(Reason::PACKET_TOO_LARGE)));

@@ -23,6 +23,8 @@ pub struct Settings {
     pub certificate_client_id: Option<LoginFrom>,
     /// Whether `vhost:user` is an ordinary user name.
     pub ignore_colons_in_username: bool,
+    /// Whether a CONNECT of MQTT 3.1.1 may set a will's QoS or retain flag without a will.
+    pub lenient_will_flags: bool,
     /// Delay before a failed login is reported.
     pub auth_failure_delay: Duration,
     /// Time from accepting a connection to its complete CONNECT.
@@ -80,6 +82,7 @@ impl Default for Settings {
             certificate_login: None,
             certificate_client_id: None,
             ignore_colons_in_username: false,
+            lenient_will_flags: false,
             auth_failure_delay: Duration::from_secs(3),
             login_timeout: Duration::from_secs(10),
             send_timeout: Duration::from_secs(15),

@@ -49,7 +49,8 @@ pub(super) async fn open(mqtt: Arc<Mqtt>, mut transport: Transport, framing: Fra
     let peer = transport.peer_addr();
     let deadline = transport.login_deadline(mqtt.settings.login_timeout);
     let first = timeout_at(deadline, first_packet(&mut transport, framing, &mqtt.settings)).await;
-    match first.unwrap_or_else(|elapsed| Err(elapsed.into())).as_ref().map(Frame::connect) {
+    let read = if mqtt.settings.lenient_will_flags { Frame::lenient_connect } else { Frame::connect };
+    match first.unwrap_or_else(|elapsed| Err(elapsed.into())).as_ref().map(read) {
         Ok(Ok(connect)) => return Box::pin(accept(mqtt, transport, &connect)).await,
         Ok(Err(error)) => {
             tracing::error!(%peer, %error, "invalid MQTT CONNECT");
