@@ -5,6 +5,8 @@ use warren_cluster_tests::{Cluster, PortBlock, Program, Pytest, Setup, Stop, war
 
 use crate::network::pki::Pki;
 
+const STAR_HINT: &str = "* in an MQTT filter matches only itself";
+
 /// Nodes with MQTT on the claim's AMQP ports, and WebSocket on its peer ports.
 struct Nodes {
     cluster: Cluster,
@@ -48,6 +50,7 @@ impl Nodes {
 fn clients_work_on_any_node() {
     let mut nodes = Nodes::start(3, "mqtt.tcp_listen_options.send_timeout = 120s");
     nodes.pass("connections,sessions,messages,shares,rights,retained,interop,operations", &Value::Null);
+    assert!(nodes.cluster.iter().any(|node| node.log().contains(STAR_HINT)));
     let names_origin = |line: &str| line.contains("https://elsewhere.test") && line.contains("web_mqtt.allow_origins");
     assert!((0..nodes.count).any(|index| nodes.cluster[index].log().lines().any(names_origin)));
     Program::node("mqtt.js").arg("--ports", format!("{},{}", nodes.ports.amqp(0), nodes.ports.peer(1))).pass();
@@ -88,6 +91,13 @@ fn frozen_nodes_lose_and_overwrite_nothing() {
         let lines = format!("mqtt.durable_queue_type = {queue_type}\nconsumer_disconnected_timeout = 1000");
         Nodes::start(3, &lines).pass(modules, &Value::Null);
     }
+}
+
+#[test]
+fn rabbitmqs_lenient_rules_can_be_selected() {
+    let nodes = Nodes::start(1, "mqtt.star_is_wildcard = true\nrabbitmq_compatibility = 4.2");
+    nodes.pass("lenient", &Value::Null);
+    assert!(!nodes.cluster[0].log().contains(STAR_HINT));
 }
 
 #[test]

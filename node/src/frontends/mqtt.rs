@@ -282,6 +282,8 @@ const KEYS: &[Key] = &[
         .parsed(|d, _, v| set(&mut protocol(d).topic_alias_maximum, short(v, 0))),
     key("mqtt.shared_subscriptions", "true", "accept `$share` filters")
         .boolean(|s| &mut s.frontends.mqtt.frontend.shared_subscriptions),
+    key("mqtt.star_is_wildcard", "false", "a level `*` in a filter [matches like `+`](mqtt.md#topics-and-queues)")
+        .boolean(|s| &mut s.frontends.mqtt.frontend.star_is_wildcard),
     key("mqtt.topic_translation", "compat", "the only mode; others are refused")
         .parsed(|_, _, v| value::word(v, &[("compat", ())])),
     key("mqtt.validation", "strict", "the only mode; others are refused")

@@ -77,8 +77,8 @@ impl Template {
 
         let mut routing = routing.peekable();
         let mut granted = routing.peek().is_none().then_some(default_qos);
-        for subscription in routing.filter(|subscription| topic::matches(&subscription.pattern, message.routing_key()))
-        {
+        let matches = |pattern: &str| topic::matches(&settings.standard_pattern(pattern), message.routing_key());
+        for subscription in routing.filter(|subscription| matches(&subscription.pattern)) {
             granted = granted.max(Some(subscription.options.qos));
             retain |= attributes.retain && subscription.options.retain_as_published && version == Version::V5;
             subscription

@@ -24,6 +24,7 @@ mod sent;
 mod service;
 mod sessions;
 mod settings;
+mod stars;
 mod stats;
 mod subscriptions;
 mod sweeper;

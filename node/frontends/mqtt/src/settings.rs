@@ -59,6 +59,8 @@ pub struct Settings {
     pub mailbox_soft_limit: usize,
     /// How topics become routing keys.
     pub translation: Translation,
+    /// Whether a level `*` in a filter matches like `+`.
+    pub star_is_wildcard: bool,
     /// Whether `$share` filters are accepted.
     pub shared_subscriptions: bool,
     /// Whether messages are retained.
@@ -100,6 +102,7 @@ impl Default for Settings {
             durable_queue_type: QueueKind::Classic,
             mailbox_soft_limit: 200,
             translation: Translation::Plain,
+            star_is_wildcard: false,
             shared_subscriptions: true,
             retain: true,
             max_retained_messages: 100_000,

@@ -230,7 +230,10 @@ impl Connection {
         let mut route = self.publisher.route(message.exchange(), &[key], Some(message))?;
         for (which, own) in SessionQueue::BOTH.into_iter().zip(&self.queues) {
             let Some(own) = own.as_ref().filter(|_| self.version == Version::V5) else { continue };
-            let matching = self.subscriptions.routing(key, which).filter(|other| topic::matches(&other.pattern, key));
+            let matching = self
+                .subscriptions
+                .routing(key, which)
+                .filter(|other| topic::matches(&self.mqtt.settings.standard_pattern(&other.pattern), key));
             if matching.map(|subscription| subscription.options.no_local).min() == Some(true) {
                 route.queues.retain(|queue| queue.group != own.group);
                 route.narrowed = true;

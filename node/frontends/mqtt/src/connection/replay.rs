@@ -70,8 +70,10 @@ impl Connection {
         let Some(pattern) = patterns.pop_front() else { return };
         requested.remove(&pattern);
         *current = pattern;
-        retained::search(&self.mqtt.broker.metadata().tree(), &self.caller.vhost, current, |stored, message| {
-            messages.extend(topic::matches(current, message.routing_key()).then_some(stored.container));
+
+        let pattern = self.mqtt.settings.standard_pattern(current);
+        retained::search(&self.mqtt.broker.metadata().tree(), &self.caller.vhost, &pattern, |stored, message| {
+            messages.extend(topic::matches(&pattern, message.routing_key()).then_some(stored.container));
         })
         .await;
     }

@@ -67,6 +67,8 @@ impl Connection {
         }
 
         let writes = self.declare_group(&share)?;
+        let pattern = Subscription::of_share(&share, self.mqtt.settings.translation).pattern;
+        self.mqtt.warn_of_literal_star(&self.client_id, filter, &pattern);
         if options.qos == Qos::Two && self.expiry > 0 {
             // The session needs its own queue, to which other members hand over the messages that are assigned to it.
             self.require_session_queue(SessionQueue::Qos1, changes)?;

@@ -122,6 +122,8 @@ impl Connection {
         let options = SubscriptionOptions { qos: options.qos.min(self.mqtt.settings.max_qos), ..options };
         let new = Subscription { pattern: self.mqtt.settings.translation.key(filter).into(), options, id };
         let binding = self.binding(&new, new.queue().name(&self.client_id), new.arguments())?;
+        self.mqtt.warn_of_literal_star(&self.client_id, filter, &new.pattern);
+
         let is_new = self.subscriptions.get(&new.pattern).is_none_or(|(old, _)| *old != new);
         if is_new || !binding.exists(&self.mqtt.broker.metadata().tree())? {
             let room = self.mqtt.broker.topology().check_room_for(&binding);

@@ -141,6 +141,11 @@ fn direct_reply_warning(api: &Api, from_rabbitmq: bool) -> Result<Option<String>
     Ok(clients.map(|clients| format!("direct replies do not cross between the clusters, {advice}: {clients}")))
 }
 
+fn has_mqtt(api: &Api) -> Result<bool> {
+    let ports = ["mqtt", "mqtt/ssl", "http/web-mqtt", "https/web-mqtt"].map(|protocol| api.ports(protocol));
+    Ok(ports.into_iter().collect::<Result<Vec<_>>>()?.iter().any(|ports| !ports.is_empty()))
+}
+
 /// The limits on connections that leave fewer than `needed` free. `scope` is `vhost` or `user`.
 fn tight_limits(api: &Api, scope: &str, applies: impl Fn(&str) -> bool, needed: usize) -> Result<Vec<String>> {
     let mut limits = api.list(&format!("{scope}-limits"))?;
@@ -290,6 +295,14 @@ impl Cutover<'_, '_> {
                 warnings.push(format!("the source has a listener for {protocol}, and the target has none"));
             }
         }
+        // The source's bindings do not tell whether a client wrote `*` or `+`.
+        if from_rabbitmq && has_mqtt(&self.source.api)? {
+            warnings.push(
+                "if MQTT clients use * as a wildcard in their filters, set mqtt.star_is_wildcard = true on the \
+                 target's nodes"
+                    .to_owned(),
+            );
+        }
         warnings.extend(self.unlisted_retained()?);
         Ok(warnings)
     }
@@ -334,8 +347,6 @@ impl Cutover<'_, '_> {
     /// A warning about the retained messages that the cutover cannot discover in this source, and so does not copy.
     pub(super) fn unlisted_retained(&self) -> Result<Option<String>> {
         let api = &self.source.api;
-        let has_mqtt = ["mqtt", "mqtt/ssl", "http/web-mqtt", "https/web-mqtt"].map(|protocol| api.ports(protocol));
-        let has_mqtt = has_mqtt.into_iter().collect::<Result<Vec<_>>>()?.iter().any(|ports| !ports.is_empty());
         Ok(match self.endpoints("mqtt")?.0 {
             Some(_) if api.is_warren()? => api.find("metadata")?.is_none().then_some(
                 "Warren 0.3 does not list retained MQTT messages whose topics begin with $: only those are copied that \
@@ -345,9 +356,8 @@ impl Cutover<'_, '_> {
                 "RabbitMQ does not list retained MQTT messages: only those are copied whose topics have an exact \
                  subscription or are in the plan's retained_topics",
             ),
-            None => {
-                has_mqtt.then_some("retained MQTT messages are not copied: name the source's mqtt address in the plan")
-            }
+            None => has_mqtt(api)?
+                .then_some("retained MQTT messages are not copied: name the source's mqtt address in the plan"),
         }
         .map(str::to_owned))
     }
