@@ -95,3 +95,13 @@ def test_a_binding_is_named_by_its_key_escaped_once_or_twice(case: Case) -> None
         case.expect(201, f"POST {path}", {"routing_key": key})
         case.expect(204, f"DELETE {path}/{name}")
         equal(case.get(path), [])
+
+
+def test_objects_of_a_missing_vhost_have_no_bindings(case: Case) -> None:
+    stranger = case.user("stranger", "management", None)
+    between = ["bindings/$/e/a/q/b", "bindings/$/e/a/e/b"]
+    for path in [*between, "queues/$/a/bindings", "exchanges/$/a/bindings/source", "exchanges/$/a/bindings/destination"]:
+        equal(case.get(path.replace("$", "absent")), [])
+        stranger.expect(401, f"GET {path}")
+    case.expect(404, "GET bindings/absent")
+    case.expect(404, "GET bindings/absent/e/a/q/b/~")

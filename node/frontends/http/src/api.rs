@@ -131,7 +131,11 @@ async fn run(api: &Arc<Api>, route: &Route, peer: Peer, segments: &[&str], reque
     let account = body::account(&call, &body);
     let (bytes, inflow) = body::read(body, call.head.version, limit, &account).await?;
     call.body = bytes;
-    call.check_vhost().await?;
+    match call.check_vhost().await {
+        Err(error) if error.status == StatusCode::NOT_FOUND && !route.needs_vhost => return call.list(Vec::new()),
+        checked => checked?,
+    }
+
     let missing = Arc::clone(&call.missing_nodes);
     let operation = Operation::of(route, &call);
     let (_waiting, caller) = tokio::sync::oneshot::channel();

@@ -72,6 +72,7 @@ pub struct Route {
     pub(crate) segments: Vec<&'static str>,
     pub(crate) role: Role,
     pub(crate) audit: Audit,
+    pub(crate) needs_vhost: bool,
     pub(crate) summary: &'static str,
     pub(crate) body: &'static [&'static str],
     pub(crate) query: Vec<&'static str>,
@@ -106,7 +107,7 @@ impl Route {
             (_, Role::Anyone) => Audit::Traffic,
             _ => Audit::Operation(UNNAMED),
         };
-        Route { method, path, segments, role, audit, summary, body: &[], query: Vec::new(), handler }
+        Route { method, path, segments, role, audit, needs_vhost: true, summary, body: &[], query: Vec::new(), handler }
     }
 
     /// Says how it is audited. Without this, each request of a user is recorded, unless its method is `GET`.
@@ -122,6 +123,11 @@ impl Route {
     /// Short for [`Audit::OwnEntries`].
     pub fn own_entries(self) -> Self {
         self.audit(Audit::OwnEntries)
+    }
+
+    /// Replies with an empty list instead of 404 if `{vhost}` does not exist.
+    pub fn empty_without_vhost(self) -> Self {
+        Route { needs_vhost: false, ..self }
     }
 
     /// Documents the body's fields, each as `name:type` with a JSON Schema type, `any` or `a|b`; `?` ends an optional

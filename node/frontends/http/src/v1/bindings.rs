@@ -23,6 +23,8 @@ const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_KEY.remove(b'~');
 
 pub fn routes() -> Vec<Route> {
     let list = |pattern| Route::new(pattern, Management, "List bindings", list).paged();
+    // Terraform learns from an empty list that it has to create a binding, and fails on a 404.
+    let list_of = |pattern| list(pattern).empty_without_vhost();
     let bind = |pattern| {
         Route::new(pattern, Management, "Bind", bind)
             .recorded_as("bind")
@@ -31,11 +33,11 @@ pub fn routes() -> Vec<Route> {
     vec![
         list("GET /bindings"),
         list("GET /bindings/{vhost}"),
-        list("GET /queues/{vhost}/{queue}/bindings"),
-        list("GET /exchanges/{vhost}/{source}/bindings/source"),
-        list("GET /exchanges/{vhost}/{exchange}/bindings/destination"),
-        list("GET /bindings/{vhost}/e/{source}/q/{queue}"),
-        list("GET /bindings/{vhost}/e/{source}/e/{exchange}"),
+        list_of("GET /queues/{vhost}/{queue}/bindings"),
+        list_of("GET /exchanges/{vhost}/{source}/bindings/source"),
+        list_of("GET /exchanges/{vhost}/{exchange}/bindings/destination"),
+        list_of("GET /bindings/{vhost}/e/{source}/q/{queue}"),
+        list_of("GET /bindings/{vhost}/e/{source}/e/{exchange}"),
         bind("POST /bindings/{vhost}/e/{source}/q/{queue}"),
         bind("POST /bindings/{vhost}/e/{source}/e/{exchange}"),
         Route::new("GET /bindings/{vhost}/e/{source}/q/{queue}/{props}", Management, "Get a binding", get),
