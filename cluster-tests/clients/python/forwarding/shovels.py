@@ -17,6 +17,16 @@ def test_delete_after_a_duration(home: Site) -> None:
     until(lambda: not home.parameters("shovel"))
 
 
+def test_unknown_names_and_a_large_prefetch_stop_no_shovel(home: Site, peer: Site) -> None:
+    home.fill("a", 1)
+    peer.queue("b")
+    destination = {"dest_protocol": "amqp10", "dest_uri": peer.uri, "dest_address": "/queues/b"}
+    names = {"dest_properties": {"region": "eu", "message_id": "m"}, "dest_message_annotations": {"a": "1", "x-b": "2"}}
+    home.shovel(src_queue="a", src_prefetch_count=100_000, **destination, **names)
+    [(_, properties, _)] = peer.take("b")
+    assert (properties.message_id, properties.headers["x-b"], properties.headers.get("a")) == ("m", "2", None)
+
+
 def test_messages_arrive_once_and_in_order(home: Site, peer: Site) -> None:
     home.fill("a", 5000, x_queue_type="quorum")
     home.queue("d", x_queue_type="quorum")

@@ -7,7 +7,7 @@ use warren_broker::uri_cipher::is_encrypted;
 use warren_client::Uri;
 use warren_proto::amqp091::{FieldTable, ShortStr};
 
-use crate::problem::{InvalidDefinition, InvalidUri, Problem};
+use crate::problem::{Adjustment, InvalidDefinition, InvalidUri, Problem};
 use crate::pump::AckMode;
 
 const DEFAULT_PREFETCH: u16 = 1000;
@@ -21,16 +21,22 @@ pub type Parsed<T> = Result<T, InvalidDefinition>;
 pub struct Fields {
     unread: Map<String, Value>,
     problems: Vec<Problem>,
+    adjustments: Vec<Adjustment>,
 }
 
 impl Fields {
     pub fn new(value: &Value) -> Parsed<Self> {
         let unread = value.as_object().cloned().ok_or(Problem::NotAnObject)?;
-        Ok(Fields { unread, problems: Vec::new() })
+        Ok(Fields { unread, problems: Vec::new(), adjustments: Vec::new() })
     }
 
     pub fn problem(&mut self, problem: Problem) {
         self.problems.push(problem);
+    }
+
+    /// The adjustments to the keys that have been read so far.
+    pub fn take_adjustments(&mut self) -> Vec<Adjustment> {
+        std::mem::take(&mut self.adjustments)
     }
 
     pub fn peek(&self, key: &str) -> Option<&Value> {
@@ -114,8 +120,15 @@ impl Fields {
 
     /// 0, which means no limit to a broker, is read as the largest count.
     pub fn prefetch(&mut self, key: &str) -> u16 {
-        self.number(key, 0, u16::MAX.into())
-            .map_or(DEFAULT_PREFETCH, |count| if count == 0 { u16::MAX } else { count as u16 })
+        match self.take(key, "an integer of 0 or more", Value::as_u64).map(u16::try_from) {
+            None => DEFAULT_PREFETCH,
+            Some(Ok(0)) => u16::MAX,
+            Some(Ok(count)) => count,
+            Some(Err(_)) => {
+                self.adjustments.push(Adjustment::LoweredPrefetch { key: key.to_owned() });
+                u16::MAX
+            }
+        }
     }
 
     /// Zero means never. RabbitMQ takes any number, and negative ones as zero.

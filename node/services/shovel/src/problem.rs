@@ -56,10 +56,19 @@ pub enum Problem {
     UnsupportedConsumerArgument { name: String },
     #[error("dest-publish-properties: {name:?} is unknown or has an invalid value")]
     InvalidPublishProperty { name: String },
-    #[error("dest-properties: {name:?} is unknown or not a string")]
+    #[error("dest-properties: {name:?} is not a string")]
     InvalidProperty { name: String },
-    #[error("dest-message-annotations: {name:?} must begin with x-")]
-    InvalidAnnotation { name: String },
+}
+
+/// A part of a definition that RabbitMQ accepts and that cannot apply as written. The worker runs, and warns of it.
+#[derive(Debug, thiserror::Error)]
+pub enum Adjustment {
+    #[error("dest-properties: {name:?} is unknown and is skipped")]
+    UnknownProperty { name: String },
+    #[error("dest-message-annotations: {name:?} does not begin with x- and is skipped")]
+    ReservedAnnotation { name: String },
+    #[error("{key} is lowered to 65535")]
+    LoweredPrefetch { key: String },
 }
 
 /// Why a URI of a definition is refused.

@@ -27,6 +27,7 @@ use crate::federation::{Upstream, check_set};
 use crate::job::{self, Job, JobId, Jobs, Key, Kind};
 use crate::lease::Lease;
 use crate::placement::LeaseRequest;
+use crate::problem::Adjustment;
 use crate::shovel::Shovel;
 use crate::status::{Report, Status};
 use crate::worker::{Stop, Worker};
@@ -349,12 +350,22 @@ impl Extension for Service {
         }
         let check =
             |protocol, uris: &[Uri]| uris.iter().filter_map(|uri| check_uri(author, protocol, uri)).collect::<Vec<_>>();
+        // An older node would refuse a definition that needs an adjustment, and the worker may be placed there.
+        let check_flag = |adjustments: &[Adjustment]| -> Vec<String> {
+            let too_early = adjustments.iter().filter(|_| !self.broker.feature_flags().has_warren_0_8());
+            too_early.map(|adjustment| format!("{adjustment} only with the feature flag warren_0.8.0")).collect()
+        };
+        let check_upstream =
+            |upstream: Upstream| [check(Protocol::Amqp091, &upstream.uris), check_flag(&upstream.adjustments)].concat();
+
         let checked = match component {
             SHOVEL => Shovel::parse(value).map(|shovel| {
-                [shovel.source, shovel.destination].map(|side| check(side.protocol, &side.uris)).concat()
+                let [source, destination] =
+                    [shovel.source, shovel.destination].map(|side| check(side.protocol, &side.uris));
+                [source, destination, check_flag(&shovel.adjustments)].concat()
             }),
-            UPSTREAM => Upstream::parse(value, vhost).map(|upstream| check(Protocol::Amqp091, &upstream.uris)),
-            _ => check_set(value, vhost).map(|uris| check(Protocol::Amqp091, &uris)),
+            UPSTREAM => Upstream::parse(value, vhost).map(check_upstream),
+            _ => check_set(value, vhost).map(|set| set.into_iter().flat_map(check_upstream).collect()),
         };
         checked.unwrap_or_else(|invalid| invalid.texts())
     }

@@ -115,6 +115,8 @@ impl Worker {
         if let Task::Exchange(upstream) | Task::Queue(upstream) = &task {
             self.report.describe(upstream.uris.first().map(|uri| ("uri".into(), uri.to_string())));
         }
+        self.warn_of_adjustments(&task);
+
         // Keep the pumps outside the future that a stop cancels, so that they can still be drained afterwards.
         let mut pumps = Pumps::default();
         let stop = tokio::select! {
@@ -134,6 +136,17 @@ impl Worker {
             }
         }
         tracing::info!(worker = %self.key, "forwarding stopped");
+    }
+
+    fn warn_of_adjustments(&self, task: &Task) {
+        let adjustments = match task {
+            Task::Shovel(shovel) => &shovel.adjustments,
+            Task::Exchange(upstream) | Task::Queue(upstream) => &upstream.adjustments,
+        };
+        if !adjustments.is_empty() {
+            let changes = adjustments.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+            tracing::warn!(worker = %self.key, changes, "definition does not apply as written");
+        }
     }
 
     async fn lease_expired(&self) {

@@ -13,7 +13,7 @@ use warren_proto::amqp091::FieldTable;
 use super::INTERNAL_PURPOSE;
 use super::moving::signals::{ALLOW_CHANGES, TWO_WAY};
 use crate::fields::{Fields, Parsed};
-use crate::problem::{InvalidDefinition, Problem};
+use crate::problem::{Adjustment, InvalidDefinition, Problem};
 use crate::pump::AckMode;
 
 /// The key of an upstream whose queue links keep messages as they are.
@@ -35,6 +35,7 @@ pub struct Upstream {
     /// Whether that queue is deleted with the link.
     pub clean_up: bool,
     pub consumer_tag: Option<String>,
+    pub adjustments: Vec<Adjustment>,
 }
 
 impl Upstream {
@@ -65,6 +66,7 @@ impl Upstream {
             queue_arguments: queue_arguments(&mut fields),
             clean_up: fields.word("resource-cleanup-mode", &["default", "never"]) != Some("never"),
             consumer_tag: fields.name("consumer-tag").filter(|tag| !tag.is_empty()),
+            adjustments: fields.take_adjustments(),
         };
         // Only validate these two keys here, since a running link follows their changes. Without `move` they would have
         // no effect, and are refused as unknown.
@@ -116,10 +118,10 @@ pub fn asks_to_move(value: &Value) -> bool {
         .any(|part| part.get(MOVE).or(part.get(ALL_QUEUES)).is_some())
 }
 
-/// Checks an upstream set, and returns the URIs in it.
-pub fn check_set(value: &Value, vhost: &str) -> Parsed<Vec<Uri>> {
+/// Validates the elements of a set, and returns each as an upstream with only the keys that it overrides.
+pub fn check_set(value: &Value, vhost: &str) -> Parsed<Vec<Upstream>> {
     let elements = value.as_array().ok_or(Problem::NotAList)?;
-    let mut uris = Vec::new();
+    let mut upstreams = Vec::new();
     let mut problems = Vec::new();
     for (number, element) in (1..).zip(elements) {
         let in_element = |problem| Problem::InElement { number, problem: Box::new(problem) };
@@ -130,11 +132,11 @@ pub fn check_set(value: &Value, vhost: &str) -> Parsed<Vec<Uri>> {
             problems.push(in_element(Problem::UnknownKey { key: key.to_owned() }));
         }
         match Upstream::parse(&overridden(&json!({"uri": "amqp://"}), element), vhost) {
-            Ok(upstream) => uris.extend(upstream.uris),
+            Ok(upstream) => upstreams.push(upstream),
             Err(found) => problems.extend(found.problems.into_iter().map(in_element)),
         }
     }
-    if problems.is_empty() { Ok(uris) } else { Err(InvalidDefinition { problems }) }
+    if problems.is_empty() { Ok(upstreams) } else { Err(InvalidDefinition { problems }) }
 }
 
 /// The upstreams and sets of a virtual host.

@@ -9,7 +9,7 @@ use warren_proto::amqp091::{FieldTable, Method};
 
 use crate::end::Protocol;
 use crate::fields::{Fields, Parsed};
-use crate::problem::Problem;
+use crate::problem::{Adjustment, Problem};
 use crate::pump::AckMode;
 use crate::rewrite::{SectionChanges, set_basic_property, set_property};
 
@@ -131,6 +131,7 @@ pub struct Shovel {
     pub timestamp_header: bool,
     pub basic_properties: FieldTable,
     pub sections: SectionChanges,
+    pub adjustments: Vec<Adjustment>,
 }
 
 impl Shovel {
@@ -141,7 +142,7 @@ impl Shovel {
         // These two only protect the shovel from deletion.
         fields.flag("internal");
         fields.table("internal_owner");
-        let shovel = Shovel {
+        let mut shovel = Shovel {
             source: Side::read(&mut fields, "src"),
             destination: Side::read(&mut fields, "dest"),
             ack_mode: fields.ack_mode(),
@@ -161,11 +162,13 @@ impl Shovel {
                 properties: fields.table("dest-properties"),
                 application_properties: fields.table("dest-application-properties"),
             },
+            adjustments: fields.take_adjustments(),
         };
         if no_ack && matches!(shovel.delete_after, DeleteAfter::Count(_)) {
             fields.problem(Problem::CountWithoutAcks);
         }
         shovel.check_source(&mut fields);
+        shovel.skip_unknown_names();
         shovel.check_properties(&mut fields);
         fields.finish(shovel)
     }
@@ -187,6 +190,26 @@ impl Shovel {
         }
     }
 
+    /// Leaves out the properties that AMQP 1.0 lacks, and the annotations whose names it reserves.
+    fn skip_unknown_names(&mut self) {
+        for (name, value) in std::mem::take(&mut self.sections.properties).iter() {
+            // A value that is no string stays and is refused, as in RabbitMQ.
+            if value.as_str().is_some() && set_property(&mut Default::default(), name, value).is_none() {
+                self.adjustments.push(Adjustment::UnknownProperty { name: name.to_owned() });
+            } else {
+                self.sections.properties.push(name, value.clone());
+            }
+        }
+
+        for (name, value) in std::mem::take(&mut self.sections.annotations).iter() {
+            if name.starts_with("x-") {
+                self.sections.annotations.push(name, value.clone());
+            } else {
+                self.adjustments.push(Adjustment::ReservedAnnotation { name: name.to_owned() });
+            }
+        }
+    }
+
     fn check_properties(&self, fields: &mut Fields) {
         for (name, value) in self.basic_properties.iter() {
             if set_basic_property(&mut Default::default(), name, value).is_none() {
@@ -197,9 +220,6 @@ impl Shovel {
             if set_property(&mut Default::default(), name, value).is_none() {
                 fields.problem(Problem::InvalidProperty { name: name.to_owned() });
             }
-        }
-        for (name, _) in self.sections.annotations.iter().filter(|(name, _)| !name.starts_with("x-")) {
-            fields.problem(Problem::InvalidAnnotation { name: name.to_owned() });
         }
     }
 }
@@ -225,5 +245,23 @@ mod tests {
         let shovel = Shovel::parse(&definition).unwrap();
         assert_eq!(shovel.source.terminus.fields(), [("queue", &"a".to_owned())]);
         assert_eq!(shovel.destination.terminus.fields(), [("queue", &"b".to_owned())]);
+    }
+
+    #[test]
+    fn what_cannot_apply_is_skipped_or_lowered() {
+        let mut definition = serde_json::json!({
+            "src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b",
+            "src-prefetch-count": 100_000,
+            "dest-properties": {"region": "eu", "subject": "s"},
+            "dest-message-annotations": {"plain": "a", "x-kept": "b"},
+        });
+        let shovel = Shovel::parse(&definition).unwrap();
+        assert_eq!(shovel.prefetch, u16::MAX);
+        assert_eq!(shovel.sections.properties, FieldTable::new().with("subject", "s"));
+        assert_eq!(shovel.sections.annotations, FieldTable::new().with("x-kept", "b"));
+        assert_eq!(shovel.adjustments.len(), 3);
+
+        definition["dest-properties"]["subject"] = 5.into();
+        assert!(Shovel::parse(&definition).is_err());
     }
 }
