@@ -1,6 +1,6 @@
 //! Real clients on TLS listeners.
 
-use warren_cluster_tests::{Cluster, Program, Setup, Stop, wait_for};
+use warren_cluster_tests::{Cluster, PortBlock, Program, Setup, Stop, wait_for};
 
 use super::pki::{LOCALHOST, Pki};
 use super::tap::Tap;
@@ -48,6 +48,20 @@ fn clients_need_a_valid_certificate_and_send_nothing_in_the_clear() {
     assert!(printed(&perf(format!("amqps://{address}?{query}&server_name_indication=other"))).contains("not valid"));
     assert!(!perf(format!("amqp://{address}")).status.success());
     await_log(node, "a client without TLS connected to a TLS port");
+}
+
+#[test]
+fn web_amqp_takes_the_keys_of_the_cluster_operator() {
+    let pki = Pki::new();
+    let ports = PortBlock::new();
+    let cluster = Setup::new()
+        .line(&format!("web_amqp.tls.ip = 127.0.0.1\nweb_amqp.tls.port = {}", ports.amqp(0)))
+        .line("web_amqp.tcp.listener = none\nweb_amqp.tls.versions.1 = tlsv1.2")
+        .line(&pki.options("web_amqp.tls", "server"))
+        .start(1);
+    cluster[0].ctl_ok(&["await_startup"]);
+    let handshake = printed(&pki.s_client(ports.amqp(0), "-no_ign_eof"));
+    assert!(handshake.contains("Protocol version: TLSv1.2"), "{handshake}");
 }
 
 #[test]

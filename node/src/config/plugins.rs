@@ -81,7 +81,7 @@ impl PluginSource {
         // port unasked.
         let has_web_amqp_port = assignments
             .iter()
-            .any(|line| super::pattern::matches("web_amqp.tcp|ssl.port|listener", &line.key).is_some());
+            .any(|line| super::pattern::matches("web_amqp.tcp|ssl|tls.port|listener", &line.key).is_some());
         let implied =
             configured.iter().copied().filter(|plugin| *plugin != warren_web_amqp::PLUGIN || has_web_amqp_port);
         PluginSource {

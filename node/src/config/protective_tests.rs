@@ -182,7 +182,7 @@ const OTHERS: &str = "
     tcp_listen_options. total_memory_ track_auth_attempt_source vm_memory_calculation_strategy web_mqtt.cowboy_opts.
     web_mqtt.ssl. web_mqtt.tcp.backlog web_mqtt.tcp.port web_mqtt.ws_ web_stomp.cowboy_opts. web_stomp.port
     web_stomp.ssl. web_stomp.tcp.backlog web_stomp.tcp.port web_stomp.use_http_auth web_stomp.ws_
-    web_amqp.ssl. web_amqp.tcp.backlog web_amqp.tcp.port web_amqp.ws_
+    web_amqp.ssl. web_amqp.tcp.backlog web_amqp.tcp.port web_amqp.tls. web_amqp.ws_
 ";
 
 fn rows(table: &str) -> Vec<Vec<&str>> {

@@ -45,7 +45,7 @@ pub const FRONTEND: Frontend = Frontend {
         ("web_amqp.allow_origins.*", &[]),
         ("web_amqp.max_connections|proxy_protocol", &["infinity", "false"]),
         ("web_amqp.tcp.listener", &[]),
-        ("web_amqp.ssl.ip|port|verify|fail_if_no_peer_cert", &["false", "verify_none"]),
+        ("web_amqp.ssl|tls.ip|port|verify|fail_if_no_peer_cert", &["false", "verify_none"]),
     ],
     address_keys: &["web_amqp.tcp.ip"],
     protective_terms: &[],
@@ -81,10 +81,13 @@ const SECURE: ListenerKind = ListenerKind {
 };
 
 const KEYS: &[Key] = &[
-    key("web_amqp.tcp|ssl.listener|ip|port|backlog", "", "`listener = none` turns one off")
+    key("web_amqp.tcp|ssl|tls.listener|ip|port|backlog", "", "`listener = none` turns one off")
         .parsed(|d, key, v| d.frontends.web_amqp.set_listener(&mut d.settings.frontends.web_amqp.endpoints, key, v))
         .unset("port 15678; 15677 with a certificate"),
-    key("web_amqp.ssl.*", "", "as `ssl_options`").parsed(tls_option).also(&["web_amqp.ssl.*.*"]).unset("none"),
+    key("web_amqp.ssl.*", "", "as `ssl_options`; `tls` is the cluster operator's spelling")
+        .parsed(tls_option)
+        .also(&["web_amqp.ssl.*.*", "web_amqp.tls.*", "web_amqp.tls.*.*"])
+        .unset("none"),
     key("web_amqp.ws_path", "/ws", "the path of the upgrade request").parsed(|d, _, v| websocket(d, &["ws_path"], v)),
     key("web_amqp.allow_origins.*", "", "the origins that browsers may connect from")
         .parsed(|d, _, v| websocket(d, &["allow_origins"], v))
