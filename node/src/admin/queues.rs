@@ -33,9 +33,7 @@ pub async fn list(process: &dyn Process, request: &Request) -> CommandResult {
     if request.wants("leader") || request.wants("pid") {
         queues::find_leaders(broker, &request.vhost, &mut found.items, item_timeout(request)).await;
     }
-    if request.wants("messages_dropped") {
-        queues::count_drops(process, &request.vhost, &mut found.items).await?;
-    }
+    queues::add_statistics(process, &request.vhost, &request.columns, &mut found.items).await?;
     listing(found, "queues")
 }
 

@@ -122,6 +122,11 @@ def test_capacity_and_the_first_timestamp(case: Case) -> None:
         becomes(lambda path=path: case.on(1).get(path)["head_message_timestamp"], 6)
         assert case.get(path)["consumer_utilisation"] < 1
 
+    for query in ["", "?columns=name,head_message_timestamp", "?sort=head_message_timestamp"]:
+        path = f"queues/${query}"
+        becomes(lambda path=path: [queue.get("head_message_timestamp") for queue in case.on(1).get(path)], [6, 6])
+    becomes(lambda: case.ctl(1, "list_queues", "-s", "-p", case.vhost, "head_message_timestamp").split(), ["6", "6"])
+
 
 def test_raft_shows_the_log_and_the_members(case: Case) -> None:
     def group() -> dict:

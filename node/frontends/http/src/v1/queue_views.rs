@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use warren_broker::stats::{Metric, RatesMode};
 use warren_management::queues;
-use warren_management::stats::{DEPTHS, Kind, Query, Row};
+use warren_management::stats::{DEPTHS, HEAD_TIMESTAMP, Kind, Query, Row};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 
@@ -21,9 +21,9 @@ const STORAGE_VERSION: u8 = 2;
 pub enum Detail {
     /// The depths.
     Totals,
-    /// All counts and rates, and the owner.
+    /// All counts and rates, the owner and the head message's timestamp.
     Listed,
-    /// Also the consumers and the head message's timestamp.
+    /// Also the consumers and the age of the oldest message.
     Full,
 }
 
@@ -48,6 +48,10 @@ pub async fn gather(
             .gather(query.fields(&["node", "state", "messages", "messages_ready", "messages_unacknowledged"]))
             .await;
     }
+
+    let with_head_timestamps =
+        call.query("columns").is_none_or(|columns| columns.is_empty() || columns.contains(HEAD_TIMESTAMP));
+    let query = Query { with_head_timestamps, ..query };
     let with_consumers = if detail == Detail::Full { page } else { &[] };
     let (mut rows, owners, consumers) =
         tokio::try_join!(call.gather(query), owners(call, page), consumer_details(call, with_consumers))?;

@@ -35,6 +35,18 @@ pub use selector::Selector;
 /// How long a listing waits for a queue that has probably lost its quorum.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The columns that come from the nodes' statistics, because a queue's own reply lacks them.
+const STATISTICS: [&str; 8] = [
+    drops::TOTAL,
+    stats::HEAD_TIMESTAMP,
+    "consumer_capacity",
+    "consumer_utilisation",
+    "disk_reads",
+    "disk_writes",
+    "exclusive_consumer_pid",
+    "exclusive_consumer_tag",
+];
+
 /// A queue.
 #[derive(Debug, Clone, Serialize)]
 #[allow(missing_docs, reason = "fields have RabbitMQ's names and meanings")]
@@ -63,9 +75,9 @@ pub struct QueueInfo {
     /// When the queue was paused, in milliseconds since the Unix epoch.
     pub paused_at: Option<u64>,
     pub protected_from_deletion: bool,
-    /// Absent unless [`count_drops`] has filled it in.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub messages_dropped: Option<u64>,
+    /// The columns that [`add_statistics`] has filled in.
+    #[serde(flatten)]
+    pub statistics: Map<String, Value>,
     /// Absent if the queue was not asked or is unavailable.
     #[serde(flatten)]
     pub counts: Option<QueueCounts>,
@@ -161,17 +173,28 @@ pub async fn find_leaders(broker: &Arc<Broker>, vhost: &str, queues: &mut [Queue
     }
 }
 
-/// Fills in `messages_dropped`. All nodes are asked, because former leaders and the nodes of publishers count drops too.
+/// Fills in those of the `columns` that are statistics. All nodes are asked, because former leaders and the nodes of
+/// publishers count drops too.
 #[warren_env::boxed]
-pub async fn count_drops(process: &dyn Process, vhost: &str, queues: &mut [QueueInfo]) -> Result<()> {
+pub async fn add_statistics(
+    process: &dyn Process,
+    vhost: &str,
+    columns: &[String],
+    queues: &mut [QueueInfo],
+) -> Result<()> {
+    let fields: Vec<&str> = columns.iter().map(String::as_str).filter(|column| STATISTICS.contains(column)).collect();
+    if fields.is_empty() {
+        return Ok(());
+    }
+
     let metadata = process.broker()?.metadata();
     let key_of = |queue: &QueueInfo| Some(metadata.queue_target(vhost, &queue.name)?.group.0.to_string());
-    let query = Query::all(stats::Kind::Queues).only(queues.iter().filter_map(key_of)).fields(&[drops::TOTAL]);
-    let report = stats::gather(process, query).await?;
+    let query = Query::all(stats::Kind::Queues).only(queues.iter().filter_map(key_of)).fields(&fields);
+    let mut report = stats::gather(process, query).await?;
 
     for queue in queues {
-        queue.messages_dropped =
-            key_of(queue).and_then(|key| report.rows.get(&key)?.fields.get(drops::TOTAL)?.as_u64());
+        queue.statistics = key_of(queue).and_then(|key| report.rows.remove(&key)).unwrap_or_default().fields;
+        queue.statistics.retain(|_, value| !value.is_null());
     }
     Ok(())
 }
@@ -301,7 +324,7 @@ pub fn info(broker: &Broker, target: &QueueTarget, stats: Option<&QueueStats>) -
         online: peers::names(broker, &online),
         state: if stats.is_some() { QueueState::Running } else { state(broker, target) },
         mirroring: MirrorInfo::of(broker, target, leader),
-        messages_dropped: None,
+        statistics: Map::new(),
         counts: stats.map(|stats| QueueCounts::new(broker, target.kind, stats)),
     }
 }

@@ -27,7 +27,7 @@ use crate::{Code, Error, Process, Result, disk, message_groups, peers, unacknowl
 
 pub use coverage::Coverage;
 pub use node::{PROCESS_LIMIT, client_sockets, link_key};
-pub use queues::consumer_capacity;
+pub use queues::{HEAD_TIMESTAMP, consumer_capacity};
 pub use reading::{CHURN, DEPTHS, IO_TIMES, MESSAGES, RESOURCES, Range, Ranges, Reading, SERVED, TRAFFIC};
 
 /// The objects to report on, and what their rows are keyed by.
@@ -87,6 +87,10 @@ pub struct Query {
     /// take that row for an object.
     #[serde(default)]
     pub with_coverage: bool,
+    /// Whether [`Kind::Queues`] includes [`HEAD_TIMESTAMP`], which may need a disk read. Naming that field in `fields`
+    /// has the same effect. Nodes before 0.8 leave it out.
+    #[serde(default)]
+    pub with_head_timestamps: bool,
 }
 
 impl Query {
@@ -99,6 +103,7 @@ impl Query {
             ranges: Ranges::default(),
             thresholds: Thresholds::default(),
             with_coverage: false,
+            with_head_timestamps: false,
         }
     }
 
@@ -114,6 +119,11 @@ impl Query {
 
     pub(crate) fn wants(&self, key: &str) -> bool {
         self.keys.as_ref().is_none_or(|keys| keys.contains(key))
+    }
+
+    /// Whether the query asks for a field by its name.
+    fn names(&self, field: &str) -> bool {
+        self.fields.iter().flatten().any(|named| named == field)
     }
 
     pub(crate) fn row(&self, key: String, view: Value) -> Row {
@@ -241,6 +251,9 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
     let heads = match query.kind {
         Kind::Attention => return Ok(attention::rows(&broker, &query, &led).await),
         Kind::QueueDetails => queues::heads(&broker, &query, &led).await,
+        Kind::Queues if query.with_head_timestamps || query.names(HEAD_TIMESTAMP) => {
+            queues::head_timestamps(&broker, &query, &led).await
+        }
         _ => Vec::new(),
     };
     let rows = move || {

@@ -1,6 +1,7 @@
 //! Rows from the queues that this node leads.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use warren_broker::Broker;
@@ -18,6 +19,12 @@ use crate::queues::{ConsumerInfo, QueueCounts, session_pid};
 
 /// The past samples that consumer capacity is computed from. With the current value they cover one minute.
 const CAPACITY_SAMPLES: u64 = 11;
+/// How long a list waits for first messages. Their read budget cannot end a read that hangs, and the counts must still
+/// reach the asking node in time.
+const HEADS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The field with the `timestamp` property of a queue's first ready message.
+pub const HEAD_TIMESTAMP: &str = "head_message_timestamp";
 
 type Led = [(GroupId, QueueStats)];
 
@@ -43,6 +50,17 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         let exclusive = stats.consumers.iter().find(|consumer| consumer.exclusive);
         counts["exclusive_consumer_tag"] =
             exclusive.map(|consumer| ConsumerInfo::new(broker, "", consumer).consumer_tag).into();
+        // Only `list_queues` has these columns, and it asks for them by name.
+        if query.names("exclusive_consumer_pid") {
+            counts["exclusive_consumer_pid"] = json!(exclusive.map(|consumer| session_pid(broker, consumer.session)));
+        }
+        let is_in_classic_store = queue.kind == QueueKind::Classic && !queue.is_replicated();
+        if is_in_classic_store && (query.names("disk_reads") || query.names("disk_writes")) {
+            let traffic = broker.classic().disk_traffic(Some(*group));
+            counts["disk_reads"] = traffic.reads.into();
+            counts["disk_writes"] = traffic.writes.into();
+        }
+
         // This is a placeholder: the asking node replaces it with the sum of all nodes' drops.
         counts["messages_dropped"] = 0.into();
         counts["node"] = broker.name().into();
@@ -89,15 +107,25 @@ pub fn consumer_capacity(broker: &Broker, queue: &QueueTarget, stats: &QueueStat
     Some(ready.iter().filter(|waiting| **waiting == 0).count() as f64 / ready.len() as f64)
 }
 
+fn with_ready_messages(led: &Led) -> Vec<GroupId> {
+    led.iter().filter(|(_, stats)| stats.ready > 0).map(|(group, _)| *group).collect()
+}
+
+/// A row for each queue whose first ready message has a `timestamp` property.
+pub async fn head_timestamps(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
+    let found = tokio::time::timeout(HEADS_TIMEOUT, broker.head_timestamps(with_ready_messages(led))).await;
+    let row = |(group, timestamp): (GroupId, u64)| query.row(group.0.to_string(), json!({HEAD_TIMESTAMP: timestamp}));
+    found.unwrap_or_default().into_iter().map(row).collect()
+}
+
 /// The `timestamp` property of each queue's first ready message, and the age of its oldest one.
 #[warren_env::boxed]
 pub async fn heads(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
-    let waiting = led.iter().filter(|(_, stats)| stats.ready > 0).map(|(group, _)| *group).collect();
-    let timestamps: HashMap<_, _> = broker.head_timestamps(waiting).await.into_iter().collect();
+    let timestamps: HashMap<_, _> = broker.head_timestamps(with_ready_messages(led)).await.into_iter().collect();
     let ages = ages::oldest_messages(broker, led).await;
     let row = |group: &GroupId| {
         let view = json!({
-            "head_message_timestamp": timestamps.get(group),
+            HEAD_TIMESTAMP: timestamps.get(group),
             "oldest_message_age": ages.get(group).map(|age| age.seconds),
             "oldest_message_age_is_lower_bound": ages.get(group).is_some_and(|age| age.is_lower_bound),
         });
