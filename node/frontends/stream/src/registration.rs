@@ -23,9 +23,9 @@ pub struct Registration {
 }
 
 impl Registration {
-    pub fn new(broker: &Arc<Broker>, target: &Arc<QueueTarget>, consumer: StreamConsumer) -> Self {
+    pub fn new(broker: &Arc<Broker>, connection: u64, target: &Arc<QueueTarget>, consumer: StreamConsumer) -> Self {
         let (sender, events) = Sessions::channel(broker.entry_reader());
-        let session = broker.sessions().register(sender);
+        let session = broker.sessions().register_for(connection, sender);
         Registration { broker: Arc::clone(broker), target: Arc::clone(target), consumer, session, events }
     }
 

@@ -147,8 +147,8 @@ impl Connection {
             budget: cx.broker.sessions().budget().deliveries.clone(),
             notify: all.notify.clone(),
         };
-        let task = tokio::spawn(subscription.run(correlation, Registration::new(&cx.broker, &target, consumer)))
-            .abort_handle();
+        let registration = Registration::new(&cx.broker, cx.connection.id, &target, consumer);
+        let task = tokio::spawn(subscription.run(correlation, registration)).abort_handle();
 
         let role = ClientRole::Consumer {
             subscription_id: id,

@@ -143,6 +143,12 @@ impl Sessions {
         SessionRef { node: self.me, incarnation: self.incarnation, id }
     }
 
+    /// Makes a session that belongs to a connection, but has an event channel of its own.
+    pub fn register_for(&self, connection: u64, sender: EventSender) -> SessionRef {
+        sender.set_connection(connection);
+        self.register(sender)
+    }
+
     /// Sends a session's events elsewhere from now on.
     pub fn reroute(&self, session: SessionRef, sender: EventSender) {
         self.shard(session.id).lock().insert(session.id, sender);

@@ -83,7 +83,7 @@ pub async fn add_clients(call: &Call, items: &mut [Value]) -> Result<()> {
     Ok(())
 }
 
-/// Adds `client` and `channel_details`, which are empty for protocols without channels.
+/// Adds `client` and `channel_details`.
 pub async fn with_channels(call: &Call, mut consumers: Vec<Value>) -> Result<Vec<Value>> {
     if consumers.is_empty() {
         return Ok(consumers);
@@ -93,9 +93,22 @@ pub async fn with_channels(call: &Call, mut consumers: Vec<Value>) -> Result<Vec
     let query = query.fields(&["name", "number", "node", "user", "connection_details"]);
     let (channels, ()) = tokio::try_join!(call.gather(query), add_clients(call, &mut consumers))?;
     for consumer in &mut consumers {
-        consumer["channel_details"] = channels.get(&pid(consumer)).map_or_else(|| json!({}), channel_details);
+        consumer["channel_details"] =
+            channels.get(&pid(consumer)).map_or_else(|| details_without_channel(&consumer["client"]), channel_details);
     }
     Ok(consumers)
+}
+
+/// The details of a consumer whose protocol has no channels, in RabbitMQ's form.
+fn details_without_channel(client: &Value) -> Value {
+    // Nodes before 0.8 do not tell the address, and typed clients would fail on a null.
+    if client["peer_port"].is_null() {
+        return json!({});
+    }
+    json!({
+        "name": "", "number": 0, "connection_name": client["name"], "node": client["node"], "user": client["user"],
+        "peer_host": client["peer_host"], "peer_port": client["peer_port"],
+    })
 }
 
 fn channel_details(channel: &Row) -> Value {

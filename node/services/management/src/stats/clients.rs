@@ -48,8 +48,11 @@ pub fn of_sessions(broker: &Broker, query: &Query) -> Vec<Row> {
     let row = |key: &String| {
         let session = key.parse().ok().filter(is_local)?.number;
         let connection = broker.connections().get(broker.sessions().connection_of(session)?)?;
-        let mut view =
-            json!({"name": connection.name(), "user": connection.info.user, "protocol": protocol(&connection)});
+        let peer = connection.info.peer;
+        let mut view = json!({
+            "name": connection.name(), "user": connection.info.user, "protocol": protocol(&connection),
+            "node": broker.name(), "peer_host": peer.ip().to_canonical(), "peer_port": peer.port(),
+        });
         add_names(&mut view, &connection);
         Some(query.row(key.clone(), view))
     };
