@@ -19,6 +19,19 @@ def test_vhosts(case: Case) -> None:
     case.expect(404, "GET vhosts/$")
 
 
+def test_an_inherited_queue_type_is_listed_and_not_pinned(case: Case) -> None:
+    def stored() -> str | None:
+        vhosts = case.get("definitions")["vhosts"]
+        return next(vhost for vhost in vhosts if vhost["name"] == case.vhost).get("default_queue_type")
+
+    listed = case.get("vhosts/$")
+    equal([listed["default_queue_type"], listed["metadata"]["default_queue_type"]], ["classic"] * 2)
+    assert f"{case.vhost}\tundefined" in case.ctl(0, "list_vhosts", "name", "default_queue_type")
+    for sent, expected in [("classic", None), ("quorum", "quorum"), ("classic", "classic")]:
+        case.expect(204, "PUT vhosts/$", {"default_queue_type": sent})
+        equal(stored(), expected)
+
+
 def test_users_with_hashes(case: Case) -> None:
     hashed = base64.b64encode(b"salt" + hashlib.sha256(b"saltsecret").digest()).decode()
     case.expect(201, "PUT users/$-u", {"password_hash": hashed, "tags": "management"})

@@ -36,9 +36,17 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
+/// A virtual host with the queue type that applies to it, since typed clients fail on `undefined`.
+fn view(call: &Call, name: &str) -> Result<Value> {
+    let mut info = vhosts::get(&call.broker, name)?;
+    let inherited = call.broker.config().queues.default_type.name();
+    info.default_queue_type = info.metadata.default_queue_type.get_or_insert_with(|| inherited.to_owned()).clone();
+    Ok(json!(info))
+}
+
 async fn views(call: &Call) -> Result<Vec<Value>> {
     let rates = Rates::parse(call)?;
-    let mut views = call.in_vhosts(&|name| Ok(vec![json!(vhosts::get(&call.broker, name)?)]))?;
+    let mut views = call.in_vhosts(&|name| Ok(vec![view(call, name)?]))?;
     if rates::are_disabled(call)? || call.query("columns") == Some("name") && call.query("sort").is_none() {
         return Ok(views);
     }
@@ -84,8 +92,12 @@ async fn put(call: Call) -> Result {
     let actor = &call.actor();
     let name = call.param("any_vhost");
     let change = change(&call)?;
-    if broker.metadata().vhost(name).is_some() {
-        match broker.accounts().update_vhost(actor, name, &change).await {
+    if let Some(existing) = broker.metadata().vhost(name) {
+        // Tools send back what they have read. That must not stop the virtual host from following the node's default.
+        let inherited = existing.default_queue_type.is_none().then_some(broker.config().queues.default_type);
+        let default_queue_type = change.default_queue_type.filter(|kind| Some(*kind) != inherited);
+        let update = VhostChange { default_queue_type, ..change.clone() };
+        match broker.accounts().update_vhost(actor, name, &update).await {
             Ok(()) => return no_content(),
             // The virtual host was deleted meanwhile, so go on to create it.
             Err(AdminError::NoSuchVhost(_)) => {}

@@ -44,7 +44,7 @@ const COLUMNS = [
   {
     title: "Default queue type",
     key: "default_queue_type",
-    cell: ({ default_queue_type: type }) => (type === "undefined" ? "as configured" : type),
+    cell: ({ default_queue_type: type }) => type,
   },
   numberColumn("Ready", "messages_ready"),
   numberColumn("Unacked", "messages_unacknowledged"),
@@ -70,7 +70,7 @@ function editVhost(vhost) {
       await (vhost ? put : create)(path`vhosts/${name}`, {
         description,
         tags,
-        default_queue_type: type || vhost?.default_queue_type,
+        default_queue_type: type,
         tracing: Boolean(tracing),
       });
       invalidateSession();
