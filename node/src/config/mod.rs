@@ -218,6 +218,8 @@ fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<
             warn_ignored(warnings, assignment, text);
         } else if let Some(reason) = draft.no_effect.take() {
             warn_ignored(warnings, assignment, &format!("has no effect: {reason}"));
+        } else if let Some(text) = draft.caution.take() {
+            warn_once(warnings, assignment, text);
         }
         return;
     }

@@ -440,3 +440,14 @@ fn environment_lists_the_lines_that_take_effect_without_their_secrets() {
     assert_eq!(shown["shovel.static.s.source.queue"], "a");
     assert!(shown.get("collect_statistics").is_none() && !shown.to_string().contains("hunter2"), "{shown}");
 }
+
+#[test]
+fn none_for_one_loopback_user_counts_as_false_with_a_warning() {
+    let alone = load_text("loopback_users.app = none", &[]).unwrap();
+    assert!(alone.settings.auth.loopback_users.is_empty());
+    assert!(alone.warnings.iter().any(|warning| warning.text.contains("guest may log in from any address")));
+
+    let beside_guest = load_text("loopback_users.guest = true\nloopback_users.app = none", &[]).unwrap();
+    assert_eq!(beside_guest.settings.auth.loopback_users, ["guest"]);
+    assert!(load_text("loopback_users.guest = ture", &[]).is_err());
+}

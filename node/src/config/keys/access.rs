@@ -41,7 +41,13 @@ pub(super) const LOGIN: &[Key] = &[
         .parsed(|d, _, v| set(&mut d.anonymous_pass, Ok(Some(v.to_owned())))),
     key("loopback_users.*", "", "`true` restricts the named user to loopback; any such key replaces the default list")
         .parsed(|d, key, v| {
-            let on = value::boolean(v)?;
+            // People derive this form from `loopback_users = none`, and RabbitMQ reads it as false.
+            let is_none = v == "none";
+            d.caution = is_none.then_some(
+                "is `none`, which counts as `false`: guest may log in from any address, \
+                 unless loopback_users.guest is `true`",
+            );
+            let on = !is_none && value::boolean(v)?;
             toggle(d.loopback.get_or_insert_default(), key, on);
             Ok(())
         })

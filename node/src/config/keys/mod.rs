@@ -54,6 +54,8 @@ pub struct Draft {
     pub management: ManagementDraft,
     /// Set by a key to warn that its line has no effect, and why.
     pub no_effect: Option<&'static str>,
+    /// Set by a key to warn that its line takes effect, but perhaps not as it was meant.
+    pub caution: Option<&'static str>,
     /// Ignored keys that resemble a known one.
     pub misspelt: Vec<super::Problem>,
     /// The keys of the frontends.
