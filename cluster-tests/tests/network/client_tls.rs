@@ -36,6 +36,9 @@ fn clients_need_a_valid_certificate_and_send_nothing_in_the_clear() {
         assert_exit(&pki.s_client(port, version), 1, "alert");
     }
 
+    assert_exit(&pki.s_client(port, "-servername *.shop.test"), 1, "illegal parameter");
+    await_log(node, "server name (SNI) is not a valid host name");
+
     let query = pki.files("client").map(|(key, path)| format!("{key}={path}")).join("&");
     let perf = |uri: String| {
         node.command()

@@ -58,7 +58,7 @@ pub enum HandshakeError {
     #[error("the other end does not use TLS")]
     NotTls,
     /// One end rejected the other's certificate or parameters.
-    #[error("{}", without_prefix(.0))]
+    #[error("{}", explained(.0))]
     Rejected(#[from] rustls::Error),
     /// The socket failed.
     #[error(transparent)]
@@ -71,7 +71,17 @@ impl From<io::Error> for HandshakeError {
     }
 }
 
-/// rustls puts `other error: ` before a verifier's own sentence.
-fn without_prefix(error: &rustls::Error) -> &dyn std::fmt::Display {
-    if let rustls::Error::Other(sentence) = error { sentence } else { error }
+const INVALID_SERVER_NAME: &str = "the client's server name (SNI) is not a valid host name, for example because it has \
+                                   a `*`; give the client a host name that the certificate covers \
+                                   (in .NET, Ssl.ServerName)";
+
+/// The text of a rejection for an operator.
+fn explained(error: &rustls::Error) -> &dyn std::fmt::Display {
+    match error {
+        // rustls puts `other error: ` before a verifier's own sentence.
+        rustls::Error::Other(sentence) => sentence,
+        // Warren has no use for the name, but rustls 0.23 cannot be told to ignore an invalid one.
+        rustls::Error::PeerMisbehaved(rustls::PeerMisbehaved::ServerNameMustContainOneHostName) => &INVALID_SERVER_NAME,
+        _ => error,
+    }
 }
