@@ -13,6 +13,7 @@ mod link_receipts;
 mod looks;
 mod losses;
 mod plan;
+mod policies;
 mod preflight;
 mod restore;
 mod retained;

@@ -230,6 +230,7 @@ impl Cutover<'_, '_> {
         if from_rabbitmq && text(&overview, "rabbitmq_version").starts_with("3.") {
             warnings.extend(version_3_warnings(&queues, target_version));
         }
+        warnings.extend(self.changed_policies(&queues)?);
         warnings.extend(self.tight_queues()?);
         warnings.extend(self.addressed_links()?);
         warnings.extend(direct_reply_warning(&self.source.api, from_rabbitmq)?);
