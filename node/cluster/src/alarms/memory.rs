@@ -34,6 +34,25 @@ pub(super) fn available(total: Option<u64>) -> u64 {
     group_limit(Path::new(GROUPS), &own).map_or(total, |limit| limit.min(total))
 }
 
+/// Warns if the kernel would throttle this process before its memory reaches the `watermark`.
+pub(super) fn warn_if_throttled_below(watermark: u64) {
+    let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    if let Some(memory_high) = throttle_below(Path::new(GROUPS), &own, watermark) {
+        tracing::warn!(
+            memory_high,
+            watermark,
+            "the cgroup's memory.high is below the memory high watermark, so the kernel slows this node before its \
+             alarm blocks publishers; set total_memory_available_override_value to memory.high, or lower the watermark"
+        );
+    }
+}
+
+/// The lowest `memory.high` around a process, if it is below the `watermark`. Only version 2 of control groups has one.
+fn throttle_below(mounted: &Path, own: &str, watermark: u64) -> Option<u64> {
+    let path = own.lines().find_map(|line| line.strip_prefix("0::"))?;
+    lowest(mounted, path, "memory.high").filter(|high| *high < watermark)
+}
+
 fn machine() -> u64 {
     let info = rustix::system::sysinfo();
     info.totalram.saturating_mul(info.mem_unit.into())
@@ -56,14 +75,17 @@ fn group_limit(mounted: &Path, own: &str) -> Option<u64> {
             _ => return None,
         };
 
-        // A container may see the host's path while only the root group is mounted, so missing files are skipped.
-        let groups = Path::new(path.trim_start_matches('/')).ancestors();
-        // A group without a limit says `max`, which fails to parse and is skipped too.
-        groups
-            .filter_map(|group| fs::read_to_string(root.join(group).join(file)).ok()?.trim().parse::<u64>().ok())
-            .min()
+        lowest(&root, path, file)
     });
     limits.min()
+}
+
+/// The lowest number in the `file` of the group at `path` and of its ancestors.
+fn lowest(root: &Path, path: &str, file: &str) -> Option<u64> {
+    // A container may see the host's path while only the root group is mounted, so missing files are skipped.
+    let groups = Path::new(path.trim_start_matches('/')).ancestors();
+    // A group without a limit says `max`, which fails to parse and is skipped too.
+    groups.filter_map(|group| fs::read_to_string(root.join(group).join(file)).ok()?.trim().parse::<u64>().ok()).min()
 }
 
 #[cfg(test)]
@@ -112,5 +134,15 @@ mod tests {
         let all = available(None);
         assert!(all > 0);
         assert_eq!(available(Some(1000)), 1000);
+    }
+
+    #[test]
+    fn memory_high_is_reported_below_the_watermark_and_is_no_limit() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        write(root, "a/memory.high", "1000\n");
+        write(root, "a/b/memory.high", "max\n");
+        assert_eq!([1000, 1001].map(|watermark| throttle_below(root, "0::/a/b\n", watermark)), [None, Some(1000)]);
+        assert_eq!(group_limit(root, "0::/a/b\n"), None);
     }
 }

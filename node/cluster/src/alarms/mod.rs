@@ -133,6 +133,7 @@ impl Alarms {
         self.own.lock().0.memory_setting = limit;
         self.check_memory();
         tracing::info!(bytes = self.stats().memory_limit, "memory high watermark set");
+        memory::warn_if_throttled_below(self.stats().memory_limit);
     }
 
     /// Sets this node's limit of free disk space until its next start, and checks the disks at once.

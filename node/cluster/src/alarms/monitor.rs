@@ -20,6 +20,7 @@ pub async fn start(
     tasks: &Tasks,
 ) {
     alarms.check_memory();
+    memory::warn_if_throttled_below(alarms.stats().memory_limit);
     let _ = tokio::time::timeout(FIRST_CHECK_TIMEOUT, alarms.check_disk()).await;
     let _ = tokio::time::timeout(PEER_ALARMS_TIMEOUT, wait_for_peer_alarms(alarms)).await;
     alarms.refresh();
