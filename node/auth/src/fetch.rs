@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ureq::http::StatusCode;
+use ureq::http::header::LOCATION;
+use ureq::http::{Response, StatusCode};
 use url::{Position, Url};
 use warren_net::{TlsConnector, TlsOptions};
 
@@ -58,7 +59,7 @@ impl Fetcher {
         };
         let response = response.map_err(|error| unavailable(url, error))?;
         if !response.status().is_success() {
-            return Err(unavailable(url, response.status()));
+            return Err(unsuccessful(url, &response));
         }
         read(url, response.into_body())
     }
@@ -81,17 +82,30 @@ fn read(url: &Url, mut body: ureq::Body) -> Result<String, AuthError> {
     body.with_config().limit(MAX_RESPONSE).read_to_string().map_err(|error| unavailable(url, error))
 }
 
+/// The error for a status other than success. For a redirect it names the new address, which the operator may configure.
+fn unsuccessful<B>(url: &Url, response: &Response<B>) -> AuthError {
+    let status = response.status();
+    let location = response.headers().get(LOCATION).filter(|_| status.is_redirection());
+    match location.and_then(|location| url.join(location.to_str().ok()?).ok()) {
+        Some(new) => unavailable(url, format!("{status}: the redirect to {} is not followed", without_secrets(&new))),
+        None => unavailable(url, status),
+    }
+}
+
 pub fn unavailable(url: &Url, reason: impl ToString) -> AuthError {
+    AuthError::Unavailable { url: without_secrets(url), reason: reason.to_string() }
+}
+
+fn without_secrets(url: &Url) -> String {
     // Hide a URL that may leak a password. An unescaped delimiter in a password makes its parts look like the host and
     // the path.
     let may_be_password =
         url[Position::BeforePath..].contains('@') && url[Position::BeforeUsername..Position::BeforePath].contains(':');
-    let url = if may_be_password {
+    if may_be_password {
         "a URL with '@' after its host".to_owned()
     } else {
         url.origin().ascii_serialization() + url.path()
-    };
-    AuthError::Unavailable { url, reason: reason.to_string() }
+    }
 }
 
 #[cfg(test)]
@@ -104,6 +118,16 @@ mod tests {
         assert_eq!(shown("https://u:zz@h/keys?zz"), "no usable answer from https://h/keys: down");
         for text in ["https://u:zz@zz/zz@h/keys", "https://u:zz@zz#zz@h", "https://u:1/zz@h"] {
             assert!(!shown(text).contains("zz"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_redirect_names_the_new_address_without_its_secrets() {
+        let url = Url::parse("https://u:zz@old/keys").unwrap();
+        for (location, shown) in [("https://new/jwks?zz", "https://new/jwks"), ("/v2/keys", "https://old/v2/keys")] {
+            let response = Response::builder().status(302).header(LOCATION, location).body(()).unwrap();
+            let error = unsuccessful(&url, &response).to_string();
+            assert!(error.ends_with(&format!("302 Found: the redirect to {shown} is not followed")), "{error}");
         }
     }
 }
