@@ -42,6 +42,14 @@ impl Drop for Server {
     }
 }
 
+fn enable_authentication(etcd_url: &str) {
+    for step in ["user add root:letmein", "auth enable"] {
+        let options = ["--endpoints", etcd_url, "--dial-timeout=60s", "--command-timeout=60s"];
+        let output = Command::new("etcdctl").args(options).args(step.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+}
+
 fn await_registered(node: &Node, count: usize) {
     wait_for("the registry's list", LIMIT, || {
         let found = node.command().args(["diagnostics", "-q", "-n", node.name(), "discover_peers"]).output().unwrap();
@@ -179,13 +187,30 @@ fn five_nodes_form_one_cluster_through_etcd_with_a_password_and_a_dead_endpoint(
         let mut etcd = Command::new("etcd");
         etcd.args(["--bcrypt-cost=4", "--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
         let server = Server::start(etcd.args(["--listen-peer-urls", &peers]), port);
-        for step in ["user add root:letmein", "auth enable"] {
-            let options = ["--endpoints", &clients, "--dial-timeout=60s", "--command-timeout=60s"];
-            let output = Command::new("etcdctl").args(options).args(step.split(' ')).output().unwrap();
-            assert!(output.status.success(), "{output:?}");
-        }
+        enable_authentication(&clients);
         server
     });
+}
+
+#[test]
+fn etcd_takes_a_user_name_before_and_after_its_authentication_is_enabled() {
+    let ports = PortBlock::new();
+    let port = ports.amqp(0);
+    let clients = format!("http://127.0.0.1:{port}");
+    let peers = format!("http://127.0.0.1:{}", ports.peer(0));
+    let mut etcd = Command::new("etcd");
+    etcd.args(["--bcrypt-cost=4", "--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
+    let _etcd = Server::start(etcd.args(["--listen-peer-urls", &peers]), port);
+
+    let cluster = Setup::new()
+        .line("cluster_formation.peer_discovery_backend = etcd")
+        .line(&format!("cluster_formation.etcd.endpoints.1 = 127.0.0.1:{port}"))
+        .line("cluster_formation.etcd.username = root\ncluster_formation.etcd.password = letmein")
+        .start(1);
+    await_registered(&cluster[0], 1);
+
+    enable_authentication(&clients);
+    await_registered(&cluster[0], 1);
 }
 
 /// None of this works through etcd's JSON gateway: a file turns it off, it presents the server's certificate as a client,

@@ -126,10 +126,21 @@ impl Servers {
 
         let mut session = Session { grpc: Grpc::new(channel), token: None };
         if let Some(login) = &self.login {
-            session.token = Some(session.call(login.clone()).await?.token.parse()?);
+            match session.call(login.clone()).await {
+                Ok(reply) => session.token = Some(reply.token.parse()?),
+                // Go on without a token, as etcd's own client does. If authentication is enabled later, a call fails
+                // and the next session logs in.
+                Err(cause) if cause.downcast_ref::<Status>().is_some_and(is_authentication_off) => {}
+                Err(cause) => return Err(cause),
+            }
         }
         Ok(session)
     }
+}
+
+/// etcd has other errors with this code, and its clients tell them apart by their text.
+fn is_authentication_off(status: &Status) -> bool {
+    status.code() == Code::FailedPrecondition && status.message() == "etcdserver: authentication is not enabled"
 }
 
 /// A connection, and the proof of the login that was made over it.
