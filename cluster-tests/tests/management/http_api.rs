@@ -7,6 +7,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use warren_cluster_tests::{Cluster, PortBlock, Pytest, Setup, wait_for, warren_binary};
 
+use crate::network::pki::Pki;
+
 /// What Python cases need to reach each node.
 pub fn describe(cluster: &Cluster) -> Value {
     let nodes = cluster.iter().enumerate().map(|(index, node)| {
@@ -31,6 +33,37 @@ fn the_api_replies_as_rabbitmqs_clients_expect() {
     suite(&cluster, "access,bad_input,listings,topology,messages,clients,administration,definitions,quota,v2").pass();
     suite(&cluster, "attention").pass();
     assert!(cluster.iter().all(|node| !node.log().contains("panicked")));
+}
+
+#[test]
+fn every_column_of_every_listing_has_a_value() {
+    let pki = Pki::new();
+    let ports = PortBlock::new();
+    let listeners = [
+        ("amqps", "listeners.ssl.1"),
+        ("mqtts", "mqtt.listeners.ssl.1"),
+        ("web_mqtts", "web_mqtt.ssl.listener"),
+        ("stomps", "stomp.listeners.ssl.1"),
+        ("stream", "stream.listeners.tcp.1"),
+    ];
+    let mut setup = Setup::new()
+        .http()
+        .shovels()
+        .line(&pki.options("ssl_options", "server"))
+        .line(&pki.options("web_mqtt.ssl", "server"))
+        .line("ssl_options.verify = verify_peer\ntrack_auth_attempt_source = true")
+        .line("mqtt.listeners.tcp = none\nweb_mqtt.tcp.listener = none\nstomp.listeners.tcp = none");
+    for (at, (_, key)) in listeners.iter().enumerate() {
+        setup = setup.line(&format!("{key} = 127.0.0.1:{}", ports.amqp(at)));
+    }
+    let cluster = setup.start(1);
+
+    let mut nodes = describe(&cluster);
+    nodes[0]["pki"] = pki.path("").into();
+    for (at, (name, _)) in listeners.iter().enumerate() {
+        nodes[0][name] = ports.amqp(at).into();
+    }
+    Pytest::new("http_api", "columns").arg("--ports", cluster.ports()).arg("--nodes", nodes).pass();
 }
 
 #[test]
