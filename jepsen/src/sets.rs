@@ -94,10 +94,11 @@ const CI_CONTROLS: &[&str] = &["no-fsync", "local-reads", "legacy-diverges"];
 
 /// Runs that must be judged as they say, by the checkers that they name.
 const CONTROLS: &[(&str, &str, &str)] = &[
+    // The queue itself may be lost, and then never recovers. The last reads have their own, longer limit.
     (
         "no-fsync",
         "--workload queue --nemesis power-loss-all --node-option=--unsafe-no-fsync --expect invalid:total-queue --rate 50 \
-         --time-limit 20 --calm 0",
+         --time-limit 20 --calm 0 --recovery-limit 5",
         OFTEN,
     ),
     (
