@@ -30,7 +30,7 @@ export ROCKSDB_STATIC ?= 1
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build build-tests release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full test-hosts semver lint lint-shipped advisories rustdoc fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build build-tests build-jepsen release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full test-hosts semver lint lint-shipped advisories rustdoc fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -90,6 +90,10 @@ BUILD_TESTS = CARGO="$(CARGO)" cluster-tests/runners/build-tests.sh
 # The same build, and all that its tests need.
 build-tests: setup-build
 	@$(BUILD_TESTS) dev
+
+# The part of it that `make jepsen` runs. Without a test target, cargo would give the dependencies other features.
+build-jepsen: setup-build
+	@$(BUILD_TESTS) dev --bin warren-tested --bin warren-jepsen --test harness
 
 BUILD_RELEASE = ROCKSDB_LIB_DIR="$(ROCKSDB_COMPILED)" $(CARGO) build --locked --release
 
