@@ -24,9 +24,7 @@ fn environment_directory() -> PathBuf {
 
 /// The Python that `make setup` laid out.
 pub(crate) fn python() -> Command {
-    let mut command = Command::new(environment_directory().join("python/bin/python"));
-    command.env("PYTHONDONTWRITEBYTECODE", "1");
-    command
+    Command::new(environment_directory().join("python/bin/python"))
 }
 
 /// A client program and its arguments, not yet running.
