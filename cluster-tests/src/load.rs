@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{Cluster, Program, Running, Verdict, wait_for};
+use crate::{Cluster, Program, Running, Verdict, scaled, wait_for};
 
 /// Publishers and consumers that go on until [`Load::finish`], and keep a history that is checked then.
 pub struct Load {
@@ -30,7 +30,7 @@ impl Load {
             .arg("--queue", queue)
             .arg("--seconds", 600)
             .arg("--limit", 900)
-            .arg("--rate", 300)
+            .arg("--rate", scaled(100, 300))
             .arg("--drain", 90)
             .start();
         let load = Load { program, history, stop_file };
