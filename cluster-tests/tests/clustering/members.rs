@@ -5,7 +5,7 @@ use std::time::Duration;
 use lapin::options::{BasicGetOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use serde_json::Value;
-use warren_cluster_tests::{Cluster, Load, Node, Setup, Stop, amqp, wait_for};
+use warren_cluster_tests::{Cluster, Load, Node, Setup, Stop, amqp, scaled, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -239,15 +239,17 @@ fn queues_with_too_few_members_get_more_by_themselves_where_that_is_asked_for() 
 
 #[test]
 fn a_new_member_gets_a_backlog_without_traffic_and_serves_it_alone() {
-    const COUNT: u32 = 50_000;
+    // The smaller backlog still has several blocks of the index, and megabytes of bodies.
+    let count: u32 = scaled(10_000, 50_000);
+    let numbered = |number: u32| format!("{number:0500}").into_bytes();
     let mut cluster = Cluster::start(3);
     declare_with_one_member(&cluster[0], &["backlog".to_owned()]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         let mut replies = Vec::new();
-        for number in 1..COUNT {
-            replies.push(amqp::publish_for_confirm(&channel, "backlog", number.to_string().as_bytes()).await.unwrap());
+        for number in 1..count {
+            replies.push(amqp::publish_for_confirm(&channel, "backlog", &numbered(number)).await.unwrap());
         }
         for reply in replies {
             assert!(reply.await.unwrap().is_ack());
@@ -262,11 +264,11 @@ fn a_new_member_gets_a_backlog_without_traffic_and_serves_it_alone() {
     wait_for("the new member to lead", SOON, || (cluster.leader_of("backlog") == Some(1)).then_some(()));
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[1]).await.unwrap();
-        assert_eq!(amqp::ready(&channel, "backlog").await.unwrap(), COUNT);
+        assert_eq!(amqp::ready(&channel, "backlog").await.unwrap(), count);
         for number in 0..200u32 {
             let options = BasicGetOptions { no_ack: true };
             let message = channel.basic_get("backlog".into(), options).await.unwrap().expect("a message");
-            let body = if number == 0 { b"kept".to_vec() } else { number.to_string().into_bytes() };
+            let body = if number == 0 { b"kept".to_vec() } else { numbered(number) };
             assert_eq!(message.delivery.data, body);
         }
     });
