@@ -49,7 +49,7 @@ fn sign_in() {
         .arg("--brief", brief.http_port(0))
         .arg("--issuer", issuer)
         .arg("--pki", pki.path(""))
-        .arg("--limit", 400)
+        .arg("--limit", 900)
         .pass();
     let log = [balanced[0].log(), balanced[1].log(), mixed[0].log()].concat();
     for reason in ["wrong or missing state", "it has expired", "invalid_grant"] {
