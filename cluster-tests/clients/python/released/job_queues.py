@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 import pytest
+import wire
+from pika import frame, spec
 from pika.adapters.blocking_connection import BlockingChannel
 from scenario import Scenario, collect, consume_within, eventually
 
@@ -30,12 +32,23 @@ def test_the_virtual_host_keeps_its_quota(scenario: Scenario) -> None:
     assert "9000000000" in warren(scenario, "ctl", "list_vhost_limits")
 
 
-def test_a_snapshot_in_blocks_has_every_message_in_order(channel: BlockingChannel) -> None:
+def test_a_snapshot_in_blocks_has_every_message_in_order(scenario: Scenario, channel: BlockingChannel) -> None:
     assert eventually(lambda: depth(channel, "long") == BACKLOG, WAIT)
-    deliveries = channel.consume("long", auto_ack=True, inactivity_timeout=WAIT)
-    for i in range(BACKLOG):
-        _, _, body = next(deliveries)
-        assert body == b"%05d" % i + b"." * 300
+
+    # pika would take longer to decode these messages than the nodes take to send them.
+    user = APP["credentials"]
+    login = spec.Connection.StartOk({}, "PLAIN", f"\0{user.username}\0{user.password}")
+    with wire.Wire(scenario.ports[0], WAIT) as client:
+        client.start()
+        client.send(frame.Method(0, login).marshal())
+        client.tune()
+        client.open("yard")
+        client.expect(wire.CONNECTION_OPEN_OK)
+        client.open_channel()
+
+        client.send(wire.consume(1, "long", no_ack=True))
+        for i in range(BACKLOG):
+            assert client.read_content() == b"%05d" % i + b"." * 300
 
 
 def test_a_fair_queue_gives_out_two_of_each_group(channel: BlockingChannel) -> None:
