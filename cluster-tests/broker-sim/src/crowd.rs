@@ -23,7 +23,7 @@ use crate::trace::note;
 use crate::world::{Attempt, World};
 
 const DEVICES: usize = 1_000;
-/// The node of all clients.
+/// The node to which all clients connect first.
 const NODE: usize = 1;
 const WRITE_MS: u64 = 1_700;
 const SLOW_FOR_MS: u64 = 60_000;
@@ -47,7 +47,7 @@ pub async fn stop(world: &World) -> Attempt {
 
     sleep(Duration::from_millis(SLOW_FOR_MS)).await;
     for device in devices {
-        check_retained(world, device, "status", "offline")?;
+        check_retained(world, device, will_topic(device), "offline")?;
     }
     Ok(())
 }
@@ -81,7 +81,8 @@ async fn storm(world: &World, fleet: Vec<(usize, Connection)>) -> Attempt {
     .await?;
     let returns = |device: &usize| device.is_multiple_of(4);
     let returned = all((0..DEVICES).filter(returns).map(|device| async move {
-        let (_, mut connection) = connect(device).await?;
+        let node = if moves(device) { NODE + 1 } else { NODE };
+        let (_, mut connection) = connect_to(node, device).await?;
         connection.subscribe(&format!("dev/{device}/cmd/#"), Qos::One).await?;
         report_online((device, connection)).await
     }))
@@ -93,6 +94,9 @@ async fn storm(world: &World, fleet: Vec<(usize, Connection)>) -> Attempt {
     for device in 0..DEVICES {
         check_retained(world, device, "reading", "last")?;
         check_retained(world, device, "status", if returns(&device) { "online" } else { "offline" })?;
+        if moves(device) {
+            check_retained(world, device, "will", "offline")?;
+        }
     }
     all(returned.into_iter().map(|(_, connection)| connection.disconnect())).await.map(drop)
 }
@@ -105,10 +109,24 @@ async fn all<T: 'static>(steps: impl Iterator<Item = impl Future<Output = Attemp
     tasks.join_all().await.into_iter().collect()
 }
 
+/// Whether a device returns to another node, whose lines do not show that its old connection still has to write.
+fn moves(device: usize) -> bool {
+    device.is_multiple_of(8)
+}
+
+/// The will of a device that moves has a topic of its own, or the device's next status would hide its loss.
+fn will_topic(device: usize) -> &'static str {
+    if moves(device) { "will" } else { "status" }
+}
+
 async fn connect(device: usize) -> Attempt<(usize, Connection)> {
-    let topic = &format!("dev/{device}/status");
+    connect_to(NODE, device).await
+}
+
+async fn connect_to(node: usize, device: usize) -> Attempt<(usize, Connection)> {
+    let topic = &format!("dev/{device}/{}", will_topic(device));
     let will = Will { qos: Qos::One, retain: true, properties: Properties::default(), topic, payload: b"offline" };
-    let mut connection = Connection::dial(NODE, &format!("device-{device}"), None, Some(will)).await?;
+    let mut connection = Connection::dial(node, &format!("device-{device}"), None, Some(will)).await?;
 
     // No ping can be answered before CONNACK.
     connection.endures_silence = true;

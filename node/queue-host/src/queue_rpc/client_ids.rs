@@ -7,12 +7,15 @@
 //! nodes that did not reply.
 
 use std::collections::{HashMap, HashSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use warren_cluster::clock::now_ms;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::MqttClaim;
@@ -20,9 +23,9 @@ use warren_proto::peer::current::broker_message::Kind;
 
 use super::queue_transport::QueueTransport;
 use super::router::QueueRouter;
+use super::takeover_wait::LastWrite;
+pub use super::takeover_wait::Writing;
 
-/// How long a new connection waits for older ones to end.
-const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a new connection checks whether the nodes that it waits for are still up.
 const PEER_CHECK: Duration = Duration::from_millis(100);
 /// Time after which an unanswered claim is first resent. The interval then doubles, so a busy peer gets few copies.
@@ -55,6 +58,7 @@ struct Holder {
     /// The node and epoch of each newer connection that has claimed this client identifier. Each gets its reply when
     /// this connection ends.
     successors: Vec<(NodeId, u64)>,
+    last_write: Arc<Mutex<LastWrite>>,
 }
 
 /// The client identifiers of this node.
@@ -76,6 +80,7 @@ pub struct ClientIdGuard {
     queue_transport: Arc<QueueTransport>,
     key: Key,
     epoch: u64,
+    last_write: Arc<Mutex<LastWrite>>,
     /// Resolves when the connection has to end.
     pub takeover: oneshot::Receiver<Takeover>,
     /// The nodes that were not waited for, and so may still have an older connection.
@@ -86,6 +91,11 @@ impl ClientIdGuard {
     /// Orders the connections of a client identifier: a later one has a higher epoch.
     pub fn epoch(&self) -> u64 {
         self.epoch
+    }
+
+    /// To be held during a metadata write. A successor then waits for as long as the metadata makes progress.
+    pub fn writing(&self) -> Writing {
+        Writing::begin(&self.last_write)
     }
 }
 
@@ -108,8 +118,7 @@ impl QueueRouter {
     /// Takes an MQTT client identifier, and waits until other connections that had it have ended.
     #[warren_env::boxed]
     pub async fn claim_client_id(&self, vhost: Arc<str>, client_id: Arc<str>, order: Takeover) -> ClientIdGuard {
-        let nodes = self.metadata.nodes().iter().map(|node| node.id).collect();
-        self.queue_transport.claim(nodes, (vhost, client_id), order).await
+        self.queue_transport.claim(self, (vhost, client_id), order).await
     }
 
     /// Ends this node's connections of a client identifier whose epochs are below `epoch`, without their wills, and
@@ -120,16 +129,23 @@ impl QueueRouter {
 }
 
 impl QueueTransport {
-    /// Takes a client identifier, and waits until its other connections have ended on those of `nodes` that are up.
-    async fn claim(self: &Arc<Self>, nodes: Vec<NodeId>, key: Key, order: Takeover) -> ClientIdGuard {
+    /// Takes a client identifier, and waits until its other connections have ended on the nodes that are up.
+    async fn claim(self: &Arc<Self>, router: &QueueRouter, key: Key, order: Takeover) -> ClientIdGuard {
         let (sender, takeover) = oneshot::channel();
         let (done, mut granted) = oneshot::channel();
-        let (nodes, mut missed_by): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| self.is_up(*node));
+        let (nodes, mut missed_by): (Vec<_>, Vec<_>) =
+            router.metadata.nodes().iter().map(|node| node.id).partition(|node| self.is_up(*node));
+        let last_write = Arc::<Mutex<LastWrite>>::default();
 
         let epoch = {
             let ids = &mut *self.client_ids.lock();
             ids.clock = (ids.clock + 1).max(now_ms() << COUNTER_BITS);
-            let holder = Holder { epoch: ids.clock, takeover: Some(sender), successors: Vec::new() };
+            let holder = Holder {
+                epoch: ids.clock,
+                takeover: Some(sender),
+                successors: Vec::new(),
+                last_write: Arc::clone(&last_write),
+            };
             ids.holders.entry(key.clone()).or_default().push(holder);
             let (silent, awaited): (Vec<NodeId>, _) = nodes.iter().partition(|node| ids.silent.contains(*node));
             missed_by.extend(silent);
@@ -137,26 +153,44 @@ impl QueueTransport {
             ids.clock
         };
 
-        let mut claim =
-            ClientIdGuard { queue_transport: Arc::clone(self), key, epoch, takeover, missed_by: Box::default() };
+        let mut claim = ClientIdGuard {
+            queue_transport: Arc::clone(self),
+            key,
+            epoch,
+            last_write,
+            takeover,
+            missed_by: Box::default(),
+        };
         for node in nodes.iter().filter(|node| **node != self.me) {
             self.send_claim(*node, &claim.key, epoch, order.cancel_will);
         }
         self.claimed(self.me, &claim.key, epoch, order);
 
         // A node that goes down or stays silent is not waited for. The frontend fences it instead.
-        let deadline = Instant::now() + TAKEOVER_TIMEOUT;
+        let began = Instant::now();
+        let request = claim_message(&claim.key, epoch, order.cancel_will);
+        let mut timeouts = pin!(async {
+            // Nearly every claim is granted by now, and is spared a timer for each node.
+            sleep(PEER_CHECK).await;
+            join_all(nodes.iter().map(|node| router.takeover_times_out(*node, &request, began))).await
+        });
         let mut backoff = RESEND_AFTER;
         let mut resend_at = Instant::now() + backoff;
-        while timeout(PEER_CHECK, &mut granted).await.is_err() {
+        let mut has_timed_out = false;
+        while !has_timed_out {
+            tokio::select! {
+                biased;
+                _ = &mut granted => break,
+                _ = &mut timeouts => has_timed_out = true,
+                () = sleep(PEER_CHECK) => {}
+            }
+
             for node in nodes.iter().filter(|node| !self.is_up(**node)) {
                 missed_by.push(*node);
                 self.granted(*node, epoch);
             }
             let ids = &mut *self.client_ids.lock();
-            if Instant::now() >= deadline
-                && let Some((late, _)) = ids.waiting.remove(&epoch)
-            {
+            if has_timed_out && let Some((late, _)) = ids.waiting.remove(&epoch) {
                 ids.silent.extend(late.iter().filter(|node| **node != self.me));
                 missed_by.extend(late);
             }
@@ -179,6 +213,19 @@ impl QueueTransport {
         missed_by.dedup();
         claim.missed_by = missed_by.into();
         claim
+    }
+
+    /// Whether `node` has yet to grant this node's claim of `epoch`.
+    pub(super) fn awaits_grant(&self, node: NodeId, epoch: u64) -> bool {
+        self.client_ids.lock().waiting.get(&epoch).is_some_and(|(awaited, _)| awaited.contains(&node))
+    }
+
+    /// The latest write of each of this node's connections that `claim` replaces.
+    pub(super) fn last_writes_before(&self, claim: &MqttClaim) -> Vec<LastWrite> {
+        let key: Key = (claim.vhost.as_str().into(), claim.client_id.as_str().into());
+        let ids = self.client_ids.lock();
+        let older = ids.holders.get(&key).into_iter().flatten().filter(|holder| holder.epoch < claim.epoch);
+        older.map(|holder| *holder.last_write.lock()).collect()
     }
 
     /// Applies a claim that this node has missed. Returns whether it still has an older connection.
@@ -270,8 +317,11 @@ impl QueueTransport {
         }
     }
 
-    fn send_claim(&self, to: NodeId, (vhost, client_id): &Key, epoch: u64, cancel_will: bool) {
-        let claim = MqttClaim { vhost: vhost.to_string(), client_id: client_id.to_string(), epoch, cancel_will };
-        self.to_node(to, Kind::MqttClaim(claim));
+    fn send_claim(&self, to: NodeId, key: &Key, epoch: u64, cancel_will: bool) {
+        self.to_node(to, Kind::MqttClaim(claim_message(key, epoch, cancel_will)));
     }
+}
+
+fn claim_message((vhost, client_id): &Key, epoch: u64, cancel_will: bool) -> MqttClaim {
+    MqttClaim { vhost: vhost.to_string(), client_id: client_id.to_string(), epoch, cancel_will }
 }

@@ -24,5 +24,6 @@ mod shared_frame;
 pub(crate) mod small;
 mod stats;
 mod stream;
+mod takeover_wait;
 #[doc(hidden)]
 pub mod wire;

@@ -118,6 +118,8 @@ impl Connection {
     /// Without a majority that cannot be checked, and the will is published all the same.
     async fn confirm_will(&mut self, will: &Message, stopping: bool) -> Result<(), Fault> {
         let mqtt = Arc::clone(&self.mqtt);
+        let _writing = self.claim.writing();
+
         // Catch up with the metadata to learn of a takeover, and wait briefly even without a majority. A node that
         // resumes after a stall needs a moment to find its peers, and its clients are the likeliest to have connected
         // elsewhere.
@@ -167,6 +169,7 @@ impl Connection {
             // what it leaves behind.
             let saves = record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority());
             let turn = if saves { take_turn(&mqtt, &lines, &mut claim).await } else { None };
+            let writing = claim.writing();
             let mut saving = std::pin::pin!(async {
                 if saves {
                     match Box::pin(mqtt.write(&vhost, writes)).await {
@@ -180,7 +183,7 @@ impl Connection {
                         }
                     }
                 }
-                drop(turn);
+                drop((turn, writing));
                 if let (Ok(_), Some(assignments)) = (timeout(TEARDOWN_TIMEOUT, closed).await, assignments) {
                     mqtt.mark_settled(&vhost, assignments.into_settled());
                 }

@@ -1,9 +1,6 @@
 //! Admits new connections only as fast as the metadata takes the writes of their virtual host's earlier ones.
 
-use std::pin::pin;
-use std::time::Duration;
-
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use warren_connection::Transport;
 use warren_proto::mqtt::Reason;
 
@@ -11,9 +8,6 @@ use super::waiting::LONG_WAIT;
 use crate::fault::Fault;
 use crate::service::Mqtt;
 use crate::writes::{Turn, Writes};
-
-/// How long a connection keeps its turn. One that waits for a silent node or a stuck predecessor must not keep others out.
-const MAX_TURN: Duration = Duration::from_secs(1);
 
 /// Waits for a turn to connect. Fails if the client leaves meanwhile.
 pub async fn wait<'a>(mqtt: &Mqtt, writes: &'a Writes, transport: &mut Transport) -> Result<Turn<'a>, Fault> {
@@ -62,14 +56,4 @@ pub fn check_open(mqtt: &Mqtt, was_drained: bool) -> Result<(), Fault> {
         return Err(Fault::new(Reason::SERVER_UNAVAILABLE, "the node is in maintenance mode"));
     }
     Ok(())
-}
-
-/// Awaits `work`, and passes the turn on when that ends or has taken too long.
-pub async fn pass<T>(turn: Turn<'_>, work: impl Future<Output = T>) -> T {
-    let mut work = pin!(work);
-    if let Ok(done) = timeout(MAX_TURN, &mut work).await {
-        return done;
-    }
-    drop(turn);
-    work.await
 }

@@ -127,10 +127,12 @@ async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) ->
 
     // Check the limits only after the wait, in which a crowd's old connections end.
     let writes = mqtt.writes_of(&login.vhost);
-    let turn = door::wait(mqtt, &writes, transport).await?;
+    let _turn = door::wait(mqtt, &writes, transport).await?;
     door::check_open(mqtt, was_drained)?;
 
-    let admitted = door::pass(turn, Box::pin(claim(mqtt, login, transport.framing(), connect))).await?;
+    // Keep the turn until the client's old connection has ended. That one leaves its line, perhaps on another node, so
+    // nothing else bounds how many of them write at once.
+    let admitted = Box::pin(claim(mqtt, login, transport.framing(), connect)).await?;
     door::check_open(mqtt, was_drained)?;
     Ok(admitted)
 }

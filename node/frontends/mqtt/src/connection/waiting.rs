@@ -49,6 +49,7 @@ impl Connection {
 
     /// Awaits a write that was due `since` then, and has had its turn.
     pub(super) async fn await_write<T>(&mut self, write: impl Future<Output = T>, since: Instant) -> T {
+        let _writing = self.claim.writing();
         self.split().0.serve_during(write, since, OnHangup::Keep).await
     }
 
@@ -59,7 +60,7 @@ impl Connection {
 }
 
 /// A connection whose client is back leaves its line: its last packets and its will must precede what the new one
-/// publishes, and that one waits only for seconds.
+/// publishes, and that one keeps other clients at the door meanwhile.
 pub async fn unless_taken_over<'a>(claim: &mut ClientIdGuard, turn: impl Future<Output = Turn<'a>>) -> Turn<'a> {
     if claim.takeover.is_terminated() {
         return None;
