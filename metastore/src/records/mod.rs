@@ -4,6 +4,7 @@
 //! `Err(Invalid)` for stored bytes that this binary cannot read: never "not there".
 
 mod admissions;
+mod arguments;
 mod binding;
 mod cluster;
 mod conversion;

@@ -81,6 +81,8 @@ pub enum Defect {
     UnmarkedRedelivery,
     /// Quorum queues ignore delays, deduplication keys and groups.
     IgnoreHandling,
+    /// A new member starts from its queue's current arguments.
+    StartFromCurrentArguments,
     /// Hosts do not check their queues' invariants. It goes with a defect of `warren-queues`, which would otherwise stop
     /// the queue before a client could notice it.
     SkipQueueChecks,

@@ -60,6 +60,7 @@ impl Mirroring {
         queue.home = self.me;
         queue.leader = Some(self.me);
         if direction == Handover::ToLog {
+            queue = queue.with_new_log();
             let uid = MemberUid(warren_env::random::id());
             let node_incarnation = Incarnation(self.incarnation);
             queue.members = vec![Member { uid, node: self.me, node_incarnation, joined: false }];

@@ -12,7 +12,6 @@ use warren_queues::classic::Overflow;
 use warren_queues::quorum::{Config, MV4};
 
 use super::{Disabled, Mirroring, StepError, check_convertible};
-use crate::operations::exchange::bare;
 
 /// Arguments that quorum queues refuse and that do not change what clients see. A highest priority above 0 is an
 /// obstacle.
@@ -168,11 +167,7 @@ impl Mirroring {
             self.check_obstacles(stored, self.has_exclusive_consumer(stored).await.ok_or(StepError::Stopped)?)
         };
         if checked.is_ok() {
-            let mut arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
-            DROPPED.into_iter().for_each(|name| drop(arguments.remove(name)));
-            arguments.set("x-queue-type", FieldValue::text(QueueKind::Quorum.name()));
-            queue.kind = QueueKind::Quorum;
-            queue.arguments = bare(&arguments);
+            queue = Queue { kind: QueueKind::Quorum, ..queue.map_arguments(quorum_arguments) };
         }
 
         self.metadata.write(queue.update(stored.mod_revision)).await?;
@@ -184,4 +179,12 @@ impl Mirroring {
         }
         Ok(())
     }
+}
+
+/// The arguments of the quorum queue that a classic queue with these arguments becomes.
+fn quorum_arguments(classic: &[u8]) -> Vec<u8> {
+    let mut arguments = FieldTable::decode_bare(classic).unwrap_or_default();
+    DROPPED.into_iter().for_each(|name| drop(arguments.remove(name)));
+    arguments.set("x-queue-type", FieldValue::text(QueueKind::Quorum.name()));
+    arguments.to_bytes().to_vec()
 }

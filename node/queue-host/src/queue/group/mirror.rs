@@ -14,6 +14,7 @@ use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::handover::{Copies, NotCopied};
 use warren_queues::quorum::{Command, Config, Custody, Encoder, Enqueue, Mirroring, Operation};
 use warren_queues::{ConsumerKey, RecentPurges, StoredMessage, classic};
+use warren_raft::defect::Defect;
 use warren_raft::machine::{GroupCx, Refusal, Role, StateMachine as _};
 
 use super::QuorumMachine;
@@ -75,10 +76,17 @@ pub(super) struct MirrorState {
 /// The arguments that a queue's member is created with, and gets again after each restart. They include a classic
 /// queue's type, because the member may become leader before its node has the metadata.
 pub(in crate::queue) fn member_arguments(queue: &records::Queue) -> Bytes {
+    // Later changes of the arguments reach a member through the log, at the same entry as they reached its peers.
+    let founding = if Defect::StartFromCurrentArguments.is_injected() {
+        Arc::clone(&queue.arguments)
+    } else {
+        queue.founding_arguments()
+    };
     if queue.kind != QueueKind::Classic {
-        return Bytes::copy_from_slice(&queue.arguments);
+        return Bytes::copy_from_slice(&founding);
     }
-    let mut arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
+
+    let mut arguments = FieldTable::decode_bare(&founding).unwrap_or_default();
     let kind = if queue.conversion().handover == Some(Handover::ToLog) { STANDBY } else { queue.kind.name() };
     arguments.set("x-queue-type", FieldValue::text(kind));
     arguments.to_bytes()

@@ -106,7 +106,7 @@ fn is_copy_of(tree: &Tree, own: &Stored<Queue>, original: &Queue) -> bool {
     Claim::Vhost(&own.vhost).revision(tree).is_some_and(|claimed| claimed < own.create_revision)
         && own.members.is_empty()
         && own.auto_delete == original.auto_delete
-        && own.arguments == original.arguments
+        && (own.arguments == original.arguments || own.founding_arguments() == original.founding_arguments())
 }
 
 fn with_placement(original: Queue, placed: Queue) -> Queue {
