@@ -83,6 +83,8 @@ pub enum Defect {
     IgnoreHandling,
     /// A new member starts from its queue's current arguments.
     StartFromCurrentArguments,
+    /// A leader without metadata switches on what its queue's founding arguments had, at any point of the log.
+    ReviveArguments,
     /// Hosts do not check their queues' invariants. It goes with a defect of `warren-queues`, which would otherwise stop
     /// the queue before a client could notice it.
     SkipQueueChecks,

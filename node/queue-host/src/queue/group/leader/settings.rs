@@ -5,11 +5,12 @@
 use warren_cluster::policy::QuorumSettings;
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::MachineVersion;
+use warren_proto::ids::{MachineVersion, Reference};
 use warren_queues::quorum::{
     ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, MV1, MV3, MV4, MV5, MV6, MV8,
     Mirroring, Operation, Options, PriorityMode,
 };
+use warren_raft::defect::Defect;
 use warren_raft::machine::GroupCx;
 
 use super::{CONFIGURE_MS, RECHECK_MS};
@@ -178,13 +179,14 @@ impl SettingsSync {
 
     fn wanted_features(&self, replica: &Replica, known: Option<&QuorumSettings>) -> Features {
         let latest = self.features(replica);
-        let wanted = known.map_or_else(|| or_declared(latest, replica.declared.features), |known| known.features);
+        let wanted =
+            known.map_or_else(|| or_declared(replica, latest, replica.declared.features), |known| known.features);
         // Keep the higher pause epoch, so that outdated metadata cannot undo a pause or a resumption.
         Features { pause: wanted.pause.max(latest.pause), ..wanted }
     }
 
     fn wanted_options(&self, replica: &Replica, known: Option<&QuorumSettings>) -> Options {
-        let Some(known) = known else { return or_declared(self.options(replica), replica.declared.options) };
+        let Some(known) = known else { return or_declared(replica, self.options(replica), replica.declared.options) };
         let mut options = known.options;
         options.requeues_to_back = replica.context.requeues_to_back
             && known.config.delivery_limit.is_none()
@@ -250,7 +252,14 @@ impl SettingsSync {
     }
 }
 
-/// What the log has, or what the arguments say if the log has never set anything.
-fn or_declared<T: Default + PartialEq>(latest: T, declared: T) -> T {
-    if latest == T::default() { declared } else { latest }
+/// Whether the queue has applied no command yet. Its first batch carries its settings, ahead of any publish.
+fn is_new(replica: &Replica) -> bool {
+    replica.queue.applied() == Reference::default()
+}
+
+/// What the log has, or what the founding arguments say if the log is new. Later on, a default value can mean that an
+/// argument was removed.
+fn or_declared<T: Default + PartialEq>(replica: &Replica, latest: T, declared: T) -> T {
+    let may_be_unset = is_new(replica) || Defect::ReviveArguments.is_injected();
+    if may_be_unset && latest == T::default() { declared } else { latest }
 }
