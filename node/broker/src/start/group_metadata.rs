@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
 use warren_cluster::policy::QuorumSettings;
-use warren_proto::ids::{GroupId, MachineVersion, NodeId};
+use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
 use warren_queue_host::queue::group::GroupMetadata;
 
 use crate::forget::Unreachable;
@@ -43,6 +43,10 @@ impl GroupMetadata for NodeMetadata {
         self.has_timeout_key
             || !self.flags.has_warren_0_4()
             || self.metadata.has_own_disconnected_timeout(group).unwrap_or(true)
+    }
+
+    fn missing_revision(&self, group: GroupId, limit: Reference) -> Option<Reference> {
+        self.metadata.missing_revision(&self.metadata.queue_of_group(group)?.vhost, limit)
     }
 
     fn settings(&self, group: GroupId) -> Option<QuorumSettings> {

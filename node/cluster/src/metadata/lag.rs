@@ -5,8 +5,8 @@
 //! And every node sends it as a [mark](super::marks) ahead of its messages, which covers a node that the writer took for
 //! unreachable. A publish that arrives afterwards waits at a [`RouteBarrier`] until that revision is applied here.
 //!
-//! Only queues, exchanges, bindings and the policies of exchanges count, so neither a leader that moves nor a queue's
-//! policy holds up a publish.
+//! Only queues and their arguments, exchanges, bindings and the policies of exchanges count, so neither a leader that
+//! moves nor a queue's policy holds up a publish.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -97,7 +97,10 @@ impl Lag {
     pub fn note_change(&self, change: &RecordChange, revision: Reference) {
         let vhost = match change {
             RecordChange::Queue(delta) => match (&delta.old, &delta.new) {
-                (Some(old), Some(new)) if old.group == new.group => None,
+                // An operator's change of arguments counts too, so that every node then accepts the new declaration.
+                (Some(old), Some(new)) if old.group == new.group => {
+                    (old.former_arguments() != new.former_arguments()).then_some(&new.vhost)
+                }
                 (old, new) => new.as_ref().or(old.as_ref()).map(|queue| &queue.vhost),
             },
             RecordChange::Exchange(delta) => delta.new.as_ref().or(delta.old.as_ref()).map(|exchange| &exchange.vhost),
@@ -317,6 +320,12 @@ impl Metadata {
         let mut barrier = RouteBarrier { lag: Arc::clone(&self.shared.lag), slot: slot(vhost), awaited: None };
         barrier.arm();
         barrier
+    }
+
+    /// The newest revision up to `limit` that was announced for `vhost`, if this node has yet to apply it.
+    pub fn missing_revision(&self, vhost: &str, limit: Reference) -> Option<Reference> {
+        let lag = &self.shared.lag;
+        Some(lag.announced.get(slot(vhost)).min(limit)).filter(|revision| lag.lacks(*revision))
     }
 
     /// Waits until this node has the routes of `vhost` that were announced to it, for as long as a write may take.

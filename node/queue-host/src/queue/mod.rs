@@ -13,6 +13,7 @@ mod inspect;
 pub mod key_eviction;
 pub mod machine;
 mod mailboxes;
+mod metadata_wait;
 pub mod pause;
 mod pins;
 pub mod policies;

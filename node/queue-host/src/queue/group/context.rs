@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use warren_cluster::policy::QuorumSettings;
-use warren_proto::ids::{GroupId, MachineVersion, NodeId};
+use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
 use warren_queues::quorum::PriorityMode;
 
 use super::{CheckpointConfig, GateTotals};
@@ -66,6 +66,9 @@ pub trait GroupMetadata: Send + Sync {
 
     /// The settings that the queue should have. `None` if it is unknown, or if this node has not caught up.
     fn settings(&self, group: GroupId) -> Option<QuorumSettings>;
+
+    /// The newest revision up to `limit` that may concern the queue, if this node has heard of it and not applied it.
+    fn missing_revision(&self, group: GroupId, limit: Reference) -> Option<Reference>;
 
     /// Called by a leader for each unreachable node that has sessions at its queue. If that node has left the cluster,
     /// the member gets [`NodesLeft`](super::GroupRequest::NodesLeft).

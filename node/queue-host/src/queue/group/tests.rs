@@ -26,6 +26,8 @@ const VERSION: MachineVersion = MachineVersion(2);
 #[derive(Default)]
 struct FakeMetadata {
     config: Mutex<Option<Config>>,
+    /// The revisions that the node has heard of and not applied.
+    missing: Mutex<Vec<Reference>>,
     unreachable: Mutex<Vec<(GroupId, NodeId)>>,
 }
 
@@ -52,6 +54,10 @@ impl GroupMetadata for FakeMetadata {
 
     fn settings(&self, _: GroupId) -> Option<QuorumSettings> {
         self.config.lock().clone().map(|config| QuorumSettings { config, ..QuorumSettings::default() })
+    }
+
+    fn missing_revision(&self, _: GroupId, limit: Reference) -> Option<Reference> {
+        self.missing.lock().iter().copied().filter(|revision| *revision <= limit).max()
     }
 
     fn report_unreachable(&self, group: GroupId, node: NodeId) {
@@ -315,6 +321,21 @@ async fn time_without_a_leader_does_not_expire_a_queue() {
     f.member.role_changed(&elected);
     assert_eq!(f.tick(), []);
     assert_eq!(f.member.wake_at(), Some(elected.now_ms + EXPIRES_MS));
+}
+
+#[tokio::test]
+async fn a_new_leader_changes_no_setting_before_it_has_the_metadata_that_it_had_heard_of() {
+    let mut f = Fixture::new(Role::Follower).await;
+    let limit = |limit| Config { max_length: Some(limit), ..Config::default() };
+    f.publish(5, 1);
+    *f.metadata.config.lock() = Some(limit(1));
+    *f.metadata.missing.lock() = vec![Reference(7)];
+    f.set_role(Role::Leader);
+    assert_eq!(f.told(), []);
+
+    *f.metadata.config.lock() = Some(limit(9));
+    *f.metadata.missing.lock() = vec![Reference(8)];
+    assert_eq!(f.told(), [Command::UpdateConfig(limit(9))], "later revisions do not prolong the wait");
 }
 
 #[tokio::test]

@@ -25,6 +25,7 @@ use warren_raft::machine::{
 use warren_stream_store::Blob;
 
 use super::group::{GroupContext, GroupRequest, refusal, refuse};
+use super::metadata_wait::MetadataWait;
 use super::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToQueue, ToSession};
 use crate::queue_rpc::sequencer::Sequencer;
 use crate::stream::{Replica, Streams};
@@ -52,6 +53,7 @@ struct Leader {
     sequencer: Sequencer,
     /// The configuration at the end of the log, once it was compared with the policies.
     config: Option<StreamConfig>,
+    metadata_wait: MetadataWait,
     ticked_at: u64,
     pinged_at: u64,
     /// The wall clock minus the group's time.

@@ -41,6 +41,9 @@ impl StreamMachine {
 
     /// Appends the configuration that the stream should have, unless it has it.
     pub(super) fn configure(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        if !self.leader.metadata_wait.is_over(&self.context, cx.group) {
+            return;
+        }
         let Some(wanted) = self.streams.metadata.stream_config(cx.group) else { return };
         if self.leader.config.replace(wanted).unwrap_or(self.stream.config()) != wanted {
             append(Operation::Configure(wanted), out);

@@ -15,6 +15,7 @@ use warren_raft::machine::GroupCx;
 
 use super::{CONFIGURE_MS, RECHECK_MS};
 use crate::queue::group::replica::Replica;
+use crate::queue::metadata_wait::MetadataWait;
 
 /// A part of a queue's settings that has a log command of its own.
 #[derive(Debug)]
@@ -54,6 +55,7 @@ pub(in crate::queue::group) struct SettingsSync {
     /// When the settings are compared next; 0 means before the next request.
     due_at: u64,
     is_unknown: bool,
+    metadata_wait: MetadataWait,
 }
 
 impl SettingsSync {
@@ -98,7 +100,9 @@ impl SettingsSync {
 
     /// Appends each setting that the queue should have and lacks.
     pub fn sync(&mut self, replica: &mut Replica, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        let known = replica.context.metadata.settings(cx.group);
+        // A new log has no settings to undo, and its first message must meet the policies.
+        let is_current = self.metadata_wait.is_over(&replica.context, cx.group) || is_new(replica);
+        let known = if is_current { replica.context.metadata.settings(cx.group) } else { None };
         self.is_unknown = known.is_none();
         self.due_at = cx.now_ms + if self.is_unknown { RECHECK_MS } else { CONFIGURE_MS };
         if let Some(known) = &known {
