@@ -14,7 +14,7 @@ const NAMES: &str = "
     metadata.applied metadata.legacy placement/report queues/browse queues/deleters queues/evicted queues/order
     queues/repair queues/restarting queues/stopping recent-history/fetch recent-history/push secret/fingerprints
     standby/append standby/drains standby/outboxes standby/outflows standby/read streams/clients streams/endpoints
-    streams/holes streams/read streams/status metadata.synced queues/results mqtt/takeover
+    streams/holes streams/read streams/status metadata.synced queues/results queues/configure mqtt/takeover
 ";
 
 #[test]

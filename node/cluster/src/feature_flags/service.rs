@@ -516,6 +516,11 @@ impl FeatureFlags {
         self.known.warren_0_8.is_some_and(|id| self.member.states().is_on(id))
     }
 
+    /// Refuses `feature` while a node of Warren 0.7 may be in the cluster.
+    pub fn require_warren_0_8(&self, feature: &str) -> Result<(), FlagRequired> {
+        require(self.has_warren_0_8(), catalogue::WARREN_0_8, feature)
+    }
+
     fn message(&self, name: &str) -> String {
         let phase = self.registry().get(name).and_then(|entry| entry.properties.phase);
         let denied = self.registry().id(name).is_some_and(|id| self.member.states().is_on(id));

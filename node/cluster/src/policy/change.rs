@@ -114,6 +114,11 @@ impl EffectiveSettings {
         EffectiveSettings { values: values.collect(), limits }
     }
 
+    /// The value of the setting with this policy key, if an argument or a policy sets it.
+    pub fn get(&self, key: &str) -> Option<&Value> {
+        self.values.get(key)
+    }
+
     /// The exchange that gets the messages which a length limit removes.
     pub fn dead_letter_exchange(&self) -> Option<&str> {
         self.values.get("dead-letter-exchange")?.as_str()

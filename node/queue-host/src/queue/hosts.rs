@@ -122,6 +122,28 @@ impl QueueHosts {
         }
     }
 
+    /// Tells a queue that this node leads to take its settings from the metadata, and returns whether it has them yet.
+    #[warren_env::boxed]
+    pub async fn configure(&self, group: GroupId) -> bool {
+        if self.classic.upcoming_position(group).is_some() {
+            self.classic.reconfigure(group);
+            return true;
+        }
+
+        let _ = self.quorum.send(group, GroupRequest::Configure.into());
+        // A deposed leader may have the wanted settings from before a change that it has missed.
+        if self.quorum.read_index(group).await.is_err() {
+            return false;
+        }
+
+        let Some(GroupStatus { version, .. }) = self.quorum.status(group) else { return false };
+        let is_configured = move |machine: &GroupMachine| match machine {
+            GroupMachine::Quorum(queue) => queue.is_configured(group, version),
+            GroupMachine::Stream(stream) => stream.is_configured(group),
+        };
+        self.quorum.inspect(&[group], is_configured).await == [(group, true)]
+    }
+
     /// The leader of a queue, if this node knows it.
     pub fn leader_of(&self, target: &QueueTarget) -> Option<NodeId> {
         target.sole_node().or_else(|| self.quorum.leader(target.group))
@@ -235,7 +257,7 @@ impl QueueHosts {
 /// A classic queue exists as soon as its record does. Replicated queues are left to the supervisor.
 impl Observer for QueueHosts {
     fn queue_changed(&self, delta: &Delta<Queue>) {
-        // An MQTT client can change the expiry of its session's queues.
+        // Arguments are changed by operators, and by an MQTT client that sets the expiry of its session.
         if let (Some(old), Some(new)) = (&delta.old, delta.changed())
             && (old.arguments != new.arguments || old.pause() != new.pause())
         {

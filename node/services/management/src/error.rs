@@ -138,13 +138,14 @@ impl From<AdminError> for Error {
             | AdminError::VhostNotEmpty
             | AdminError::UserProtected
             | AdminError::NotPausable { .. }
+            | AdminError::ArgumentsRefused { .. }
             | AdminError::NoScheduleIds(_)
             | AdminError::InvalidScheduleId
             | AdminError::QueueNotEmpty { .. }
             | AdminError::QueueInUse { .. }
             | AdminError::Invalid(_) => Code::Invalid,
             AdminError::Denied(_) => Code::AccessRefused,
-            AdminError::PausePending(_) => Code::Timeout,
+            AdminError::PausePending(_) | AdminError::ArgumentsPending(_) => Code::Timeout,
             AdminError::Record(_) => Code::Internal,
             AdminError::Broker(error) => return error.into(),
             AdminError::Write(error) => return error.into(),

@@ -2,6 +2,7 @@
 //!
 //! Each operation takes an [`Actor`](super::Actor), authorises it, validates its input and logs the change.
 
+pub mod arguments;
 mod pause;
 mod permission;
 mod protection;
@@ -61,6 +62,10 @@ pub enum AdminError {
     InvalidScheduleId,
     #[error("the change is stored, but the queue has not applied it yet: {0}")]
     PausePending(BrokerError),
+    #[error("cannot change the arguments of queue '{name}' in vhost '{vhost}': {reason}")]
+    ArgumentsRefused { vhost: String, name: String, reason: arguments::Refusal },
+    #[error("the change is stored, but queue '{0}' has not applied it yet: it will once it is available")]
+    ArgumentsPending(String),
     #[error(transparent)]
     Denied(#[from] Denied),
     #[error(transparent)]

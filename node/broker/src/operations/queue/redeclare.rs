@@ -124,8 +124,7 @@ impl Topology {
 
         if self.config.queues.relaxed_redeclaration && (existing.kind, kind) == (QueueKind::Quorum, QueueKind::Classic)
         {
-            let current = FieldTable::decode_bare(&existing.arguments).unwrap_or_default();
-            return arguments::equivalent_across_types(&current, &spec.arguments, named);
+            return match_any_set(existing, |set| arguments::equivalent_across_types(set, &spec.arguments, named));
         }
 
         let flags =
@@ -155,10 +154,21 @@ impl Topology {
             .into());
         }
 
-        let current = FieldTable::decode_bare(&existing.arguments).unwrap_or_default();
-        let [has, wants] = [&current, &spec.arguments].map(|arguments| self.with_priority_mode(arguments));
-        arguments::equivalent(existing.kind, &has, &wants, named)?;
-        arguments::warn_of_unapplied(existing.kind, &current, &spec.arguments, named);
-        Ok(())
+        let wanted = self.with_priority_mode(&spec.arguments);
+        match_any_set(existing, |set| {
+            arguments::equivalent(existing.kind, &self.with_priority_mode(set), &wanted, named)?;
+            arguments::warn_of_unapplied(existing.kind, set, &spec.arguments, named);
+            Ok(())
+        })
+    }
+}
+
+/// Succeeds if `compare` accepts the queue's current arguments or one of its former sets. The error is that for the
+/// current arguments.
+fn match_any_set(queue: &Queue, compare: impl Fn(&FieldTable) -> Result<(), BrokerError>) -> Result<(), BrokerError> {
+    let compare = |set: &[u8]| compare(&FieldTable::decode_bare(set).unwrap_or_default());
+    match compare(&queue.arguments) {
+        Err(_) if queue.former_arguments().iter().any(|set| compare(set).is_ok()) => Ok(()),
+        outcome => outcome,
     }
 }

@@ -11,6 +11,8 @@ pub struct Argument {
     pub is_compared: bool,
     /// False if RabbitMQ stores any value. A wrong value then only causes a warning.
     pub is_validated: bool,
+    /// An operator may change the argument while its queue runs.
+    pub is_changeable: bool,
     /// Classic queues of Warren 0.1 ignored the argument.
     pub(super) is_flagged_in_classic: bool,
 }
@@ -42,7 +44,14 @@ pub enum Support {
 }
 
 pub(super) const fn argument(name: &'static str) -> Argument {
-    Argument { name, refusal: Refusal::Term, is_compared: true, is_validated: true, is_flagged_in_classic: false }
+    Argument {
+        name,
+        refusal: Refusal::Term,
+        is_compared: true,
+        is_validated: true,
+        is_changeable: false,
+        is_flagged_in_classic: false,
+    }
 }
 
 impl Argument {
@@ -56,6 +65,10 @@ impl Argument {
 
     pub(super) const fn unvalidated(self) -> Self {
         Argument { is_validated: false, ..self }
+    }
+
+    pub(super) const fn changeable(self) -> Self {
+        Argument { is_changeable: true, ..self }
     }
 
     pub(super) const fn flagged_in_classic(self) -> Self {

@@ -113,6 +113,11 @@ impl Setting {
         SETTINGS.iter().find(|setting| setting.argument.as_ref().is_some_and(|argument| argument.name == name))
     }
 
+    /// Whether an operator may change the argument of this name while its queue runs.
+    pub fn is_changeable(name: &str) -> bool {
+        Self::of_argument(name).and_then(|setting| setting.argument).is_some_and(|argument| argument.is_changeable)
+    }
+
     /// The setting that a policy key names.
     pub fn of_key(name: &str) -> Option<&'static Setting> {
         SETTINGS.iter().find(|setting| setting.key.as_ref().is_some_and(|key| key.name == name))

@@ -24,36 +24,36 @@ pub static SETTINGS: &[Setting] = &[
     row(ALL_QUEUES, Any).declared(argument("x-queue-type")),
     // Expiry, dead letters and limits.
     row(&[Classic, Quorum], Between(1, MAX_EXPIRY))
-        .declared(argument("x-expires").flagged_in_classic())
+        .declared(argument("x-expires").changeable().flagged_in_classic())
         .policy(key("expires", "queue expiry").values(AtLeast(1)).operator(Least).selective())
         .precedence(Lower),
     row(&[Classic, Quorum], Between(0, MAX_EXPIRY))
-        .declared(argument("x-message-ttl").flagged_in_classic())
+        .declared(argument("x-message-ttl").changeable().flagged_in_classic())
         .policy(key("message-ttl", "message TTL").values(AtLeast(0)).operator(Least).selective())
         .precedence(Lower),
     row(&[Classic, Quorum], Text)
-        .declared(argument("x-dead-letter-exchange").flagged_in_classic())
+        .declared(argument("x-dead-letter-exchange").changeable().flagged_in_classic())
         .policy(key("dead-letter-exchange", "dead letter exchange name").selective())
         .precedence(ArgumentFirst),
     row(&[Classic, Quorum], Text)
-        .declared(argument("x-dead-letter-routing-key").flagged_in_classic())
+        .declared(argument("x-dead-letter-routing-key").changeable().flagged_in_classic())
         .policy(key("dead-letter-routing-key", "dead letter routing key").selective())
         .precedence(ArgumentFirst),
     row(&[Quorum], OneOf(&["at-most-once", "at-least-once"]))
-        .declared(argument("x-dead-letter-strategy").refusal(WrongValue("invalid_dlx_strategy")))
+        .declared(argument("x-dead-letter-strategy").changeable().refusal(WrongValue("invalid_dlx_strategy")))
         .policy(key("dead-letter-strategy", "dead letter strategy").selective())
         .precedence(ArgumentFirst)
         .in_force_if(|config, _| config.at_least_once()),
     row(&[Classic, Quorum], AtLeast(0))
-        .declared(argument("x-max-length").flagged_in_classic())
+        .declared(argument("x-max-length").changeable().flagged_in_classic())
         .policy(key("max-length", "maximum length").operator(Least).selective())
         .precedence(Lower),
     row(ALL_QUEUES, AtLeast(0))
-        .declared(argument("x-max-length-bytes").flagged_in_classic())
+        .declared(argument("x-max-length-bytes").changeable().flagged_in_classic())
         .policy(key("max-length-bytes", "maximum length in bytes").operator(Least))
         .precedence(Lower),
     row(&[Classic, Quorum], OneOf(&["drop-head", "reject-publish", "reject-publish-dlx"]))
-        .declared(argument("x-overflow").refusal(WrongValue("invalid_overflow")).flagged_in_classic())
+        .declared(argument("x-overflow").changeable().refusal(WrongValue("invalid_overflow")).flagged_in_classic())
         .policy(key("overflow", "overflow value").operator(Operators).selective())
         .precedence(PolicyUnlessClassic),
     // Delivery and placement.
@@ -69,45 +69,47 @@ pub static SETTINGS: &[Setting] = &[
         .precedence(PolicyFirst),
     row(&[Quorum], AtLeast(1)).declared(argument("x-quorum-initial-group-size").refusal(NonPositive)),
     row(&[Quorum], AtLeast(1))
-        .declared(argument("x-quorum-target-group-size").uncompared().unvalidated())
+        .declared(argument("x-quorum-target-group-size").changeable().uncompared().unvalidated())
         .policy(key("target-group-size", "target group size").operator(Most).selective())
         .precedence(Higher),
     row(&[Quorum], AtLeast(i64::MIN))
-        .declared(argument("x-delivery-limit").unvalidated())
+        .declared(argument("x-delivery-limit").changeable().unvalidated())
         .policy(key("delivery-limit", "delivery limit").operator(DeliveryLimit).selective())
         .precedence(StricterLimit),
     row(&[Quorum], OneOf(&["strict", "fair"]))
         .declared(argument("x-priority-mode").refusal(WrongValue("expected 'strict' or 'fair'"))),
     row(&[Quorum, Stream], Name)
-        .declared(argument("x-member-placement-tag").refusal(WrongValue("expected the name of a node tag")))
+        .declared(
+            argument("x-member-placement-tag").changeable().refusal(WrongValue("expected the name of a node tag")),
+        )
         .policy(key("member-placement-tag", "member placement tag").operator(Operators).also_for(&[Classic]))
         .precedence(PolicyFirst)
         .since(Release::V0_3),
     // Retries and timeouts.
     row(&[Quorum], OneOf(&["disabled", "all", "failed", "returned"]))
-        .declared(argument("x-delayed-retry-type").refusal(WrongValue("invalid_delayed_retry_type")))
+        .declared(argument("x-delayed-retry-type").changeable().refusal(WrongValue("invalid_delayed_retry_type")))
         .policy(key("delayed-retry-type", "delayed retry type").operator(Operators))
         .precedence(PolicyFirst)
         .in_force_if(|config, _| config.delayed_retry.is_some()),
     row(&[Quorum], AtLeast(1))
-        .declared(argument("x-delayed-retry-min"))
+        .declared(argument("x-delayed-retry-min").changeable())
         .policy(key("delayed-retry-min", "delayed retry minimum").operator(Most))
         .precedence(Lower),
     row(&[Quorum], AtLeast(1))
-        .declared(argument("x-delayed-retry-max"))
+        .declared(argument("x-delayed-retry-max").changeable())
         .policy(key("delayed-retry-max", "delayed retry maximum").operator(Least))
         .precedence(Lower),
     row(&[Classic, Quorum], AtLeast(0))
-        .declared(argument("x-consumer-timeout").uncompared().unvalidated().flagged_in_classic())
+        .declared(argument("x-consumer-timeout").changeable().uncompared().unvalidated().flagged_in_classic())
         .policy(key("consumer-timeout", "consumer timeout").also_for(&[Stream]))
         .precedence(Lower),
     row(&[Quorum], AtLeast(0))
-        .declared(argument("x-consumer-disconnected-timeout"))
+        .declared(argument("x-consumer-disconnected-timeout").changeable())
         .policy(key("consumer-disconnected-timeout", "consumer disconnected timeout"))
         .precedence(Lower),
     // Deduplication. The policy keys that begin with `x-` are those of RabbitMQ's plugin.
     row(&[Classic, Quorum], Boolean)
-        .declared(argument("x-message-deduplication").uncompared())
+        .declared(argument("x-message-deduplication").changeable().uncompared())
         .policy(key("message-deduplication", "message-deduplication value"))
         .precedence(ArgumentFirst)
         .since(Release::V0_3),
@@ -115,12 +117,12 @@ pub static SETTINGS: &[Setting] = &[
         .policy(key("x-message-deduplication", "x-message-deduplication value"))
         .since(Release::V0_3),
     row(&[Classic, Quorum, Exchange], Between(1, MAX_DEDUPLICATION_KEYS as i64))
-        .declared(argument("x-cache-size").uncompared())
+        .declared(argument("x-cache-size").changeable().uncompared())
         .policy(key("cache-size", "cache size").operator(Least))
         .precedence(Lower)
         .since(Release::V0_3),
     row(&[Quorum, Exchange], Between(0, MAX_EXPIRY))
-        .declared(argument("x-cache-ttl").uncompared())
+        .declared(argument("x-cache-ttl").changeable().uncompared())
         .policy(key("cache-ttl", "cache TTL").values(AtLeast(0)).operator(Least).also_for(&[Classic]))
         .precedence(Lower)
         .since(Release::V0_3),
@@ -137,14 +139,14 @@ pub static SETTINGS: &[Setting] = &[
         .since(Release::V0_5)
         .machine(MV6.0),
     row(&[Quorum], Between(1, MAX_OPTION))
-        .declared(argument("x-delivery-rate"))
+        .declared(argument("x-delivery-rate").changeable())
         .policy(key("delivery-rate", "delivery rate").operator(Least))
         .precedence(LowerRate)
         .since(Release::V0_5)
         .machine(MV6.0)
         .in_force_if(|_, options| options.delivery_rate.is_some()),
     row(&[Quorum], Between(1, MAX_OPTION))
-        .declared(argument("x-delivery-rate-period"))
+        .declared(argument("x-delivery-rate-period").changeable())
         .policy(key("delivery-rate-period", "delivery rate period").operator(Most))
         .precedence(LowerRate)
         .since(Release::V0_5)
@@ -152,7 +154,7 @@ pub static SETTINGS: &[Setting] = &[
     row(&[Quorum], Boolean).declared(argument(Hold::SCHEDULE_IDS)).since(Release::V0_5).machine(MV6.0),
     // The argument comes first, so that no policy takes the guarantee from a program that has asked for it.
     row(&[Quorum], Boolean)
-        .declared(argument("x-atomic-commit"))
+        .declared(argument("x-atomic-commit").changeable())
         .policy(key(ATOMIC_COMMIT_KEY, "atomic-commit value"))
         .precedence(ArgumentFirst)
         .since(Release::V0_7)
@@ -162,15 +164,17 @@ pub static SETTINGS: &[Setting] = &[
     row(&[], Any).declared(argument(Hold::ARGUMENT)),
     // Streams.
     row(&[Stream], Age)
-        .declared(argument("x-max-age").refusal(WrongValue("invalid_max_age")))
+        .declared(argument("x-max-age").changeable().refusal(WrongValue("invalid_max_age")))
         .policy(key("max-age", "max age").selective())
         .precedence(PolicyFirst),
     row(&[Stream], Between(0, 3_000_000_000))
-        .declared(argument("x-stream-max-segment-size-bytes"))
+        .declared(argument("x-stream-max-segment-size-bytes").changeable())
         .policy(key("stream-max-segment-size-bytes", "segment size").selective())
         .precedence(PolicyFirst),
     row(&[Stream], Between(16, 255))
-        .declared(argument("x-stream-filter-size-bytes").refusal(Always("expected 16 to 255")).uncompared())
+        .declared(
+            argument("x-stream-filter-size-bytes").changeable().refusal(Always("expected 16 to 255")).uncompared(),
+        )
         .policy(key("stream-filter-size-bytes", "filter size. Valid range is 16-255"))
         .precedence(PolicyFirst),
     row(&[Stream], AtLeast(1))
@@ -198,19 +202,19 @@ pub static SETTINGS: &[Setting] = &[
     row(EVERYTHING, Text).policy(key("federation-upstream-set", "federation upstream set name")),
     // Settings of older versions of RabbitMQ.
     row(&[Classic], OneOf(&["default", "lazy"]))
-        .declared(argument("x-queue-mode").refusal(Always("unsupported queue mode")))
+        .declared(argument("x-queue-mode").changeable().refusal(Always("unsupported queue mode")))
         .policy(key("queue-mode", "queue-mode value").selective())
         .ignored(),
     row(&[Classic], Between(1, 2))
-        .declared(argument("x-queue-version").refusal(Always("expected 1 or 2")))
+        .declared(argument("x-queue-version").changeable().refusal(Always("expected 1 or 2")))
         .policy(key("queue-version", "queue version").operator(Operators))
         .ignored(),
     row(&[Quorum], AtLeast(0))
-        .declared(argument("x-max-in-memory-length"))
+        .declared(argument("x-max-in-memory-length").changeable())
         .policy(key("max-in-memory-length", "maximum memory in bytes").operator(Least).selective())
         .ignored(),
     row(&[Quorum], AtLeast(0))
-        .declared(argument("x-max-in-memory-bytes"))
+        .declared(argument("x-max-in-memory-bytes").changeable())
         .policy(key("max-in-memory-bytes", "maximum memory in bytes").operator(Least).selective())
         .ignored(),
 ];

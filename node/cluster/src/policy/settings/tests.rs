@@ -38,3 +38,12 @@ fn the_metadata_store_applies_a_policy_to_the_types_that_the_rows_name() {
         }
     }
 }
+
+#[test]
+fn an_argument_can_change_if_a_policy_can_change_its_setting_in_a_running_queue() {
+    let initial_placement = ["x-queue-leader-locator", "x-queue-master-locator", "x-initial-cluster-size"];
+    for setting in SETTINGS {
+        let Some(Argument { name, is_changeable, .. }) = setting.argument else { continue };
+        assert_eq!(is_changeable, setting.key.is_some() && !initial_placement.contains(&name), "{name}");
+    }
+}

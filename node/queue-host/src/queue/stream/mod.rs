@@ -15,7 +15,7 @@ use bytes::Bytes;
 use warren_cluster::policy::stream_config;
 use warren_metastore::records::Definition;
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
+use warren_proto::ids::{GroupId, MachineVersion, NodeId, SessionRef};
 use warren_proto::peer::StreamConfig;
 use warren_proto::table::FieldTable;
 use warren_queues::stream::{Effect, Stream, entry_ranges};
@@ -80,6 +80,11 @@ impl StreamMachine {
 
     fn replica(&mut self, cx: &GroupCx<'_>) -> Arc<Replica> {
         Arc::clone(self.replica.get_or_insert_with(|| self.streams.open(cx.group)))
+    }
+
+    /// Whether the stream has applied the settings in this node's metadata.
+    pub(super) fn is_configured(&self, group: GroupId) -> bool {
+        self.streams.metadata.stream_config(group) == Some(self.stream.config())
     }
 
     fn close_replica(&mut self) {

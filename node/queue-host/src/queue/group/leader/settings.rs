@@ -5,7 +5,7 @@
 use warren_cluster::policy::QuorumSettings;
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::{MachineVersion, Reference};
+use warren_proto::ids::{GroupId, MachineVersion, Reference};
 use warren_queues::quorum::{
     ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, MV1, MV3, MV4, MV5, MV6, MV8,
     Mirroring, Operation, Options, PriorityMode,
@@ -14,6 +14,7 @@ use warren_raft::defect::Defect;
 use warren_raft::machine::GroupCx;
 
 use super::{CONFIGURE_MS, RECHECK_MS};
+use crate::queue::group::QuorumMachine;
 use crate::queue::group::replica::Replica;
 use crate::queue::metadata_wait::MetadataWait;
 
@@ -200,16 +201,19 @@ impl SettingsSync {
 
     /// Appends a setting, unless the queue has it.
     fn propose(&mut self, replica: &Replica, setting: Setting, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        if !self.is_set(replica, &setting) {
+            self.append(setting, out, cx);
+        }
+    }
+
+    fn is_set(&self, replica: &Replica, setting: &Setting) -> bool {
         let queue = &replica.queue;
-        let is_set = match &setting {
+        match setting {
             Setting::Config(config) => config == self.appended_config().unwrap_or(queue.config()),
             Setting::PriorityMode(mode) => *mode == queue.priority_mode(),
             Setting::Rules(rules) => *rules == queue.classic_rules() && queue.custody().is_some(),
             Setting::Features(features) => *features == self.features(replica),
             Setting::Options(options) => *options == self.options(replica),
-        };
-        if !is_set {
-            self.append(setting, out, cx);
         }
     }
 
@@ -253,6 +257,18 @@ impl SettingsSync {
         if !std::mem::replace(&mut replica.has_warned, true) {
             tracing::warn!(queue = %settings.name, vhost = %settings.vhost, "{problem}");
         }
+    }
+}
+
+impl QuorumMachine {
+    /// Whether the queue has applied all settings in this node's metadata that its machine version knows.
+    pub(in crate::queue) fn is_configured(&self, group: GroupId, version: MachineVersion) -> bool {
+        let Some(known) = self.replica.context.metadata.settings(group) else { return false };
+
+        // With nothing appended, settings are compared with the applied state.
+        let applied = SettingsSync::default();
+        let wanted = applied.wanted(&self.replica, Some(known), version);
+        wanted.iter().all(|setting| version < setting.operation().1 || applied.is_set(&self.replica, setting))
     }
 }
 

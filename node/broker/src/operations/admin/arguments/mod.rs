@@ -1,0 +1,195 @@
+//! Changing the arguments of a running queue.
+//!
+//! A change only rewrites the queue's record. The queue then takes its settings from there, as after a change of policy.
+//! The record keeps the former sets of arguments, so that programs which declare them go on working.
+
+mod applied;
+mod plan;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use warren_cluster::events::{Attributed, Requester};
+use warren_cluster::field_json::encoded;
+use warren_cluster::metadata::WriteError;
+use warren_cluster::policy::{Backlog, warn_of_fallback};
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{Queue, QueueKind, Stored};
+use warren_metastore::tree::MetaError;
+use warren_proto::table::{FieldTable, FieldValue};
+
+use super::AdminError;
+use crate::access::{Permission, Resource};
+use crate::operations::Actor;
+use crate::operations::arguments::{self, Named};
+use crate::operations::rules::ATTEMPTS;
+use crate::{Broker, BrokerError};
+
+pub(crate) use plan::MAX_FORMER_SETS;
+pub use plan::{ArgumentChange, Override, Plan, Refusal, Risk};
+use plan::{check_state, table};
+
+/// How long an operation waits for current metadata. It outlasts an election.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How far a change of arguments may go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// Checks the change like [`Mode::Force`], and stores nothing.
+    DryRun,
+    /// Refuses a change that has a [`Risk`].
+    Safe,
+    /// Refuses such a change only if a policy protects the queue.
+    Force,
+}
+
+impl Mode {
+    /// The mode that the options of a command or a request select.
+    pub fn of(is_dry_run: bool, is_forced: bool) -> Self {
+        match (is_dry_run, is_forced) {
+            (true, _) => Mode::DryRun,
+            (false, true) => Mode::Force,
+            (false, false) => Mode::Safe,
+        }
+    }
+}
+
+impl Refusal {
+    /// The error that names the queue.
+    pub fn of(self, queue: &Queue) -> AdminError {
+        AdminError::ArgumentsRefused { vhost: queue.vhost.to_string(), name: queue.name.to_string(), reason: self }
+    }
+}
+
+impl Broker {
+    /// Sets the arguments in `patch`, removes those that are void there, and returns once the queue has applied the
+    /// result. Safe to repeat. `backlog` is `None` if the queue did not answer.
+    #[warren_env::boxed]
+    pub async fn set_arguments(
+        &self,
+        actor: &Actor,
+        queue: &QueueTarget,
+        patch: &FieldTable,
+        backlog: Option<Backlog>,
+        mode: Mode,
+    ) -> Result<Plan, AdminError> {
+        for _ in 0..ATTEMPTS {
+            let stored = self.record_to_change(actor, queue).await?;
+            let policies = self.metadata.queue_policies(&stored.vhost, &stored.name, stored.kind);
+            let plan = Plan::new(&stored, &policies, patch).map_err(|refusal| refusal.of(&stored))?;
+            self.check_as_declare(actor, &stored, &plan)?;
+
+            match (plan.risk(backlog), self.metadata.protecting_policy(&stored)) {
+                (Some(risk), Some(policy)) => return Err(Refusal::Protected { risk, policy }.of(&stored)),
+                (Some(risk), None) if mode == Mode::Safe => return Err(Refusal::NeedsForce(risk).of(&stored)),
+                _ if mode == Mode::DryRun => return Ok(plan),
+                _ => {}
+            }
+
+            if !plan.changes.is_empty() {
+                if !self.replace_record(actor, &stored, &plan.queue).await? {
+                    continue;
+                }
+                self.report_change(actor, &plan);
+            }
+            // Wait also if nothing has changed: the call may repeat one that found the queue unavailable.
+            return self.await_arguments(queue).await.map(|()| plan);
+        }
+        Err(AdminError::Contended(queue.name.to_string()))
+    }
+
+    /// Drops a queue's former sets of arguments, so that declares with them fail. Safe to repeat.
+    #[warren_env::boxed]
+    pub async fn forget_arguments(&self, actor: &Actor, queue: &QueueTarget) -> Result<(), AdminError> {
+        for _ in 0..ATTEMPTS {
+            let stored = self.record_to_change(actor, queue).await?;
+            check_state(&stored).map_err(|refusal| refusal.of(&stored))?;
+            let former: Vec<Value> = stored.former_arguments().iter().map(|set| encoded(set)).collect();
+            if former.is_empty() {
+                return Ok(());
+            }
+
+            if self.replace_record(actor, &stored, &stored.with_former_arguments(Vec::new())).await? {
+                tracing::info!(%actor, queue = &*queue.name, vhost = &*queue.vhost, "former queue arguments forgotten");
+                self.add_to_history("queue.arguments.forgotten", actor, &stored, [("former_arguments", former.into())]);
+                return Ok(());
+            }
+        }
+        Err(AdminError::Contended(queue.name.to_string()))
+    }
+
+    /// The latest record of a queue whose arguments the actor may change.
+    async fn record_to_change(&self, actor: &Actor, queue: &QueueTarget) -> Result<Arc<Stored<Queue>>, AdminError> {
+        for permission in [Permission::Configure, Permission::Read] {
+            self.topology.authorised_queue(actor, permission, &queue.vhost, &queue.name)?;
+        }
+        self.flags.require_warren_0_8("changing a queue's arguments").map_err(BrokerError::from)?;
+        self.check_not_standby(&queue.vhost)?;
+
+        // An outdated record could make a real change look like a repeated one.
+        self.metadata.fence(FENCE_TIMEOUT).await?;
+        let missing = || AdminError::NoSuchQueue { vhost: queue.vhost.to_string(), name: queue.name.to_string() };
+        self.metadata.queue_of_group(queue.group).ok_or_else(missing)
+    }
+
+    /// Refuses what the declare of a new queue would refuse, and new values that it would only warn of.
+    fn check_as_declare(&self, actor: &Actor, stored: &Queue, plan: &Plan) -> Result<(), AdminError> {
+        let named = Named { vhost: &stored.vhost, name: &stored.name };
+        let wanted = table(&plan.queue.arguments);
+        arguments::check(stored.kind, &wanted, named)?;
+        arguments::check_flags(stored.kind, &wanted, &self.flags)?;
+        if stored.kind == QueueKind::Quorum {
+            arguments::check_version(&wanted, self.supported_version(stored), named)?;
+        }
+
+        let known = arguments::unusable(stored.kind, &table(&stored.arguments), named);
+        let mut unusable = arguments::unusable(stored.kind, &wanted, named).into_iter();
+        if let Some(reason) = unusable.find(|reason| !known.contains(reason)) {
+            return Err(Refusal::Unusable(reason).of(stored));
+        }
+
+        // Another routing key sends the dead letters to other queues, just as another exchange does.
+        if let Actor::User(user) = actor
+            && plan.change_of("x-dead-letter-exchange").or(plan.change_of("x-dead-letter-routing-key")).is_some()
+            && let Some(exchange) = wanted.get("x-dead-letter-exchange").and_then(FieldValue::as_str)
+        {
+            self.topology.access.check(user, &stored.vhost, Permission::Write, Resource::Exchange(exchange))?;
+        }
+        Ok(())
+    }
+
+    /// The newest machine version that all of a queue's nodes support. Its record has only the founding version.
+    fn supported_version(&self, queue: &Queue) -> u16 {
+        let nodes = self.metadata.nodes();
+        let hosts = nodes.iter().filter(|node| queue.members.iter().any(|member| member.node == node.id));
+        hosts.map(|node| node.machine_version).min().unwrap_or(0).max(queue.machine_version)
+    }
+
+    /// Returns false if another write has changed the record since it was read.
+    async fn replace_record(&self, actor: &Actor, stored: &Stored<Queue>, new: &Queue) -> Result<bool, WriteError> {
+        match self.metadata.write(new.update(stored.mod_revision)).by(actor.name()).await {
+            Ok(_) => Ok(true),
+            Err(WriteError::Refused(MetaError::MismatchingNode { .. } | MetaError::NodeNotFound { .. })) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn report_change(&self, actor: &Actor, Plan { queue, changes, .. }: &Plan) {
+        let from: Value = changes.iter().map(|change| (change.argument.clone(), change.from.clone())).collect();
+        let to: Value = changes.iter().map(|change| (change.argument.clone(), change.to.clone())).collect();
+        tracing::info!(%actor, queue = &*queue.name, vhost = &*queue.vhost, %from, %to, "queue arguments changed");
+        self.add_to_history("queue.arguments.changed", actor, queue, [("from", from), ("to", to)]);
+
+        if let Some(config) = self.metadata.quorum_config(queue.group) {
+            warn_of_fallback(&config, &queue.vhost, &queue.name);
+        }
+    }
+
+    fn add_to_history<const N: usize>(&self, event: &str, actor: &Actor, queue: &Queue, details: [(&str, Value); N]) {
+        let mut fields = Requester::current().as_ref().map(Requester::fields).unwrap_or_default();
+        let subject = [("vhost", json!(&*queue.vhost)), ("name", json!(&*queue.name))];
+        fields.extend(subject.into_iter().chain(details).map(|(name, value)| (name.to_owned(), value)));
+        self.metadata.events().history.record(event, Some(actor.name()), || fields.into());
+    }
+}
