@@ -140,6 +140,7 @@ pub(super) struct Queue {
     pub durable: Option<bool>,
     pub auto_delete: bool,
     pub arguments: Value,
+    pub warren_former_arguments: Value,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]

@@ -111,6 +111,9 @@ struct QueueOut<'a> {
     durable: bool,
     auto_delete: bool,
     arguments: Value,
+    /// RabbitMQ and earlier releases ignore this field.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warren_former_arguments: Vec<Value>,
 }
 
 #[derive(Serialize)]
@@ -287,6 +290,7 @@ fn topology<S: FnMut(String) -> bool>(out: &mut Out<S>, view: &View, vhosts: &[&
                     durable: queue.durable,
                     auto_delete: queue.auto_delete,
                     arguments: encoded(&queue.arguments),
+                    warren_former_arguments: super::queue_arguments::former_sets(&queue),
                 })?;
             }
         }

@@ -9,6 +9,7 @@
 pub mod exact_binding;
 pub mod export;
 mod import;
+pub mod queue_arguments;
 mod unsupported;
 
 use crate::definitions_document as document;

@@ -6,6 +6,7 @@ use warren_cluster::field_json::NotATable;
 use warren_queue_host::error::BrokerError;
 
 use super::lines;
+use crate::definitions::queue_arguments::InvalidFormerSets;
 use crate::definitions_document::InvalidTags;
 use crate::operations::admin::AdminError;
 use crate::operations::parameter_limits::ValueTooLarge;
@@ -44,6 +45,8 @@ pub(super) enum Rejection {
     Tags(#[from] InvalidTags),
     #[error(transparent)]
     Arguments(#[from] NotATable),
+    #[error(transparent)]
+    FormerSets(#[from] InvalidFormerSets),
     #[error(transparent)]
     Declaration(#[from] BrokerError),
     #[error(transparent)]

@@ -11,7 +11,7 @@ use warren_queue_host::capabilities::Capabilities;
 
 use super::{ImportError, ImportFailure, Prepared, Rejection, Run, name, named_binding, vhost_of};
 use crate::definitions::unsupported::{is_foreign_exchange, queue_type};
-use crate::definitions::{document, exact_binding};
+use crate::definitions::{document, exact_binding, queue_arguments};
 use crate::operations::arguments::{self, Named};
 use crate::operations::binding::{binding, fits};
 use crate::operations::exchange::{bare, check_type};
@@ -166,7 +166,15 @@ impl Run<'_> {
         if kind == QueueKind::Quorum {
             arguments::check_version(&spec.arguments, queue.machine_version, named)?;
         }
-        let bytes = 2 * (vhost.len() + of.name.len()) + queue.arguments.len() + 50 * queue.members.len() + 80;
+
+        if !of.warren_former_arguments.is_null()
+            && let Err(error) = self.target.flags.require_warren_0_8("keeping its former arguments")
+        {
+            self.notice(format!("queue '{}' in virtual host '{vhost}' is imported, but {error}", of.name));
+        }
+        let queue = queue_arguments::with_former_sets(queue, &of.warren_former_arguments, self.target.flags)?;
+        let argument_bytes = queue.arguments.len() + queue.former_arguments().iter().map(Vec::len).sum::<usize>();
+        let bytes = 2 * (vhost.len() + of.name.len()) + argument_bytes + 50 * queue.members.len() + 80;
         Ok(Some((queue.create_if_absent(), bytes)))
     }
 

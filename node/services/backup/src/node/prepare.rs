@@ -5,6 +5,7 @@ use prost::Message as _;
 use serde_json::Value;
 use warren_broker::access::Principal;
 use warren_broker::definitions::Document;
+use warren_broker::definitions::queue_arguments::with_former_sets;
 use warren_broker::metadata::batch::{Item, MANY, write_all};
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::{Context, QueueSpec};
@@ -101,6 +102,8 @@ impl Node {
         };
         let caller = Context { user: Principal::system("definitions"), vhost: vhost.into(), connection: 0 };
         let queue = self.broker.topology().plan_queue(&caller, QueueKind::Classic, &spec);
+        let former = &definition["warren_former_arguments"];
+        let queue = with_former_sets(queue, former, self.broker.feature_flags()).map_err(NodeError::internal)?;
         self.broker.metadata().write(queue.create_if_absent()).await?;
         Ok(())
     }

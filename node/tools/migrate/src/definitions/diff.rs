@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::normalize::FORMER_ARGUMENTS;
 use super::{Definitions, Key, Kind};
 
 /// Fields whose values are never shown. Parameters hold the URIs of shovels and upstreams.
@@ -47,6 +48,7 @@ fn differing<'a>(kind: Kind, source: &'a Value, target: &'a Value) -> impl Itera
             // Ignore a binding's body: it has only the exact form of its key and arguments, which not every broker
             // exports.
             (Kind::Binding, _) => false,
+            (Kind::Queue, FORMER_ARGUMENTS) => false,
             (Kind::Queue, "arguments") => without_type(wanted) != without_type(found),
             (Kind::Vhost, "protected_from_deletion") => (*wanted == true) != (*found == true),
             _ => true,

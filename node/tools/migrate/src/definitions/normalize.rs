@@ -10,6 +10,8 @@ pub const OPERATOR_POLICY: &str = "operator_policy";
 pub const VHOST_LIMITS: &str = "vhost-limits";
 /// A binding's arguments with their AMQP types, as a field table in base64. Only Warren writes and reads it.
 pub const EXACT_ARGUMENTS: &str = "warren_arguments";
+/// The sets of arguments that a queue had before they were changed. Only Warren writes and reads them.
+pub const FORMER_ARGUMENTS: &str = "warren_former_arguments";
 const EXACT_KEY: &str = "warren_routing_key";
 
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +25,7 @@ pub fn insert(definitions: &mut Definitions, kind: Kind, mut object: Value) -> R
     }
     object["arguments"] = table(&object["arguments"])?;
     let name = object["name"].as_str().unwrap_or_default();
-    let body = match kind {
+    let mut body = match kind {
         Kind::Exchange if is_built_in(name) => return Ok(None),
         Kind::Binding if object["source"] == "" => return Ok(None),
         Kind::GlobalParameter if name == IMPORT_HASH => return Ok(None),
@@ -65,6 +67,10 @@ pub fn insert(definitions: &mut Definitions, kind: Kind, mut object: Value) -> R
             .filter_map(|field| Some((field, object.get(field)?.clone())))
             .collect(),
     };
+    if let Some(former) = object.get(FORMER_ARGUMENTS).filter(|_| kind == Kind::Queue) {
+        body[FORMER_ARGUMENTS] = former.clone();
+    }
+
     let key = Key::of(kind, &object);
     definitions.insert(key.clone(), body);
     Ok(Some(key))
