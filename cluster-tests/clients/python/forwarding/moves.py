@@ -300,6 +300,20 @@ def test_an_undo_that_leaves_messages_fails(home: Site, peer: Site) -> None:
 
 
 @alone
+def test_an_undo_names_a_queue_whose_arguments_changed(home: Site, peer: Site) -> None:
+    peer.queue("tuned", x_max_length=5)
+    peer.queue("lazy", x_queue_mode="lazy")
+    with planned(home, peer) as cutover:
+        home.warren(*cutover, "--until", "federation")
+        home.api("PATCH", f"queues/{home.v}/tuned/arguments", {"x-max-length": 9})
+        home.channel.confirm_delivery()
+        home.publish("tuned")
+        said = home.warren(*cutover, "--undo", "federation")
+        assert 'but keeps {"x-max-length":5} in the source' in said and said.count("but keeps") == 1, said
+        assert peer.depth("tuned") == 1
+
+
+@alone
 def test_a_stream_that_is_declared_again_is_copied_from_its_start(home: Site, peer: Site) -> None:
     peer.channel.confirm_delivery()
     with planned(home, peer) as cutover:

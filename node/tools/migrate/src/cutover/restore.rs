@@ -14,7 +14,7 @@ use super::checks::by_name;
 use super::federation::NAME;
 use crate::amqp::{bind_method, exchange_declaration};
 use crate::api::{Name, SHOVEL, UPSTREAM, name_of, parameter, text};
-use crate::definitions::{Key, Kind};
+use crate::definitions::{Definitions, Key, Kind, diff};
 use crate::error::{Error, Result};
 use crate::report::Report;
 use crate::sync::{self, Follower};
@@ -47,8 +47,12 @@ impl Cutover<'_, '_> {
     }
 
     fn return_topology(&mut self) -> Result<Vec<String>> {
+        let source = self.export.fetch(&mut Report::default())?;
+        let target = sync::export(self.node)?;
+        self.report_changed_queues(&source, &target);
+
         let mut problems = Vec::new();
-        for (key, object) in self.missing_topology()? {
+        for (key, object) in self.missing_topology(&source, &target)? {
             let amqp = &mut self.source.amqp;
             let vhost = text(&object, "vhost");
             let outcome = match key.kind {
@@ -65,13 +69,21 @@ impl Cutover<'_, '_> {
         Ok(problems)
     }
 
+    /// Names the queues whose arguments have changed in the target, since the source cannot follow.
+    fn report_changed_queues(&mut self, source: &Definitions, target: &Definitions) {
+        for (key, queue) in target.iter().filter(|(key, _)| key.kind == Kind::Queue) {
+            let original = self.source_key(key).and_then(|key| source.get(&key));
+            if let Some(change) = original.and_then(|original| diff::changed_arguments(key, original, queue)) {
+                self.console.note(&format!("Notice: {change}. Returning programs must declare the latter."));
+            }
+        }
+    }
+
     /// The exchanges, queues and bindings to add to the source, in that order.
     ///
     /// An object that the cutover has copied and the source lacks was deleted there. It returns only for the sake of a
     /// queue that has messages, or of a new binding.
-    fn missing_topology(&mut self) -> Result<Vec<(Key, Value)>> {
-        let source = self.export.fetch(&mut Report::default())?;
-        let target = sync::export(self.node)?;
+    fn missing_topology(&mut self, source: &Definitions, target: &Definitions) -> Result<Vec<(Key, Value)>> {
         let queues = by_name(&self.target.api)?;
         let file = self.options.file("created");
         let follower = Follower::new(&self.choices.transform, self.options.on_conflict, Some(&file))?;

@@ -2,7 +2,9 @@
 
 use serde_json::Value;
 
+use super::mirroring::CLASSIC_TUNING;
 use super::normalize::FORMER_ARGUMENTS;
+use super::transform::OBSOLETE_ARGUMENTS;
 use super::{Definitions, Key, Kind};
 
 /// Fields whose values are never shown. Parameters hold the URIs of shovels and upstreams.
@@ -36,6 +38,16 @@ pub fn describe(key: &Key, source: &Value, target: &Value) -> String {
         }
     });
     format!("{key}: {}", fields.collect::<Vec<_>>().join("; "))
+}
+
+/// Describes a queue that has other arguments in the target. Those that a migration itself drops do not count.
+pub fn changed_arguments(key: &Key, source: &Value, target: &Value) -> Option<String> {
+    let [old, new] = [source, target].map(|queue| {
+        let mut arguments = without_type(&queue["arguments"]);
+        arguments.retain(|name, _| !OBSOLETE_ARGUMENTS.iter().chain(&CLASSIC_TUNING).any(|dropped| dropped == name));
+        Value::from(arguments)
+    });
+    (old != new).then(|| format!("the {key} has the arguments {new} in the target, but keeps {old} in the source"))
 }
 
 fn differing<'a>(kind: Kind, source: &'a Value, target: &'a Value) -> impl Iterator<Item = &'a str> {

@@ -11,7 +11,7 @@ use super::{Definitions, Key, Kind};
 use crate::report::Report;
 
 /// Arguments that quorum queues refuse and that do not change what clients see.
-const CLASSIC_TUNING: [&str; 3] = ["x-queue-mode", "x-queue-version", "x-queue-master-locator"];
+pub(super) const CLASSIC_TUNING: [&str; 3] = ["x-queue-mode", "x-queue-version", "x-queue-master-locator"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]

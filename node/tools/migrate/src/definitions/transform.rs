@@ -13,7 +13,7 @@ use crate::report::Report;
 /// Queue arguments that can be dropped, because they have no effect and a redeclaration does not compare them.
 /// `x-queue-master-locator` and, in RabbitMQ, `x-queue-version` are compared, so dropping those would make clients'
 /// declarations fail.
-const OBSOLETE_ARGUMENTS: [&str; 3] = ["x-queue-mode", "x-max-in-memory-length", "x-max-in-memory-bytes"];
+pub(super) const OBSOLETE_ARGUMENTS: [&str; 3] = ["x-queue-mode", "x-max-in-memory-length", "x-max-in-memory-bytes"];
 
 #[derive(Debug, Clone, Default, clap::Args, Serialize, Deserialize)]
 #[serde(default)]
