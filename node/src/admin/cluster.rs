@@ -10,9 +10,11 @@ use warren_broker::membership::formation::Peer;
 use warren_management::feature_flags::{self, Selection};
 use warren_management::forget::{self, Forgotten, LastReplica};
 use warren_management::lifecycle::Expected;
+use warren_management::queues::arguments::{Mode, Updates};
 use warren_management::wire::Request;
 use warren_management::{App, Code, Error, Process, Progress, Result, definitions, lifecycle, migration};
 
+use super::arguments::UPDATED_QUEUES;
 use super::response::{CommandResult, Response, done, reply, rows, rows_with_warnings, text, to_row, value};
 use super::state::{NodeState, address};
 use super::{OPERATOR, invalid, operation_timeout};
@@ -186,5 +188,13 @@ pub async fn import_definitions(state: &NodeState, request: &Request, progress: 
     });
     let (hash, document) = parsed.await.map_err(Error::internal)?;
     let document = document.map_err(|fault| invalid(fault.to_string()))?;
-    reply(definitions::import(state.broker()?, OPERATOR, document, hash, progress).await)
+    if !request.flag("update-arguments") {
+        return reply(definitions::import(state.broker()?, OPERATOR, document, hash, progress).await);
+    }
+
+    // Queues change last, so that a new dead-letter exchange has its bindings when the first message reaches it.
+    let updates = Updates::check(state, OPERATOR, &document, Mode::of(false, request.flag("force"))).await?;
+    let mut summary = json!(definitions::import(state.broker()?, OPERATOR, document, hash, progress).await?);
+    summary[UPDATED_QUEUES] = json!(updates.apply(state, OPERATOR).await?);
+    value(summary)
 }

@@ -2,6 +2,7 @@
 //! and the result to replies. Commands about the process itself (its log, host and configuration) are served here.
 
 pub mod access;
+pub mod arguments;
 pub mod checks;
 pub mod cluster;
 pub mod connections;

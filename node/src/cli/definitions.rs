@@ -10,6 +10,7 @@ use warren_management::{Code, Error};
 
 use super::Call;
 use super::format::Formatter;
+use crate::admin::arguments::{PLAN_UPDATES, UPDATED_QUEUES};
 use crate::boot::definitions::read;
 use crate::config::components::node_config_of;
 use crate::config::settings::Settings;
@@ -92,11 +93,40 @@ fn read_input(call: &Call) -> Result<String, Exit> {
     Ok(text)
 }
 
-/// `import_definitions --dry-run`: imports the document into empty metadata in this process.
+/// `import_definitions --dry-run`: imports the document into empty metadata in this process. Only
+/// `--update-arguments` needs a node, which says how its queues would change.
 pub async fn rehearse(call: &Call) -> Exit {
-    match read_input(call) {
-        Ok(text) => validate(call, &text).await.map_or_else(|error| call.refused(&error), |()| Exit::Ok),
-        Err(exit) => exit,
+    let text = match read_input(call) {
+        Ok(text) => text,
+        Err(exit) => return exit,
+    };
+    if let Err(error) = validate(call, &text).await {
+        return call.refused(&error);
+    }
+    if !updates_arguments(call) {
+        return Exit::Ok;
+    }
+
+    let reply = match call.call_with(PLAN_UPDATES, call.timeout, [("document", Value::from(text))]).await {
+        Ok(reply) => reply,
+        Err(failure) => return call.failed(&failure),
+    };
+    match &reply.refusal {
+        Some(refusal) => return call.refused(refusal),
+        None if call.formatter().is_json() => print(&format!("{}\n", reply.value)),
+        None => print_updates(&reply.value),
+    }
+    Exit::Ok
+}
+
+fn updates_arguments(call: &Call) -> bool {
+    call.args.get("update-arguments") == Some(&Value::Bool(true))
+}
+
+fn print_updates(reply: &Value) {
+    for queue in reply[UPDATED_QUEUES].as_array().into_iter().flatten() {
+        let summary = super::document::summary(queue, "  ");
+        print(&format!("Queue {} in vhost {}:\n{summary}", queue["name"], queue["vhost"]));
     }
 }
 
@@ -134,6 +164,14 @@ pub async fn import(call: &Call) -> Exit {
     }
     for notice in reply.value["notices"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         complain!("Warning: {notice}");
+    }
+
+    if updates_arguments(call) && reply.value.get(UPDATED_QUEUES).is_none() {
+        let reason = "the definitions were imported, but no queue was changed: --update-arguments needs Warren 0.8";
+        return call.refused(&Error::new(Code::Unavailable, reason));
+    }
+    if !call.formatter().is_json() {
+        print_updates(&reply.value);
     }
     done(call, reply.value)
 }

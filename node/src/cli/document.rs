@@ -35,6 +35,12 @@ pub fn plain(value: &Value, _: &Unit) -> String {
     out
 }
 
+/// The lines in a document's field `summary`, each behind `indent`.
+pub fn summary(value: &Value, indent: &str) -> String {
+    let lines = value["summary"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    lines.flat_map(|line| [indent, line, "\n"]).collect()
+}
+
 fn heading(out: &mut String, text: &str) {
     let _ = write!(out, "{}{text}\n\n", if out.is_empty() { "" } else { "\n" });
 }

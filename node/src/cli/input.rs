@@ -23,6 +23,12 @@ pub fn client_address(input: &mut Input<'_>) -> Result<(), Refused> {
     Ok(())
 }
 
+/// Sends `--dry-run` to the node. Every release that serves the command must know the option.
+pub fn send_dry_run(input: &mut Input<'_>) -> Result<(), Refused> {
+    input.args.insert("dry-run".to_owned(), input.globals.dry_run.into());
+    Ok(())
+}
+
 /// Refuses `--offline`, since the removal of a node needs a majority.
 pub fn refuse_offline(input: &mut Input<'_>) -> Result<(), Refused> {
     if input.args.contains_key("offline") { Err(UsageError::OfflineRemoval.into()) } else { Ok(()) }

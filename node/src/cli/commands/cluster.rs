@@ -134,7 +134,11 @@ pub const COMMANDS: &[Command] = &[
     .banner_style(BannerStyle::ReadsFile("Importing definitions in JSON from standard input ..."))
     .prepare(input::json_format)
     .within(3600)
-    .options(&["format", "skip-if-unchanged"])
+    .options(&["format", "skip-if-unchanged", "update-arguments", "force"])
+    .meanings(&[
+        ("update-arguments", "Gives existing queues the file's arguments, as `set_arguments` does"),
+        ("force", "Lets `--update-arguments` make changes that can cost messages"),
+    ])
     .about("Imports definitions from a file or standard input")
     .example("definitions.json")
     .runs(&async |c| cluster::import_definitions(c.state, c.request, c.progress).await),

@@ -2,9 +2,10 @@
 
 use warren_management::{self as management, Code, topology};
 
-use super::{Command, DIAGNOSTICS, Kind, QUEUES, command, query};
-use crate::admin::response::rows;
-use crate::admin::{diagnosis, queues};
+use super::{Command, DIAGNOSTICS, DryRun, Kind, QUEUES, command, query};
+use crate::admin::response::{reply, rows};
+use crate::admin::{OPERATOR, arguments, diagnosis, queues};
+use crate::cli::{document, input};
 use crate::process::exit::Exit;
 
 pub const COMMANDS: &[Command] = &[
@@ -70,6 +71,7 @@ pub const COMMANDS: &[Command] = &[
                 "state",
                 "paused",
                 "protected_from_deletion",
+                "former_arguments",
                 "type",
                 "leader",
                 "members",
@@ -217,6 +219,30 @@ pub const COMMANDS: &[Command] = &[
     .example("-p shop orders --if-empty")
     .meanings(&[("force", "Has no effect")])
     .runs(&async |c| queues::delete(c.broker()?, c.request).await),
+    command("set_arguments", &["queue", "arguments"], "", Kind::Document)
+        .of(QUEUES)
+        .within(60)
+        .options(&["force"])
+        .meanings(&[("force", "Allows a change that removes messages, hastens expiry or ends atomic commits")])
+        .dry_run(DryRun::Own)
+        .prepare(input::send_dry_run)
+        .sections(|outcome, _| document::summary(outcome, ""))
+        .own_entries()
+        .about("Changes a queue's arguments and keeps its messages; `null` removes an argument")
+        .example(r#"orders '{"x-message-ttl": 60000}'"#)
+        .runs(&async |c| arguments::set(c).await),
+    command(
+        "forget_arguments",
+        &["queue"],
+        "Forgetting the former arguments of queue '{queue}' in vhost '{vhost}' ...",
+        Kind::Done(""),
+    )
+    .of(QUEUES)
+    .within(60)
+    .own_entries()
+    .about("Stops accepting declares with a queue's former arguments")
+    .example("orders")
+    .runs(&async |c| reply(c.broker()?.forget_arguments(OPERATOR, &*c.queue()?).await)),
     query(
         "peek",
         &["queue", "position"],

@@ -136,6 +136,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("i-accept-data-loss", None, false),
     ("format", None, true),
     ("skip-if-unchanged", None, false),
+    ("update-arguments", None, false),
     ("user", None, true),
     ("limit", None, true),
     ("per-connection-delay", None, true),

@@ -1,5 +1,6 @@
 //! Queues and their consumers.
 
+pub mod arguments;
 pub mod consumer_groups;
 mod counts;
 pub mod impact;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use warren_broker::Broker;
+use warren_broker::definitions::queue_arguments::former_sets;
 use warren_broker::field_json::encoded;
 use warren_broker::operations::admin::AdminError;
 use warren_broker::policy::merged;
@@ -55,6 +57,8 @@ pub struct QueueInfo {
     pub durable: bool,
     pub auto_delete: bool,
     pub arguments: Value,
+    /// The sets of arguments that a declare may have in place of the current ones.
+    pub former_arguments: Vec<Value>,
     pub policy: Option<String>,
     pub operator_policy: Option<String>,
     pub effective_policy_definition: Map<String, Value>,
@@ -312,6 +316,7 @@ pub fn info(broker: &Broker, target: &QueueTarget, stats: Option<&QueueStats>) -
         durable: record.durable,
         auto_delete: record.auto_delete,
         arguments: encoded(&record.arguments),
+        former_arguments: former_sets(&record),
         policy: policies.policy.as_ref().map(|policy| policy.name.to_string()),
         operator_policy: policies.operator_policy.as_ref().map(|policy| policy.name.to_string()),
         effective_policy_definition: merged(&policies),

@@ -1,0 +1,36 @@
+//! The commands that change the arguments of queues.
+
+use serde_json::json;
+use warren_broker::definitions::Document;
+use warren_broker::field_json;
+use warren_management::Error;
+use warren_management::queues::arguments::{self, Mode, Updates};
+
+use super::dispatch::Call;
+use super::response::{CommandResult, reply, value};
+use super::{OPERATOR, invalid};
+
+/// The dry run of `import_definitions --update-arguments`. It is a command of its own, because an older node would
+/// ignore an option and import the document.
+pub const PLAN_UPDATES: &str = "plan_argument_updates";
+/// The field of an import's reply that lists the changed queues.
+pub const UPDATED_QUEUES: &str = "updated_queues";
+
+/// Serves `set_arguments`.
+pub async fn set(call: Call<'_>) -> CommandResult {
+    let patch = field_json::table(&call.request.document("arguments")?).map_err(|error| invalid(error.to_string()))?;
+    let mode = Mode::of(call.request.flag("dry-run"), call.request.flag("force"));
+    reply(arguments::set(call.state, OPERATOR, &*call.queue()?, &patch, mode).await)
+}
+
+/// Serves [`PLAN_UPDATES`].
+pub async fn plan_updates(call: Call<'_>) -> CommandResult {
+    let text = call.arg("document")?.to_owned();
+    let parsed =
+        warren_env::blocking::spawn(move || Document::parse(text.as_bytes())).await.map_err(Error::internal)?;
+    let document = parsed.map_err(|fault| invalid(fault.to_string()))?;
+
+    let updates = Updates::check(call.state, OPERATOR, &document, Mode::DryRun).await?;
+    let outcomes = updates.apply(call.state, OPERATOR).await?;
+    value(json!({UPDATED_QUEUES: outcomes}))
+}
