@@ -82,6 +82,25 @@ module.exports = {
     await ui.seesStat('Total', processed);
   },
 
+  async 'arguments change after a dry run, and the former ones are forgotten'(ui) {
+    const queue = ['queues', '/', 'tuned'];
+    await ui.api('PUT', queue, { durable: true, arguments: { 'x-max-length': 5 } });
+    await ui.open('queues', '/', 'tuned');
+    await ui.openMenu();
+    await ui.click('Change arguments');
+    await ui.fill({ Value: '7' });
+    await ui.dialog.getByLabel('dry run').check();
+    await ui.submit('Nothing was changed');
+    await ui.dialog.getByLabel('dry run').uncheck();
+    await ui.submit('still succeed');
+    await ui.click('Close', ui.dialog);
+    await ui.act('Forget');
+    const changed = await ui.api('GET', queue);
+    assert.deepEqual([changed.arguments['x-max-length'], changed.former_arguments], [7, []]);
+    await ui.open('queues');
+    await ui.api('DELETE', queue);
+  },
+
   async 'a paused queue needs attention until it is resumed'(ui) {
     await ui.open('queues', '/', 'orders');
     await ui.act('Pause');

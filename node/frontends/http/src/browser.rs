@@ -14,7 +14,7 @@ pub const MISSING_NODES: &str = "x-warren-missing-nodes";
 pub fn cors(settings: &Settings) -> Option<CorsLayer> {
     let origins = &settings.cors_origins;
     let layer = CorsLayer::new()
-        .allow_methods([Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE])
+        .allow_methods([Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE, Method::PATCH])
         .allow_headers(AllowHeaders::mirror_request())
         .expose_headers([HeaderName::from_static(MISSING_NODES)])
         .max_age(settings.cors_max_age);

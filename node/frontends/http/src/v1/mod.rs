@@ -22,6 +22,7 @@ mod parameters;
 mod permissions;
 mod policies;
 mod queue_actions;
+mod queue_arguments;
 mod queue_views;
 mod queues;
 mod relocation;
@@ -58,6 +59,7 @@ pub fn routes() -> Vec<Route> {
         exchanges::routes(),
         queues::routes(),
         queue_actions::routes(),
+        queue_arguments::routes(),
         replicas::routes(),
         relocation::routes(),
         streams::routes(),

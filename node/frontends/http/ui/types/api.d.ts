@@ -250,6 +250,7 @@ declare namespace Api {
     messages_dropped?: number;
     drops?: Drop[];
     paused?: boolean;
+    former_arguments?: Table[];
     paused_by?: string | null;
     paused_at?: number | null;
     protected_from_deletion?: boolean;

@@ -156,6 +156,7 @@ const writer = (method) => async (resource, body) => {
 
 export const put = writer("PUT");
 export const post = writer("POST");
+export const patch = writer("PATCH");
 export const remove = writer("DELETE");
 
 /** Saves a reply as a file, once all of it has arrived. @type {(resource: string, fileName: string) => Promise<void>} */

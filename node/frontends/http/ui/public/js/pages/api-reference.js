@@ -12,7 +12,7 @@ import { html, repeat } from "../vendor.js";
 
 const DOCUMENT = "openapi.json";
 /** @type {Record<string, import("../components/display.js").Tone>} */
-const METHOD_TONES = { GET: "good", PUT: "warn", POST: "warn", DELETE: "bad" };
+const METHOD_TONES = { GET: "good", PUT: "warn", POST: "warn", PATCH: "warn", DELETE: "bad" };
 
 /** @param {Api.Field[]} fields */
 const fieldList = (fields) =>

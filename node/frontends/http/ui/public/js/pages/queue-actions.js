@@ -9,6 +9,7 @@ import { hasRole } from "../session.js";
 import { navigate } from "../state.js";
 import { startJob } from "./jobs.js";
 import { getMessages, peek, publish } from "./messages.js";
+import { changeArguments } from "./queue-arguments.js";
 
 /** @param {Api.Named} queue */
 const resourceOf = ({ vhost, name }) => path`queues/${vhost}/${name}`;
@@ -95,6 +96,7 @@ export const queueActions = (queue, hasDeadLetters) => {
       when(isWorkQueue(queue), [button("Get", () => getMessages(queue))]),
       when(stores, exportButton(queue)),
       when(stores && hasRole("administrator"), [button("Import", () => importMessages(queue))]),
+      when(stores && !queue.exclusive, [button("Change arguments", () => changeArguments(queue))]),
       destructiveButtons(queue),
     ]),
   ];

@@ -30,6 +30,7 @@ import { consumersCard } from "./channels.js";
 import { flowCards } from "./flows.js";
 import { jobsCard } from "./jobs.js";
 import { isWorkQueue, queueActions } from "./queue-actions.js";
+import { formerArguments } from "./queue-arguments.js";
 import { mirrorBadge, replicasCard } from "./replicas.js";
 
 /** Consuming removes nothing from a stream. @param {Api.Queue} queue */
@@ -69,6 +70,7 @@ const detailsCard = (queue) =>
       Members: queue.members?.join(", "),
       Owner: queue.owner_pid_details && link(queue.owner_pid_details.name, "connections", queue.owner_pid_details.name),
       Arguments: pairs(queue.arguments),
+      "Former arguments": formerArguments(queue),
       Policy: queue.policy,
       "Operator policy": queue.operator_policy,
       "Effective policy": pairs(queue.effective_policy_definition),
