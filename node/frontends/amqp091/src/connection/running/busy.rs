@@ -13,10 +13,11 @@ use tokio::sync::oneshot;
 use tracing::warn;
 use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::intake::SMALL_READ;
+use warren_broker::policy::settings::Setting;
 use warren_broker::queue::protocol::ToSession;
 use warren_connection::log_client;
 use warren_proto::amqp091::{
-    ChannelClose, ChannelCloseOk, ConnectionClose, Frame, FrameSink, Method, ProtocolError, TxCommit,
+    ChannelClose, ChannelCloseOk, ConnectionClose, Frame, FrameSink, Method, ProtocolError, QueueDeclare, TxCommit,
 };
 use warren_proto::ids::{GroupId, NodeId};
 
@@ -274,7 +275,7 @@ impl Running {
             // A correct program can have a commit refused, for example by a full queue.
             log_client!(warn, client, channel = number, %error, "channel closed with an error");
         } else {
-            log_client!(error, client, channel = number, %error, "channel closed with an error");
+            log_client!(error, client, channel = number, %error, hint = hint(&error), "channel closed with an error");
         }
 
         let close = ChannelClose {
@@ -322,6 +323,14 @@ impl Running {
         }
         self.end_batch()
     }
+}
+
+/// Advice for the log about a declare that differs in a changeable argument. The error's text cannot carry it, since
+/// clients parse that text.
+fn hint(error: &ProtocolError) -> Option<&'static str> {
+    let (argument, _) = error.explanation.strip_prefix("inequivalent arg '")?.split_once('\'')?;
+    ((error.class_id, error.method_id) == QueueDeclare::IDS && Setting::is_changeable(argument))
+        .then_some("`warren queues set_arguments` changes the queue and keeps its messages")
 }
 
 #[cfg(test)]
