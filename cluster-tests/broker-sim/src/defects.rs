@@ -41,6 +41,10 @@ pub enum Defect {
     UnstampedCopies,
     /// Quorum queues ignore delays, deduplication keys and groups
     IgnoreHandling,
+    /// A new replica starts from its queue's current arguments
+    StartFromCurrentArguments,
+    /// A leader that lacks the metadata brings back removed arguments
+    ReviveArguments,
     /// A redrive or move deletes messages before their copies are confirmed
     DeleteUnconfirmed,
     /// A standby's copy of a queue forgets dead letters and moved messages as soon as the primary has passed them on
@@ -93,6 +97,8 @@ impl Defect {
             Defect::TwoActive => break_queue_rule(Rule::TwoActive),
             Defect::QuiescingServed => break_queue_rule(Rule::QuiescingServed),
             Defect::IgnoreHandling => NodeDefect::IgnoreHandling.inject_in_process(),
+            Defect::StartFromCurrentArguments => NodeDefect::StartFromCurrentArguments.inject_in_process(),
+            Defect::ReviveArguments => NodeDefect::ReviveArguments.inject_in_process(),
             Defect::DeleteUnconfirmed => NodeDefect::DeleteUnconfirmed.inject_in_process(),
             Defect::UnstampedCopies => NodeDefect::UnstampedCopies.inject_in_process(),
             Defect::ForgetPassedOn => NodeDefect::ForgetPassedOn.inject_in_process(),

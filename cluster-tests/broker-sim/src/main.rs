@@ -8,6 +8,7 @@
 
 mod absence;
 mod aim;
+mod arguments;
 mod bystanders;
 mod careless;
 mod clients;

@@ -80,6 +80,12 @@ pub enum Script {
     ChainOfRelays,
     /// A removal that was meant for a mirrored queue takes no member from the quorum queue that it has become
     LateRemovalOfMirror,
+    /// A replica that is added after a change of arguments reaches the same state as its peers
+    ReplicaAfterChange,
+    /// A leader that lacks the metadata does not bring back a removed argument
+    LeaderWithoutMetadata,
+    /// A queue's limit keeps changing amid restarts, conversions and new replicas
+    ChangesAmidConversions,
     /// A replica that had no room for a message catches up as soon as its disk has some
     DiskFullBriefly,
     /// A queue comes back without a leader's help if each entry is whole on only one replica
@@ -186,6 +192,7 @@ impl Script {
     pub fn nodes(self) -> usize {
         match self {
             Script::ChainOfRelays | Script::FiveToThree | Script::FiveToThreeAtOnce | Script::TwoWrongClocksOfFive => 5,
+            Script::LeaderWithoutMetadata => 5,
             Script::LoneClockGoesBack => 1,
             _ => 3,
         }
@@ -255,6 +262,9 @@ impl Script {
             Script::FiveToThreeAtOnce => careless::relocation::five_to_three(&world, 2).await,
             Script::Qos0ToSilentNode => absence::qos_0_to_silent_node(&world).await,
             Script::OneMessage => crate::one_message::run(&world).await,
+            Script::ReplicaAfterChange => crate::arguments::replica_after_change(&world).await,
+            Script::LeaderWithoutMetadata => crate::arguments::leader_without_metadata(&world).await,
+            Script::ChangesAmidConversions => crate::arguments::changes_amid_conversions(&world).await,
             Script::FanOut => crate::costs::fan_out(&world).await,
             Script::DeclarationsInStall => routes::scripts::declarations_in_stall(&world).await,
             Script::ReplyAfterAbsence => routes::scripts::reply_after_absence(&world).await,

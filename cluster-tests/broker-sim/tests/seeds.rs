@@ -324,6 +324,19 @@ fn a_node_recovers_the_metadata_that_it_applied_and_forgot() {
 }
 
 #[test]
+fn replicas_stay_alike_when_arguments_change() {
+    guards_against("replica-after-change", &["start-from-current-arguments"], "differ in group");
+    for seed in 1..=if is_full_size() { 20 } else { 1 } {
+        passes(&format!("run {seed} --script changes-amid-conversions"));
+    }
+}
+
+#[test]
+fn a_removed_argument_stays_removed() {
+    guards_against("leader-without-metadata", &["revive-arguments"], "of its 5 messages");
+}
+
+#[test]
 fn a_replica_remembers_the_seal_of_a_prune() {
     guards_against("restart-amid-prune", &["unsynced-seal"], "deleted a confirmed message");
 }

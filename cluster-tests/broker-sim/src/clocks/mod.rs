@@ -1,7 +1,7 @@
 //! Stories of outages and wrong wall clocks. The seed draws the clocks, how the nodes stop, and when each returns.
 
 mod deadlines;
-mod site;
+pub mod site;
 
 use std::convert::Infallible;
 use std::time::Duration;
