@@ -44,6 +44,12 @@ fn queues_are_paused_and_protected_and_their_deletions_are_logged() {
 }
 
 #[test]
+fn the_arguments_of_running_queues_change() {
+    let (cluster, claim) = start();
+    pass(&cluster, &claim, &[0, 1, 2], "arguments");
+}
+
+#[test]
 fn a_killed_node_ends_no_pause_and_its_job_loses_nothing() {
     let (mut cluster, claim) = start();
     pass(&cluster, &claim, &[0, 1, 2], "failover:before");

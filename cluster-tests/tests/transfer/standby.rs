@@ -65,11 +65,32 @@ fn copy_directory(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
-#[test]
-fn two_clusters_follow_each_other_through_planned_and_unplanned_promotions() {
+fn directory_with_certificates() -> TempDir {
     let files = TempDir::new().unwrap();
     let made = Command::new("sh").args(["-e", "-c", CERTIFICATES]).current_dir(files.path()).output().unwrap();
     assert!(made.status.success(), "{made:?}");
+    files
+}
+
+#[test]
+fn changed_arguments_outlast_a_new_replica_a_kill_a_restore_and_a_promotion() {
+    let files = directory_with_certificates();
+    let [mut east, mut north, west] =
+        [("east", 3), ("north", 1), ("west", 1)].map(|(name, count)| Region::start(name, count, files.path()));
+    Pytest::new("standby", "arguments")
+        .arg("--nodes", json!({"east": east.describe(), "north": north.describe(), "west": west.describe()}))
+        .arg("--warren", warren_binary().display())
+        .arg("--files", files.path().display())
+        .pass();
+
+    // The steps have killed a node in each of these.
+    east.cluster.kill_all();
+    north.cluster.kill_all();
+}
+
+#[test]
+fn two_clusters_follow_each_other_through_planned_and_unplanned_promotions() {
+    let files = directory_with_certificates();
     let mut east = Region::start("east", 3, files.path());
     let mut west = Region::start("west", 1, files.path());
     let pass = |east: &Region, west: &Region, steps: &str| {
