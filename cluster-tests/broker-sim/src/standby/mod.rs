@@ -11,6 +11,7 @@ mod leads;
 pub mod link;
 mod moves;
 mod outages;
+mod sessions;
 mod sites;
 mod switches;
 mod unseen;
@@ -52,6 +53,8 @@ pub enum Story {
     Churn,
     /// A queue's time is ahead of its cluster's, and it has a delayed message at each of two planned promotions
     QueueAhead,
+    /// The promotion comes later than the MQTT sessions would have expired
+    LatePromotion,
 }
 
 impl Story {
@@ -86,6 +89,7 @@ pub fn run(seed: u64, story: Story) -> Stats {
         Story::DrainHidden => unseen::drain_hidden(&mut sites, seed.is_multiple_of(2)),
         Story::Churn => unseen::churn(&mut sites),
         Story::QueueAhead => leads::run(&mut sites),
+        Story::LatePromotion => sessions::run(&mut sites),
     });
 
     let stats = Stats { faults: sites.fault_count(), confirmed: confirmed.unwrap_or(0), ..Stats::default() };

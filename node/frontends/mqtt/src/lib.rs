@@ -9,6 +9,7 @@
 
 mod connection;
 mod encoder;
+mod expiry;
 mod fault;
 mod flows;
 #[doc(hidden)]

@@ -19,6 +19,7 @@ use warren_metastore::tree::Tree;
 use warren_proto::message::Message;
 
 use crate::connection::queued;
+use crate::expiry::Expiry;
 use crate::fault::{Fault, is_fenced};
 use crate::service::Mqtt;
 use crate::writes::Writes;
@@ -54,6 +55,7 @@ pub async fn run(mqtt: Weak<Mqtt>) {
             nodes.iter().map(|node| node.id).find(|node| broker.queue_transport().is_up(*node)) == Some(broker.me());
         mqtt.tidy(mqtt.sweep_takeovers(&broker.metadata().tree(), leads)).await;
 
+        let expiry = Expiry::new(broker);
         let is_lost = |node| !broker.metadata().has_node(node) || broker.queue_transport().is_evicted(node);
         // Skip sessions while their line is busy. They may be waiting in it already, and would be handled
         // twice.
@@ -61,7 +63,7 @@ pub async fn run(mqtt: Weak<Mqtt>) {
             |record: &Stored<MqttSession>, lines: &Writes| match (record.disconnected_ms, sessions::owner(record)) {
                 (Some(_), _) if lines.expiring.is_busy() => false,
                 (Some(_), _) => {
-                    leads && mqtt.due_ms(record).is_some_and(|due| due <= now_ms() + INTERVAL.as_millis() as u64)
+                    leads && expiry.due_ms(record).is_some_and(|due| due <= now_ms() + INTERVAL.as_millis() as u64)
                 }
                 (None, owner) if owner.node == broker.me() => {
                     !lines.closing.is_busy() && !broker.sessions().contains(owner)
@@ -115,19 +117,10 @@ async fn expire_retained(tree: &Tree, vhost: &str, writes: &mut Vec<Write>) {
 }
 
 impl Mqtt {
-    /// When a session expires. Time in which the cluster was stopped does not count, since no client could connect.
-    pub(crate) fn expires_ms(&self, record: &MqttSession) -> Option<u64> {
-        Some(record.expires_ms()?.saturating_add(self.broker.clock().stopped_ms_since(record.disconnected_ms?)))
-    }
-
-    /// A session does not end before its will is published.
-    fn due_ms(&self, record: &MqttSession) -> Option<u64> {
-        record.will_due_ms.or_else(|| self.expires_ms(record))
-    }
-
     /// Sets a timer for a disconnected session's next deadline, unless a later sweep is in time for it.
     pub(crate) fn schedule(self: &Arc<Self>, record: &MqttSession) {
-        let wait = self.due_ms(record).map(|due| Duration::from_millis((due + 1).saturating_sub(now_ms())));
+        let due_ms = Expiry::new(&self.broker).due_ms(record);
+        let wait = due_ms.map(|due| Duration::from_millis((due + 1).saturating_sub(now_ms())));
         let Some(wait) = wait.filter(|wait| *wait <= INTERVAL * 2) else { return };
         let mqtt = Arc::clone(self);
         let vhost = record.vhost.clone();
@@ -149,8 +142,9 @@ impl Mqtt {
             return Ok(());
         }
 
+        let expiry = Expiry::new(&self.broker);
         let has_passed = |deadline: Option<u64>| deadline.is_some_and(|at| at <= now_ms());
-        let stored = self.record_of(vhost, client_id)?.filter(|record| has_passed(self.due_ms(record)));
+        let stored = self.record_of(vhost, client_id)?.filter(|record| has_passed(expiry.due_ms(record)));
         let Some(Stored { mut record, mod_revision, create_revision, .. }) = stored else { return Ok(()) };
         let mut guard = record.require_unchanged(mod_revision);
         if record.will_due_ms.is_some() {
@@ -171,7 +165,7 @@ impl Mqtt {
             record.will_due_ms = None;
         }
         let mut writes = vec![guard];
-        if has_passed(self.expires_ms(&record)) {
+        if has_passed(expiry.expires_ms(&record)) {
             writes.push(sessions::delete_record(&record));
             writes.extend(self.queues_of(vhost, client_id).iter().flatten().map(sessions::delete_queue));
         } else {

@@ -12,6 +12,7 @@ use warren_metastore::records::{Binding, DestinationKind, Invalid, MqttSession, 
 use warren_proto::mqtt::{Connect, Reason};
 
 use super::Connection;
+use crate::expiry::Expiry;
 use crate::fault::Fault;
 use crate::flows::Flows;
 use crate::sessions;
@@ -46,9 +47,9 @@ impl Connection {
             stored.iter().map(|stored| stored.require_unchanged(stored.mod_revision)).collect();
         let mut previous = stored.map(|stored| stored.record);
         let discard = clean_start
-            || previous
-                .as_ref()
-                .is_some_and(|record| record.expiry == 0 || mqtt.expires_ms(record).is_some_and(|at| at <= now_ms()));
+            || previous.as_ref().is_some_and(|record| {
+                record.expiry == 0 || Expiry::new(&mqtt.broker).expires_ms(record).is_some_and(|at| at <= now_ms())
+            });
         writes.extend(previous.take_if(|_| discard).as_ref().map(sessions::delete_record));
         let mut queues = mqtt.queues_of(&self.caller.vhost, &self.client_id);
         for slot in &mut queues {
