@@ -60,6 +60,8 @@ pub enum Script {
     MinorityOfWrongClocks,
     /// The same with two wrong clocks among five
     TwoWrongClocksOfFive,
+    /// A clock that was a little ahead measures outages again once a reboot has corrected it
+    ClockLosesItsLead,
     /// Clocks that all go back and are then corrected make nothing early
     ClocksGoBack,
     /// The same on a single node
@@ -210,6 +212,7 @@ impl Script {
             Script::WrongClockBehindSlowLink => wrong_clock_behind_slow_link(&world).await,
             Script::MinorityOfWrongClocks => crate::clocks::minority_of_wrong_clocks(&world).await,
             Script::TwoWrongClocksOfFive => crate::clocks::minority_of_wrong_clocks(&world).await,
+            Script::ClockLosesItsLead => crate::clocks::clock_loses_its_lead(&world).await,
             Script::ClocksGoBack => crate::clocks::clocks_go_back(&world).await,
             Script::LoneClockGoesBack => crate::clocks::clocks_go_back(&world).await,
             Script::NoMajorityOfClocks => crate::clocks::no_majority_of_clocks(&world).await,

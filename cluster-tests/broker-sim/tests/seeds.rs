@@ -237,6 +237,7 @@ fn a_minority_of_wrong_clocks_makes_nothing_early_or_late() {
     passes("run 1 --script minority-of-wrong-clocks");
     passes("run 2 --script two-wrong-clocks-of-five");
     passes("run 1 --script leader-with-wrong-clock");
+    passes("run 1 --script clock-loses-its-lead");
 }
 
 #[test]

@@ -50,6 +50,24 @@ pub async fn minority_of_wrong_clocks(world: &World) -> Attempt {
     Ok(())
 }
 
+pub async fn clock_loses_its_lead(world: &World) -> Attempt {
+    let mut site = Site::new(world);
+    let mut deadlines = Deadlines::default();
+    deadlines.add(&site, 0, DAY).await?;
+
+    // The lead is small enough for the clocks to agree, and longer than the reboot that corrects it.
+    site.set_clocks(&[0], 55_000).await;
+    site.outage(0).await;
+    site.boot(&[0, 1, 2]).await;
+    deadlines.check(&site, Promise::OnTime).await?;
+
+    // Without the third node, the corrected clock is needed for a majority.
+    site.outage(WEEKEND).await;
+    site.boot(&[0, 1]).await;
+    site.boot(&[2]).await;
+    deadlines.check(&site, Promise::OnTime).await
+}
+
 pub async fn clocks_go_back(world: &World) -> Attempt {
     let mut site = Site::new(world);
     let nodes = site.nodes();

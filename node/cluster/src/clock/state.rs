@@ -201,11 +201,14 @@ impl State {
         // A wrong clock may be corrected during the next outage, so the node saves the median in its place.
         let own_ms = skew_of(own_offset_ms);
         let is_right = own_ms.abs_diff(self.median_skew_ms) <= AGREEMENT_MS;
-        self.setback.observe(if is_right { own_ms } else { self.median_skew_ms });
+        let trusted_ms = if is_right { own_ms } else { self.median_skew_ms };
+
+        // A clock that loses its lead over the median has not gone back. It would never catch up with that lead.
+        self.setback.observe(trusted_ms.min(self.median_skew_ms));
 
         // Without a majority, any clock may be the right one. Measuring from an earlier one would make time jump.
         let latest_ms = self.walls.latest_disputed_ms(own_offset_ms, self.nodes).map_or(i64::MIN, skew_of);
-        Skews { own_ms, reference_ms: self.setback.highest_ms().max(latest_ms), setback: self.setback }
+        Skews { own_ms, reference_ms: self.setback.highest_ms().max(trusted_ms).max(latest_ms), setback: self.setback }
     }
 
     /// Follows the median of this node and the peers in service, so that one wrong clock cannot move the others.
