@@ -8,15 +8,15 @@ use super::COARSE_TOLERANCE_MS;
 pub(super) struct Setback {
     /// The skew that the clock would have if it had not gone back.
     highest_ms: i64,
-    /// That skew when this process started.
-    initial_ms: i64,
+    /// That skew when this process started. A new node has none until its first look at the clocks.
+    initial_ms: Option<i64>,
     /// The clock was behind at a boot, and still is. It has hidden that outage, so nobody knows how far behind it is.
     is_unbounded: bool,
 }
 
 impl Setback {
     pub fn new(highest_ms: i64, is_unbounded: bool) -> Self {
-        Setback { highest_ms, initial_ms: highest_ms, is_unbounded }
+        Setback { highest_ms, initial_ms: Some(highest_ms), is_unbounded }
     }
 
     pub fn highest_ms(self) -> i64 {
@@ -28,9 +28,10 @@ impl Setback {
     }
 
     pub fn observe(&mut self, skew_ms: i64) {
+        let initial_ms = *self.initial_ms.get_or_insert(skew_ms);
         let is_near = |ms: i64| skew_ms.abs_diff(ms) <= COARSE_TOLERANCE_MS;
         // A clock that returns to the very second at which it began was ahead meanwhile, and is not behind now.
-        let is_undone = !self.is_unbounded && (is_near(self.initial_ms) || is_near(0));
+        let is_undone = !self.is_unbounded && (is_near(initial_ms) || is_near(0));
 
         if skew_ms > self.highest_ms || is_near(self.highest_ms) || is_undone {
             self.highest_ms = skew_ms;
@@ -52,9 +53,14 @@ mod tests {
 
     #[test]
     fn a_clock_is_behind_until_it_has_caught_up() {
-        assert_eq!(after(Setback::default(), &[-DAY]), (0, false));
+        assert_eq!(after(Setback::default(), &[0, -DAY]), (0, false));
         assert_eq!(after(Setback::new(0, true), &[-9 * DAY, -DAY]), (0, true));
         assert_eq!(after(Setback::new(0, true), &[-9 * DAY, 3 * DAY]), (3 * DAY, false));
+    }
+
+    #[test]
+    fn the_clock_of_a_new_node_has_not_gone_back() {
+        assert_eq!(after(Setback::default(), &[-DAY]), (-DAY, false));
     }
 
     #[test]
