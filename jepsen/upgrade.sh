@@ -3,7 +3,7 @@
 # DIRECTORY has warren-jepsen and warren-tested. Without OLD_BINARY, the previous release is built from git history.
 set -euo pipefail
 (($# == 1 || $# == 2)) || { sed -n 2,3p "$0" >&2; exit 64; }
-release=b83c5860
+release=7eb3187f
 programs=$(realpath "$1")
 tree=$programs/../warren-$release
 old=${2:-$tree/target/release/warren}

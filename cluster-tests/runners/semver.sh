@@ -2,8 +2,8 @@
 # Fails if a public crate has an incompatible change since the last release, or since REVISION: semver.sh [REVISION]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-# 0.6.0 has no tag. A tag on HEAD is the release that is being checked, not its predecessor.
-baseline=${1:-$(git describe --tags --abbrev=0 --match 'v[0-9]*' HEAD^ 2>/dev/null || echo b83c5860)}
+# 0.7.0 has no tag. A tag on HEAD is the release that is being checked, not its predecessor.
+baseline=${1:-$(git describe --tags --abbrev=0 --match 'v[0-9]*' HEAD^ 2>/dev/null || echo 7eb3187f)}
 
 # Cargo would let 0.6 break the users of 0.5, so the kind of release is stated.
 cargo semver-checks --baseline-rev "$baseline" --release-type minor --default-features \

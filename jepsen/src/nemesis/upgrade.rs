@@ -22,7 +22,7 @@ use crate::run::stalls::Limit;
 const MIXED_VERSIONS_DURATION: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Keeps quorum queues at the newest machine version of the old program.
-const VERSION_LIMIT: &str = "quorum_queue.machine_version_limit = 7\n";
+const VERSION_LIMIT: &str = "quorum_queue.machine_version_limit = 8\n";
 
 /// Whether a node's configuration lets the old program take over again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

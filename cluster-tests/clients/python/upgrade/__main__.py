@@ -8,22 +8,20 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
 
 from maintenance.cluster import FIRST_PORT, Cluster, Vhost, wait_for
-from maintenance.flow import Flow, Run, clock
-from maintenance.flows import DeadLetters, Transactions, all_flows
-from maintenance.mqtt_flows import StoredSession
+from maintenance.flow import Run, clock
 from maintenance.under_load import traffic
 from scenario import HOST
 
 from upgrade.backlog import Backlog, SessionBacklog
 
 NODES = 3
-FLAG = "warren_0.7.0"
-OLD_MACHINE_VERSION = 7
+FLAG = "warren_0.8.0"
+OLD_MACHINE_VERSION = 8
+NEW_MACHINE_VERSION = 8
 WAY_BACK = f"quorum_queue.machine_version_limit = {OLD_MACHINE_VERSION}\n"
 
 
@@ -70,21 +68,11 @@ def announce(step: str) -> None:
     print(clock(time.time()), step)
 
 
-def flows_at_old_version(run: Run) -> Iterator[Flow]:
-    """Leaves out the QoS 0 backlogs, which a change of leader may drop at the old machine version."""
-    return (flow for flow in all_flows(run) if not (isinstance(flow, StoredSession) and flow.qos == 0))
-
-
-def flows_without_flag(run: Run) -> Iterator[Flow]:
-    """Also leaves out the flows that a restart may disturb until the flag is enabled, as the changelog says."""
-    return (flow for flow in flows_at_old_version(run) if not (flow.queue_restarts or isinstance(flow, DeadLetters | Transactions)))
-
-
 def upgrade(primary: Site, standby: Site, old: Path, new: Path) -> None:
     # The standby never runs an older release than its primary.
     up = [(standby, new), (primary, new)]
     back = [(primary, old), (standby, old)]
-    with traffic(Vhost(primary), range(NODES), restarts=True, make_flows=flows_without_flag):
+    with traffic(Vhost(primary), range(NODES), restarts=True):
         for site, release in up + back + up:
             site.restart(release, WAY_BACK)
             standby.await_copy()
@@ -94,9 +82,9 @@ def upgrade(primary: Site, standby: Site, old: Path, new: Path) -> None:
             standby.await_copy()
 
     standby.restart(new, "")
-    with traffic(Vhost(primary), range(NODES), restarts=True, make_flows=flows_at_old_version):
+    with traffic(Vhost(primary), range(NODES), restarts=True):
         primary.restart(new, "")
-    wait_for("the new machine version", lambda: primary.machine_version() > OLD_MACHINE_VERSION)
+    wait_for("the new machine version", lambda: primary.machine_version() == NEW_MACHINE_VERSION)
 
 
 def rehearse(primary: Site, standby: Site, old: Path, new: Path) -> None:
