@@ -15,8 +15,8 @@ from scenario import HOST
 from audit.nodes import TIMEOUT, Broker, wait
 
 
-def open_channel(node: Broker) -> BlockingChannel:
-    parameters = pika.ConnectionParameters(HOST, node.amqp, client_properties={"connection_name": "billing"})
+def open_channel(node: Broker, vhost: str = "/") -> BlockingChannel:
+    parameters = pika.ConnectionParameters(HOST, node.amqp, vhost, client_properties={"connection_name": "billing"})
     channel = pika.BlockingConnection(parameters).channel()
     channel.confirm_delivery()
     return channel
@@ -124,6 +124,33 @@ def test_deletions_alarms_and_errors_have_their_details(node: Broker) -> None:
     assert all("[error] channel closed" in line and "user=guest vhost=/ name=billing" in line for line in logged)
     suppressed = sum(int(line.split("count=")[1].split()[0]) for line in lines if "suppressed similar lines" in line)
     assert 0 < suppressed == 30 - len(logged)
+
+
+def send_and_await_close(port: int, request: bytes) -> None:
+    with socket.create_connection((HOST, port), TIMEOUT) as client:
+        client.sendall(request)
+        while client.recv(4096):
+            pass
+
+
+def test_refused_connections_are_errors_that_name_their_client(node: Broker, pytestconfig: pytest.Config) -> None:
+    mqtt = pytestconfig.option.port + 8
+    stomp = pytestconfig.option.port + 9
+    node.configure("log.console.level = error", f"mqtt.listeners.tcp.1 = {HOST}:{mqtt}", f"stomp.listeners.tcp.1 = {HOST}:{stomp}")
+    (node.home / "plugins").write_text("[rabbitmq_management,rabbitmq_mqtt,rabbitmq_stomp].\n")
+    node.boot()
+    node.ctl("await_startup")
+
+    with pytest.raises(pika.exceptions.ProbableAccessDeniedError):
+        open_channel(node, "absent")
+    wait(lambda: 'user=guest name=billing error="NOT_ALLOWED - vhost absent' in node.console())
+
+    send_and_await_close(stomp, b"CONNECT\nhost:absent\nlogin:guest\npasscode:guest\n\n\0")
+    wait(lambda: "user=guest reason=\"Virtual host 'absent'" in node.console())
+
+    # This is a CONNECT of MQTT 3.1.1 with a client ID, a user and a password.
+    send_and_await_close(mqtt, b"\x10\x1a\0\4MQTT\4\xc2\0\0\0\5meter\0\3ada\0\2no")
+    wait(lambda: "user=ada client_id=meter" in node.console())
 
 
 def test_only_endless_retries_are_a_loop(node: Broker, metrics_port: int) -> None:

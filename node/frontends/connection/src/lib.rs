@@ -34,6 +34,7 @@ pub use admission::{Admitted, Refusal, Slots, admit, reserve};
 pub use deferred_close::DeferredClose;
 pub use gate::{Blocking, Demand, Gate};
 pub use lifecycle::{OpenConnection, serve};
+pub use log::ClientNames;
 pub use login::{LoginAttempt, PlainResponse};
 pub use registration::{Registration, close_text};
 pub use transport::{Framing, Linger, Peer, Transport, TransportOptions};

@@ -11,7 +11,7 @@ use tokio::time::timeout_at;
 use warren_broker::access::{Client, Principal};
 use warren_broker::stats::Protocol;
 use warren_broker::{ConnectionInfo, ProtocolState, identity};
-use warren_connection::{Admitted, Framing, LoginAttempt, Refusal, Transport};
+use warren_connection::{Admitted, ClientNames, Framing, LoginAttempt, Refusal, Transport};
 use warren_proto::stomp::{Decoder, Frame, Headers, InvalidHeader, Version};
 use warren_proto::table::FieldTable;
 
@@ -55,7 +55,8 @@ impl ProtocolState for StompState {
 pub async fn open(stomp: Arc<Stomp>, transport: Transport, framing: Framing) -> Option<Box<Connection>> {
     let peer = transport.peer_addr();
     let mut socket = FramedSocket::new(Arc::clone(&stomp), transport);
-    let end = match stomp.accept(&mut socket, framing).await {
+    let mut names = ClientNames::default();
+    let end = match stomp.accept(&mut socket, framing, &mut names).await {
         Ok(opened) => {
             tracing::info!(%peer, user = opened.info.user, vhost = opened.info.vhost, "STOMP connection opened");
             return Some(Connection::new(stomp, socket, opened));
@@ -63,7 +64,9 @@ pub async fn open(stomp: Arc<Stomp>, transport: Transport, framing: Framing) -> 
         Err(end) => end,
     };
     match &end {
-        End::Fault(fault) => tracing::error!(%peer, reason = fault.to_string(), "STOMP connection refused"),
+        End::Fault(fault) => {
+            tracing::error!(%peer, user = names.user, reason = fault.to_string(), "STOMP connection refused")
+        }
         // A load balancer's health check connects and leaves.
         End::Lost(error) if error.kind() != io::ErrorKind::UnexpectedEof && !warren_net::is_reset(error) => {
             tracing::info!(%peer, %error, "STOMP connection closed before CONNECT")
@@ -75,7 +78,12 @@ pub async fn open(stomp: Arc<Stomp>, transport: Transport, framing: Framing) -> 
 }
 
 impl Stomp {
-    async fn accept(&self, socket: &mut FramedSocket, framing: Framing) -> Result<Opened, End> {
+    async fn accept(
+        &self,
+        socket: &mut FramedSocket,
+        framing: Framing,
+        names: &mut ClientNames,
+    ) -> Result<Opened, End> {
         let settings = &self.settings;
         let transport = &mut socket.transport;
         let deadline = transport.login_deadline(settings.login_timeout);
@@ -94,6 +102,7 @@ impl Stomp {
         let vhost = headers.text("host")?.unwrap_or(&settings.default_vhost);
 
         let (user, mechanism) = self.log_in(&headers, vhost, transport).await?;
+        names.user = Some(user.name.to_string());
         let slots = (framing == Framing::WebSocket).then_some(&self.websockets);
         let admission = warren_connection::admit(&self.broker, &user, vhost, settings.max_connections, slots).await;
         let admission = admission.map_err(|refusal| match refusal {

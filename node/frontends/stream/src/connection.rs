@@ -12,7 +12,9 @@ use warren_broker::access::{Permission, Revoked};
 use warren_broker::intake::Held;
 use warren_broker::stats::{Protocol, Recorder};
 use warren_broker::{Broker, CloseReason, EventReceiver, HoldReason, Session, SessionEvent, operations};
-use warren_connection::{Blocking, Demand, Gate, OpenConnection, Registration, Slots, close_text, log_client};
+use warren_connection::{
+    Blocking, ClientNames, Demand, Gate, OpenConnection, Registration, Slots, close_text, log_client,
+};
 use warren_env::time::Instant;
 use warren_net::{Handler, Socket};
 use warren_proto::stream::{Call, Code, FrameWriter, Request, key};
@@ -56,7 +58,9 @@ async fn open(
     let mut wire = Wire::new(socket, settings.initial_frame_max as usize, Arc::clone(broker.stats()));
     let peer = wire.transport.peer_addr();
     let deadline = wire.transport.login_deadline(settings.handshake_timeout);
-    let handshake = Handshake { wire: &mut wire, broker: &broker, settings: &settings, slots: &slots };
+    let mut names = ClientNames::default();
+    let handshake =
+        Handshake { wire: &mut wire, broker: &broker, settings: &settings, slots: &slots, names: &mut names };
     let opened = tokio::time::timeout_at(deadline, handshake.run()).await;
     match opened {
         Ok(Ok(opened)) => {
@@ -65,7 +69,9 @@ async fn open(
             tracing::info!(%peer, user = &*caller.user.name, vhost = &*caller.vhost, "stream connection opened");
             return Some(connection);
         }
-        Ok(Err(End::Refused(_, reason))) => tracing::warn!(%peer, reason, "stream connection refused"),
+        Ok(Err(End::Refused(_, reason))) => {
+            tracing::warn!(%peer, user = names.user, name = names.name, reason, "stream connection refused")
+        }
         Ok(Err(end)) => tracing::debug!(%peer, %end, "connection lost during the handshake"),
         Err(_) => tracing::info!(%peer, "handshake timed out"),
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use warren_broker::access::Principal;
 use warren_broker::{Broker, ConnectionInfo, identity};
-use warren_connection::{Admitted, Refusal, Slots, admit};
+use warren_connection::{Admitted, ClientNames, Refusal, Slots, admit};
 use warren_proto::stream::{Call, Code, FrameWriter, Properties, Request, key};
 use warren_proto::table::FieldTable;
 
@@ -21,6 +21,7 @@ pub struct Handshake<'a> {
     pub broker: &'a Broker,
     pub settings: &'a Settings,
     pub slots: &'a Slots,
+    pub names: &'a mut ClientNames,
 }
 
 /// A client whose `Open` has succeeded.
@@ -34,6 +35,7 @@ impl Handshake<'_> {
     /// The response to `Open` is left in the output.
     pub async fn run(mut self) -> Result<Opened, End> {
         let (properties, user, auth_mechanism) = self.log_in().await?;
+        self.names.user = Some(user.name.to_string());
         let (frame_max, heartbeat, correlation, vhost) = self.tune().await?;
         let admitted = self.admit(&user, &vhost).await;
         let response = FrameWriter::response(key::OPEN, correlation);
@@ -72,6 +74,7 @@ impl Handshake<'_> {
             let reply = match call {
                 Call::PeerProperties(theirs) => {
                     properties = theirs;
+                    self.names.name = properties.get("connection_name").cloned();
                     reply.code(Code::Ok).map(&self.server_properties())
                 }
                 Call::SaslHandshake => reply

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tracing::{debug, error, info};
 use warren_broker::access::Principal;
 use warren_broker::{Broker, identity};
-use warren_connection::{Admitted, Refusal, admit};
+use warren_connection::{Admitted, ClientNames, Refusal, admit};
 use warren_proto::amqp091::{
     ConnectionClose, ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionTuneOk, FieldTable, FieldValue,
     FrameKind, Method, ProtocolError, ReplyCode, Tuning,
@@ -91,9 +91,14 @@ pub enum Failed {
     ClosedByClient,
 }
 
-/// Runs the handshake. The caller bounds its time.
-pub async fn handshake(framed: &mut FramedSocket, broker: &Arc<Broker>, settings: &Settings) -> Result<Opened, Failed> {
-    match negotiate(framed, broker, settings).await {
+/// Runs the handshake, and fills in `names` as it learns them. The caller bounds its time.
+pub async fn handshake(
+    framed: &mut FramedSocket,
+    names: &mut ClientNames,
+    broker: &Arc<Broker>,
+    settings: &Settings,
+) -> Result<Opened, Failed> {
+    match negotiate(framed, names, broker, settings).await {
         Err(Failed::Refused(error)) => {
             refuse(framed, &error).await?;
             framed.close().await;
@@ -110,7 +115,12 @@ pub async fn handshake(framed: &mut FramedSocket, broker: &Arc<Broker>, settings
 }
 
 /// The three round trips: `start` logs the client in, `tune` agrees on limits, and `open` enters a virtual host.
-async fn negotiate(framed: &mut FramedSocket, broker: &Arc<Broker>, settings: &Settings) -> Result<Opened, Failed> {
+async fn negotiate(
+    framed: &mut FramedSocket,
+    names: &mut ClientNames,
+    broker: &Arc<Broker>,
+    settings: &Settings,
+) -> Result<Opened, Failed> {
     let peer = framed.transport.peer();
     let offered = Mechanism::offered(settings, peer.certificate().is_some());
     framed.send(0, &start_method(settings, &offered).into());
@@ -120,7 +130,9 @@ async fn negotiate(framed: &mut FramedSocket, broker: &Arc<Broker>, settings: &S
         other => return Err(out_of_turn(&other)),
     };
     let client = ClientProperties::read(&start_ok.client_properties);
+    names.name.clone_from(&client.name);
     let (mechanism, user) = login(broker, settings, &framed.transport, &peer, &offered, &start_ok, &client).await?;
+    names.user = Some(user.name.to_string());
 
     warren_broker::field_json::check_depth(&start_ok.client_properties)
         .map_err(|error| ProtocolError::new(ReplyCode::SyntaxError, format!("invalid client properties: {error}")))?;
@@ -251,13 +263,13 @@ fn start_method(settings: &Settings, mechanisms: &[Mechanism]) -> ConnectionStar
 
 impl Failed {
     /// Logs the failure, at a level that fits its cause.
-    pub fn log(&self, peer: SocketAddr) {
+    pub fn log(&self, peer: SocketAddr, ClientNames { user, name }: ClientNames) {
         match self {
             // The login code has already logged this failure with its reason.
             Failed::Login => {}
             Failed::ClosedByClient => debug!(%peer, "{self}"),
             Failed::FramedSocket(error) => info!(%peer, %error, "connection lost during the handshake"),
-            Failed::Refused(error) => error!(%peer, %error, "connection refused"),
+            Failed::Refused(error) => error!(%peer, user, name, %error, "connection refused"),
         }
     }
 }

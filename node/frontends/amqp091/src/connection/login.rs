@@ -69,7 +69,7 @@ pub(super) async fn login(
     let (claimed, user) = match &checked {
         Some((claimed, Ok(user))) => (claimed.as_str(), Some(user)),
         Some((user, Err(error))) => {
-            error!(peer = %peer.address, user, mechanism = name, error = error.to_string(), "login refused");
+            error!(peer = %peer.address, user, name = client.name, mechanism = name, error = error.to_string(), "login refused");
             (user.as_str(), None)
         }
         None => {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use tracing::{error, info};
 use warren_broker::{Broker, ConnectionInfo};
-use warren_connection::{Transport, log_client};
+use warren_connection::{ClientNames, Transport, log_client};
 use warren_net::Handler;
 use warren_proto::amqp091::{ConnectionClose, HEADER_0_9_1, ProtocolError};
 
@@ -54,15 +54,16 @@ async fn open(transport: Transport, broker: Arc<Broker>, settings: Arc<Settings>
     let peer = framed.transport.peer_addr();
     let deadline = framed.transport.login_deadline(settings.handshake_timeout);
 
-    let opening = handshake(&mut framed, &broker, &settings);
+    let mut names = ClientNames::default();
+    let opening = handshake(&mut framed, &mut names, &broker, &settings);
     let opened = match tokio::time::timeout_at(deadline, opening).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(failed)) => {
-            failed.log(peer);
+            failed.log(peer, names);
             return None;
         }
         Err(_) => {
-            error!(%peer, "connection dropped: the handshake took too long");
+            error!(%peer, user = names.user, name = names.name, "connection dropped: the handshake took too long");
             framed.transport.abort();
             return None;
         }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tracing::info;
 use warren_broker::Broker;
 use warren_connection::websocket::CloseStatus;
-use warren_connection::{OpenConnection, Transport};
+use warren_connection::{ClientNames, OpenConnection, Transport};
 use warren_net::Handler;
 
 use crate::fault::Fault;
@@ -74,19 +74,22 @@ impl OpenConnection for Running {
 async fn handshake(mut transport: Transport, broker: Arc<Broker>, settings: Arc<Settings>) -> Option<Box<Running>> {
     let peer = transport.peer_addr();
     let deadline = transport.login_deadline(settings.handshake_timeout);
+    let mut names = ClientNames::default();
     let negotiate = async {
         let login = sasl::authenticate(&mut transport, &broker, &settings).await?;
-        open::open(&mut transport, login, &broker, &settings).await
+        names.user = Some(login.user.name.to_string());
+        open::open(&mut transport, login, &mut names, &broker, &settings).await
     };
     match tokio::time::timeout_at(deadline, negotiate).await {
         Ok(Ok(opened)) => return Some(Box::new(Running::new(transport, opened, broker, settings))),
         Ok(Err(End::Error(fault) | End::NotAdmitted(fault))) => {
             let Fault { condition, description, .. } = fault;
-            tracing::error!(%peer, %condition, description, "AMQP 1.0 connection refused");
+            let ClientNames { user, name } = names;
+            tracing::error!(%peer, user, name, %condition, description, "AMQP 1.0 connection refused");
         }
         Ok(Err(End::Lost(error))) => info!(%peer, %error, "connection lost during the handshake"),
         Ok(Err(End::Closed)) => {}
-        Err(_) => tracing::error!(%peer, "handshake timed out"),
+        Err(_) => tracing::error!(%peer, user = names.user, name = names.name, "handshake timed out"),
     }
     transport.close(CloseStatus::ProtocolError).await;
     None

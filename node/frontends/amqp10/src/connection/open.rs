@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use warren_broker::limits::ClientClaim;
 use warren_broker::{Broker, ConnectionInfo, identity};
-use warren_connection::{Admitted, Framing, Refusal, Transport, admit};
+use warren_connection::{Admitted, ClientNames, Framing, Refusal, Transport, admit};
 use warren_proto::amqp10::{
     AMQP_HEADER, Close, Encoded, FrameKind, MIN_MAX_FRAME_SIZE, Open, Performative, Symbol, Unrepresentable, condition,
     write_frame,
@@ -42,6 +42,7 @@ pub struct Opened {
 pub async fn open(
     transport: &mut Transport,
     login: Login,
+    names: &mut ClientNames,
     broker: &Broker,
     settings: &Settings,
 ) -> Result<Opened, End> {
@@ -51,7 +52,7 @@ pub async fn open(
     if header[..] != AMQP_HEADER {
         return Err(Fault::new(condition::FRAMING_ERROR, "expected the AMQP protocol header after SASL").into());
     }
-    let opened = negotiate(transport, login, broker, settings).await;
+    let opened = negotiate(transport, login, names, broker, settings).await;
     if matches!(opened, Err(End::NotAdmitted(_))) {
         return opened;
     }
@@ -70,6 +71,7 @@ pub async fn open(
 async fn negotiate(
     transport: &mut Transport,
     login: Login,
+    names: &mut ClientNames,
     broker: &Broker,
     settings: &Settings,
 ) -> Result<Opened, End> {
@@ -77,6 +79,10 @@ async fn negotiate(
     let (Performative::Open(open), _) = Performative::decode(&frame)? else {
         return Err(Fault::new(condition::ILLEGAL_STATE, "the first frame must be open").into());
     };
+
+    let properties = open.properties.to_table(Unrepresentable::Skip).unwrap_or_default();
+    let client_name = properties.get("connection_name").and_then(FieldValue::as_str).map(str::to_owned);
+    names.name = Some(client_name.as_deref().unwrap_or(open.container_id).to_owned());
 
     let vhost = open.hostname.and_then(|name| name.strip_prefix("vhost:")).unwrap_or(&settings.default_vhost);
     // Refuse the connection until `warren_0.2.0` is enabled: older nodes can neither read AMQP 1.0 messages nor handle
@@ -94,7 +100,6 @@ async fn negotiate(
         return Err(Fault::new(condition::NOT_ALLOWED, text).into());
     }
 
-    let properties = open.properties.to_table(Unrepresentable::Skip).unwrap_or_default();
     warren_broker::field_json::check_depth(&properties)
         .map_err(|error| Fault::invalid(format!("invalid connection properties: {error}")))?;
     let protocol = match transport.framing() {
@@ -103,7 +108,7 @@ async fn negotiate(
     };
     let info = ConnectionInfo {
         container_id: Some(open.container_id.to_owned()),
-        client_name: properties.get("connection_name").and_then(FieldValue::as_str).map(str::to_owned),
+        client_name,
         client_properties: properties.to_bytes(),
         channel_max: open.channel_max.unwrap_or(u16::MAX).min(settings.tuning.max_sessions - 1),
         frame_max,

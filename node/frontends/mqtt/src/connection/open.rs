@@ -112,7 +112,8 @@ async fn accept(mqtt: Arc<Mqtt>, mut transport: Transport, connect: &Connect<'_>
     };
 
     let peer = transport.peer_addr();
-    tracing::error!(%peer, client_id = connect.client_id, reason = fault.text, "MQTT connection refused");
+    let user = connect.user_name;
+    tracing::error!(%peer, user, client_id = connect.client_id, reason = fault.text, "MQTT connection refused");
     let properties = fault.properties(max_packet_size(connect));
     write::connack(transport.output.buffer(), connect.version, false, fault.reason, Properties(&properties));
     close(transport, fault.reason).await;
