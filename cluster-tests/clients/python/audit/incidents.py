@@ -151,6 +151,8 @@ def test_refused_connections_are_errors_that_name_their_client(node: Broker, pyt
     # This is a CONNECT of MQTT 3.1.1 with a client ID, a user and a password.
     send_and_await_close(mqtt, b"\x10\x1a\0\4MQTT\4\xc2\0\0\0\5meter\0\3ada\0\2no")
     wait(lambda: "user=ada client_id=meter" in node.console())
+    send_and_await_close(mqtt, b"GET / HTTP/1.0\r\n\r\n")
+    wait(lambda: "the client does not speak MQTT" in node.console())
 
 
 def test_only_endless_retries_are_a_loop(node: Broker, metrics_port: int) -> None:

@@ -66,6 +66,9 @@ pub(super) async fn open(mqtt: Arc<Mqtt>, mut transport: Transport, framing: Fra
         }
         // Do not log a client that connects and leaves, as a load balancer's health check does.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof || warren_net::is_reset(error) => return None,
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            tracing::error!(%peer, %error, "MQTT connection closed before CONNECT")
+        }
         Err(error) => tracing::info!(%peer, %error, "MQTT connection closed before CONNECT"),
     }
     close(transport, Reason::PROTOCOL_ERROR).await;
@@ -83,7 +86,7 @@ async fn first_packet(transport: &mut Transport, framing: Framing, settings: &Se
         Some(TLS_HANDSHAKE) => Some(Err(io::Error::other("TLS client on plain listener"))),
         Some(_) => Some(Err(io::Error::other("the client does not speak MQTT"))),
     };
-    transport.receive(parse).await?
+    transport.receive(parse).await?.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 async fn accept(mqtt: Arc<Mqtt>, mut transport: Transport, connect: &Connect<'_>) -> Option<Box<Connection>> {
@@ -113,7 +116,13 @@ async fn accept(mqtt: Arc<Mqtt>, mut transport: Transport, connect: &Connect<'_>
 
     let peer = transport.peer_addr();
     let user = connect.user_name;
-    tracing::error!(%peer, user, client_id = connect.client_id, reason = fault.text, "MQTT connection refused");
+    if fault.reason == Reason::SERVER_UNAVAILABLE {
+        // A stop or a drain also turns away the clients that wait in line, which is not their fault.
+        tracing::warn!(%peer, user, client_id = connect.client_id, reason = fault.text, "MQTT connection refused");
+    } else {
+        tracing::error!(%peer, user, client_id = connect.client_id, reason = fault.text, "MQTT connection refused");
+    }
+
     let properties = fault.properties(max_packet_size(connect));
     write::connack(transport.output.buffer(), connect.version, false, fault.reason, Properties(&properties));
     close(transport, fault.reason).await;
