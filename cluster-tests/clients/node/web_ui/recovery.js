@@ -146,9 +146,14 @@ module.exports = {
     await ui.open('policies');
     await ui.click('Add policy');
     await ui.click('max-length', ui.dialog);
-    await ui.fill({ Name: 'cap', Pattern: '^surplus$', Value: '1' });
+    await ui.page.route(/\/cap\/preview/, (route) => route.fulfill({ status: 504 }));
+    await ui.fill({ Name: 'cap', Pattern: '^surplus$', Value: '2' });
+    await ui.submit('Could not check');
+    await ui.page.unrouteAll();
+
+    await ui.fill({ Value: '1' });
     await ui.sees(/max-length: unset → 1\s*Would drop 2/, ui.dialog.getByRole('region', { name: 'Changes' }));
-    await ui.submit('Save again');
+    await ui.submit('surplus: Would drop 2');
     assert.equal((await channel.checkQueue('surplus')).messageCount, 3);
     await ui.submit();
     await ui.sees('^surplus$');

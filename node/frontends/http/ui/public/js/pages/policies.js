@@ -8,7 +8,7 @@ import { formValues, inline, input, nameField, select, vhostField } from "../com
 import { TableEditor } from "../components/table-editor.js";
 import { table } from "../components/table.js";
 import { hasRole } from "../session.js";
-import { changeList, loadChanges, lossWarning } from "./policy-changes.js";
+import { changeList, failureWarning, loadChanges, lossWarning } from "./policy-changes.js";
 import { loadMatches, PolicyPreview } from "./policy-preview.js";
 import { OPERATOR_POLICY_KEYS, POLICY_KEYS } from "./queue-settings.js";
 import { settingHelp } from "./setting-help.js";
@@ -84,8 +84,8 @@ const edit = (kind, policy) => {
       const resource = path`${kind.collection}/${values.vhost}/${values.name}`;
       const body = policyBody(values, editor.value());
       const draft = JSON.stringify([resource, body]);
-      // Ask anew, since Enter can come before the preview. If that fails, saving reports what is wrong with the policy.
-      const warning = draft !== warnedOf && (await loadChanges(resource, body).then(lossWarning, () => null));
+      // Ask anew, since Enter can come before the preview.
+      const warning = draft !== warnedOf && (await loadChanges(resource, body).then(lossWarning, failureWarning));
       if (!warning) return (policy ? put : create)(resource, body);
       warnedOf = draft;
       return warning;

@@ -1,11 +1,12 @@
 // Shows what saving a policy would change and drop.
 
-import { post } from "../api.js";
+import { ApiError, post } from "../api.js";
 import { badge, note, notice, when } from "../components/display.js";
-import { count } from "../format.js";
+import { count, errorText } from "../format.js";
 import { html } from "../vendor.js";
 
 const SHOWN_QUEUES = 50;
+const NOT_SAVED = "Nothing was saved. Save again to go ahead.";
 
 /** The queues that would lose messages come first. @type {(resource: string, policy: object) => Promise<Api.Page<Api.QueueChange>>} */
 export const loadChanges = (resource, policy) => post(`${resource}/preview?page=1&page_size=${SHOWN_QUEUES}`, policy);
@@ -35,5 +36,11 @@ export function lossWarning({ items }) {
   const [first, ...others] = items.filter(({ warning }) => warning);
   if (!first) return null;
   const more = others.length ? "Other queues would lose messages too.\n" : "";
-  return notice("bad", `${first.name}: ${first.warning}\n${more}Nothing was saved. Save again to go ahead.`);
+  return notice("bad", `${first.name}: ${first.warning}\n${more}${NOT_SAVED}`);
+}
+
+/** Asks for a second click if the preview failed. Null if the policy was refused, since saving then says why. @param {unknown} error */
+export function failureWarning(error) {
+  if ([400, 401, 403].some((status) => ApiError.is(error, status))) return null;
+  return notice("bad", `Could not check whether this policy drops messages: ${errorText(error)}\n${NOT_SAVED}`);
 }
