@@ -97,12 +97,19 @@ def test_deletions_alarms_and_errors_have_their_details(node: Broker) -> None:
     wait(lambda: node.history(category="deletion"))
     channel.queue_delete("invoices")
     declare(channel, "last", 4)
+    declare(channel, "unused.classic", 1)
+    declare(channel, "unused.quorum", 2, {"x-queue-type": "quorum"})
 
     socket.create_connection((HOST, node.amqp)).close()
     for _ in range(30):
         with pytest.raises(pika.exceptions.ChannelClosedByBroker):
             channel.connection.channel().queue_declare("invoices", passive=True)
     channel.connection.close()
+
+    node.ctl("set_policy", "tidy", "^unused", '{"expires": 1}')
+    wait(lambda: len(node.history(category="routine")) == 2)
+    expired = {entry["name"]: entry["details"].get("messages") for entry in node.history(category="routine")}
+    assert expired == {"unused.classic": 1, "unused.quorum": 2}
 
     node.api("DELETE", "vhosts/%2F")
     details = [entry["details"] for entry in node.history(category="deletion")]

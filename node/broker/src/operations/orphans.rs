@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use warren_cluster::events::{Attributed, RequestDetails};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Binding, DestinationKind, Queue, Stored};
 use warren_proto::ids::GroupId;
@@ -71,8 +72,15 @@ pub(crate) async fn run(
             pause = if failed.is_empty() { POLL_INTERVAL } else { (pause * 2).min(POLL_INTERVAL) };
             look_at = Instant::now() + pause;
         } else {
-            let queues = new.into_iter().filter_map(|group| topology.metadata.queue_of_group(group)).collect();
-            let failed = topology.delete_orphans(queues).await;
+            let queues: Vec<_> = new.into_iter().filter_map(|group| topology.metadata.queue_of_group(group)).collect();
+
+            // The history gets only the depths of durable queues, since the others have dropped their messages already.
+            let durable: Vec<GroupId> = queues.iter().filter(|queue| queue.durable).map(|queue| queue.group).collect();
+            let depths =
+                topology.classic.stats(Some(&durable)).into_iter().map(|(group, stats)| (group, stats.messages()));
+            let details = RequestDetails::of(None, depths);
+
+            let failed = topology.delete_orphans(queues).with_details(details).await;
             if !failed.is_empty() {
                 dead.extend(failed);
                 pause = PAUSE;
