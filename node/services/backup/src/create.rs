@@ -26,6 +26,7 @@
 //!   classic queues.
 
 mod legacy;
+mod scans;
 #[cfg(test)]
 mod tests;
 
@@ -40,11 +41,12 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use warren_management::Code;
 
+use self::scans::OpenScans;
 use crate::error::at;
 use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, Manifest, QueueEntry, RECORDS};
 use crate::format::pages::Summary;
 use crate::leases::{Gap, OutboxLeases, holding};
-use crate::protocol::answers::{CatalogPart, Moves};
+use crate::protocol::answers::{CatalogPart, Moves, Survey};
 use crate::protocol::{Cursor, Operation, Purpose, Suspension, retry};
 use crate::{Error, Link, Progress, QueueName, Result};
 
@@ -96,7 +98,7 @@ pub fn create(link: &dyn Link, directory: &Path, options: &CreateOptions, progre
             started: now(),
             ..Manifest::default()
         };
-        let backup = Backup { link, directory, options, progress };
+        let backup = Backup { link, directory, options, progress, scans: OpenScans::new(link, progress) };
         backup.write(&definitions, &mut manifest).inspect_err(|_| {
             let others = [CHECKSUM, MANIFEST, RECORDS, DEFINITIONS].map(str::to_owned);
             for name in manifest.queues.iter().map(QueueEntry::file_name).chain(others) {
@@ -146,15 +148,17 @@ struct Backup<'a> {
     directory: &'a Path,
     options: &'a CreateOptions,
     progress: &'a Progress,
+    scans: OpenScans<'a>,
 }
 
 impl Backup<'_> {
     fn write(&self, definitions: &File, manifest: &mut Manifest) -> Result<()> {
+        let survey = self.link.survey()?;
+        let renewal = survey.has_warren_0_8.then_some(scans::RENEWAL);
         let mut copies = Vec::new();
-        let copied = self.copy_all(definitions, manifest, &mut copies);
+        let copied = self.scans.keep_during(renewal, || self.copy_all(&survey, definitions, manifest, &mut copies));
         for copy in copies {
             let scan = copy.scan.into_inner();
-            scan.cursor.into_iter().for_each(|cursor| drop(self.link.run(Operation::Close(cursor))));
             manifest.warnings.extend(scan.warnings);
             self.progress.account(|balance| {
                 balance.find(scan.found.unwrap_or(scan.messages));
@@ -219,9 +223,14 @@ impl Backup<'_> {
         manifest.queues.iter().map(|entry| QueueCopy::new(self.directory, entry)).collect()
     }
 
-    /// Copies the metadata and all queues. The caller must close the scans in `copies`, also after an error.
-    fn copy_all(&self, definitions: &File, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
-        let survey = self.link.survey()?;
+    /// Copies the metadata and all queues.
+    fn copy_all(
+        &self,
+        survey: &Survey,
+        definitions: &File,
+        manifest: &mut Manifest,
+        copies: &mut Vec<QueueCopy>,
+    ) -> Result<()> {
         if !survey.has_warren_0_4 {
             return self.copy_without_leases(definitions, manifest, copies);
         }
@@ -454,7 +463,7 @@ impl Backup<'_> {
     }
 
     fn fetch(&self, copy: &QueueCopy, mut scan: MutexGuard<'_, ScanState>, operation: Operation) -> Result<()> {
-        let (part, page) = self.link.read_queue(operation)?;
+        let (part, page) = self.scans.read(operation)?;
         scan.cursor = part.cursor;
         scan.is_complete = part.cursor.is_none();
         scan.found = scan.found.or(part.found);

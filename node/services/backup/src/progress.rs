@@ -102,6 +102,10 @@ impl Progress {
             *until - now
         });
         wait.into_iter().for_each(std::thread::sleep);
+        self.check_cancelled()
+    }
+
+    pub(crate) fn check_cancelled(&self) -> Result<()> {
         if self.cancelled.load(Ordering::Relaxed) { Err(Error::Cancelled) } else { Ok(()) }
     }
 }

@@ -1,7 +1,7 @@
 //! Backups of a model cluster, whose one message is dead-lettered into a new queue between any two requests.
 
 use super::*;
-use crate::protocol::answers::{Done, Drains, Leased, QueuePart, Survey};
+use crate::protocol::answers::{Done, Drains, Leased, QueuePart};
 use crate::{Archive, Reply, Request, Status};
 
 /// The reply of a cluster that has leases, and neither shovels nor deleted queues.

@@ -172,6 +172,7 @@ impl Node {
             }
             Operation::LastImport(queue) => return self.last_import(&queue).await.map(Reply::new),
             Operation::Close(cursor) => self.close_scan(cursor.id),
+            Operation::KeepScans(cursors) => self.keep_scans(&cursors).await,
             Operation::Check { backup, queues, append, again } => self.check(backup, &queues, append, again).await?,
             Operation::CompareRetention(queues) => return Ok(Reply::new(self.compare_retention(&queues))),
             Operation::CheckRoutes { queues, needs_exchange } => {

@@ -35,6 +35,7 @@ impl Node {
             users,
             has_warren_0_4,
             has_warren_0_7: self.broker.feature_flags().has_warren_0_7(),
+            has_warren_0_8: self.broker.feature_flags().has_warren_0_8(),
             vhosts: view.vhosts().map(|vhost| vhost.name.to_string()).collect(),
             own_moves: self.own_moves(),
         })

@@ -16,6 +16,7 @@ use warren_broker::stream::Reader;
 use warren_management::{Error as NodeError, Result};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
+use warren_proto::ids::NodeId;
 use warren_proto::peer::StreamReply;
 use warren_proto::stream::OffsetSpec;
 use warren_queues::stream::Operation;
@@ -24,12 +25,14 @@ use super::take::Taking;
 use super::{Node, catalog};
 use crate::format::page::{ITEM_BYTES, Item, PAGE_BYTES, Page};
 use crate::protocol::answers::{CatalogPart, QueuePart};
-use crate::protocol::{Cursor, Purpose};
-use crate::{Error, QueueName, Reply};
+use crate::protocol::{self, Cursor, Purpose};
+use crate::{Error, QueueName, Reply, Request};
 
 /// An idle scan is closed after this time. Its tool may have been killed, and an open scan keeps consumed messages on
 /// disk.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The timeout for renewing the scans of one peer, so that a silent peer cannot make those of the others expire.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a scan waits for its queue to store acknowledgements.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -57,6 +60,22 @@ impl Scans {
         let (open, timer) = self.idle.lock().remove(&id)?;
         timer.abort();
         Some(open)
+    }
+
+    fn close_when_idle(self: &Arc<Self>, id: u64) -> AbortHandle {
+        let later = Arc::downgrade(self);
+        let timer = tokio::spawn(async move {
+            tokio::time::sleep(IDLE_TIMEOUT).await;
+            later.upgrade().into_iter().for_each(|scans| scans.close(id));
+        });
+        timer.abort_handle()
+    }
+
+    /// Restarts a scan's timer. The scan stays in the map, where a concurrent read must find it.
+    fn keep(self: &Arc<Self>, id: u64) {
+        if let Some((_, timer)) = self.idle.lock().get_mut(&id) {
+            std::mem::replace(timer, self.close_when_idle(id)).abort();
+        }
     }
 
     fn close(&self, id: u64) {
@@ -123,6 +142,19 @@ impl Node {
         self.broker.service::<Scans>().close(id);
     }
 
+    pub(super) async fn keep_scans(&self, cursors: &[Cursor]) {
+        let scans = self.broker.service::<Scans>();
+        for of_node in cursors.chunk_by(|a, b| a.node == b.node) {
+            let node = NodeId(of_node[0].node);
+            if node == self.broker.me() {
+                of_node.iter().for_each(|cursor| scans.keep(cursor.id));
+            } else if self.is_up(node) {
+                let request = Request::new(protocol::Operation::KeepScans(of_node.to_vec()), Bytes::new());
+                let _ = tokio::time::timeout(RENEWAL_TIMEOUT, self.forward(node, request)).await;
+            }
+        }
+    }
+
     /// Keeps the messages whose acknowledgements have reached the leader out of the scan that follows. A queue that
     /// cannot write, as on a full disk, is scanned all the same.
     async fn await_settlements(&self, target: &QueueTarget) {
@@ -187,12 +219,7 @@ impl Node {
     fn park(&self, open: Open) -> Cursor {
         let scans = self.broker.service::<Scans>();
         let id = warren_env::random::id() & Cursor::EXACT_BITS;
-        let later = Arc::downgrade(&scans);
-        let timer = tokio::spawn(async move {
-            tokio::time::sleep(IDLE_TIMEOUT).await;
-            later.upgrade().into_iter().for_each(|scans| scans.close(id));
-        });
-        scans.idle.lock().insert(id, (open, timer.abort_handle()));
+        scans.idle.lock().insert(id, (open, scans.close_when_idle(id)));
         Cursor { node: self.broker.me().0, id, is_export: false }
     }
 }

@@ -80,6 +80,9 @@ pub struct Survey {
     /// Whether `warren_0.7.0` is enabled.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_warren_0_7: bool,
+    /// Whether `warren_0.8.0` is enabled.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_warren_0_8: bool,
     /// What shovels and jobs have moved on the answering node alone.
     #[serde(flatten)]
     pub own_moves: Moves,

@@ -47,7 +47,7 @@ impl From<&QueueEntry> for QueueName {
 }
 
 /// Names an open scan.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cursor {
     pub node: u64,
     pub id: u64,
@@ -202,6 +202,9 @@ pub enum Operation {
     /// Restarts the expiry of these queues.
     Renew(Vec<QueueName>),
     Take(QueueName, Take),
+    // The following ones need `warren_0.8.0`.
+    /// Restarts the idle time of these scans, on whichever nodes they are.
+    KeepScans(Vec<Cursor>),
 }
 
 /// Which mark a tool asks for. A mark is a reading of a queue's identity and counters. A tool compares the marks from
