@@ -14,6 +14,7 @@ fn arguments(command: &str) -> Option<String> {
         "migrate cutover" => "plan.json --until consumers".into(),
         "transfer" => format!("--source {RABBITMQ} --target amqp://guest:guest@localhost:5673 --dry-run"),
         "backup create" | "backup verify" => "nightly".into(),
+        "backup list" => "/mnt/backups".into(),
         "backup restore" => "nightly --vhost shop".into(),
         "messages export" | "messages import" => "orders orders.jsonl".into(),
         "messages salvage" => "data/w1@localhost saved.jsonl --queue orders".into(),

@@ -1,22 +1,28 @@
-//! Reads and verifies a backup's directory.
+//! Reads and verifies a backup.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::num::NonZeroU32;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use prost::Message as _;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::error::at;
-use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, Manifest, QueueEntry, RECORDS};
-use crate::format::page::Page;
+use crate::format::manifest::{
+    self, CHECKSUM, DEFINITIONS, FORMAT_FILES, FORMAT_OBJECTS, MANIFEST, Manifest, PageFile, QueueEntry,
+};
+use crate::format::page::{CONCURRENT_PAGES, Page};
 use crate::format::pages::{Corruption, Reader, Summary};
+use crate::store::Store;
 use crate::{Error, Progress, QueueName, Result};
 
 const READ_AHEAD_PAGES: usize = 2;
 
 /// A backup whose manifest is intact.
 pub struct Archive {
-    directory: PathBuf,
+    store: Arc<dyn Store>,
     pub(crate) manifest: Manifest,
 }
 
@@ -28,19 +34,20 @@ struct Version {
 
 impl Archive {
     /// Reads the manifest. Fails for a backup that is incomplete or of a newer format.
-    pub fn open(directory: &Path) -> Result<Self> {
-        fs::read_dir(directory).map_err(at(directory))?;
-        if !directory.join(CHECKSUM).exists() {
-            return Err(Error::Incomplete { path: directory.to_owned() });
+    pub fn open(store: Arc<dyn Store>) -> Result<Self> {
+        if let Some(directory) = store.directory() {
+            fs::read_dir(directory).map_err(at(directory))?;
         }
-        let archive = Archive { directory: directory.to_owned(), manifest: Manifest::default() };
+        let checksum = store.get(CHECKSUM)?.ok_or_else(|| Error::Incomplete { path: store.address() })?;
+
+        let archive = Archive { store, manifest: Manifest::default() };
         let text = archive.whole(MANIFEST)?;
-        if archive.whole(CHECKSUM)? != manifest::checksum(&text).as_bytes() {
+        if checksum != manifest::checksum(&text).as_bytes() {
             return Err(archive.corrupt(MANIFEST, Corruption::Checksum));
         }
         let malformed = |error: serde_json::Error| archive.corrupt(MANIFEST, error.into());
         let manifest = match serde_json::from_slice(&text).map_err(malformed)? {
-            Version { format: FORMAT } => serde_json::from_slice(&text).map_err(malformed)?,
+            Version { format: FORMAT_FILES | FORMAT_OBJECTS } => serde_json::from_slice(&text).map_err(malformed)?,
             Version { format } => return Err(Error::NewerFormat { format }),
         };
         Ok(Archive { manifest, ..archive })
@@ -48,24 +55,29 @@ impl Archive {
 
     /// Checks every checksum, and that this version can read every message.
     pub fn verify(&self, progress: &Progress) -> Result<()> {
-        self.verify_queues(&self.manifest.queues, progress)
+        self.verify_queues(&self.manifest.queues, None, progress)
     }
 
     /// Like [`verify`](Self::verify), but checks only the metadata and the given queues.
-    pub(crate) fn verify_queues(&self, queues: &[QueueEntry], progress: &Progress) -> Result<()> {
-        progress.begin("verifying", queues.len(), None);
-        self.definitions()?;
+    pub(crate) fn verify_queues(
+        &self,
+        queues: &[QueueEntry],
+        rate: Option<NonZeroU32>,
+        progress: &Progress,
+    ) -> Result<()> {
+        progress.begin("verifying", queues.len(), rate);
+        self.parse_definitions::<IgnoredAny>()?;
         self.warn_of_gaps(queues, progress);
-        let verify = |name: &str, summary| {
-            self.read(name, summary, &mut |_, page| {
+        let verify = |file: PageFile| {
+            self.read(&file, &mut |_, page| {
                 progress.add(0, page.len())?;
-                self.decode(name, page).map(drop)
+                self.decode(&file, page).map(drop)
             })
         };
-        verify(RECORDS, self.manifest.records)?;
+        verify(self.manifest.record_pages())?;
         for entry in queues {
             let queue = QueueName::from(entry);
-            verify(&entry.file_name(), entry.file).map_err(|error| error.of(&queue))?;
+            verify(entry.pages()).map_err(|error| error.of(&queue))?;
             progress.add(entry.messages, 0)?;
             progress.update(|status| status.queues_done += 1);
         }
@@ -83,6 +95,10 @@ impl Archive {
     }
 
     pub(crate) fn definitions(&self) -> Result<serde_json::Map<String, serde_json::Value>> {
+        self.parse_definitions()
+    }
+
+    fn parse_definitions<T: DeserializeOwned>(&self) -> Result<T> {
         let text = self.whole(DEFINITIONS)?;
         if crc32c::crc32c(&text) != self.manifest.definitions_crc32c {
             return Err(self.corrupt(DEFINITIONS, Corruption::Checksum));
@@ -91,21 +107,57 @@ impl Archive {
     }
 
     /// Calls `each` with the number and the encoded bytes of every page of a file.
-    pub(crate) fn read(
+    pub(crate) fn read(&self, file: &PageFile, each: &mut dyn FnMut(u64, Bytes) -> Result<()>) -> Result<()> {
+        match (self.manifest.format, self.store.directory()) {
+            _ if file.summary.pages == 0 => Ok(()),
+            (FORMAT_FILES, Some(directory)) => self.read_file(directory, file, each),
+            (FORMAT_FILES, None) => Err(Error::FilesInBucket { path: self.store.address() }),
+            _ => self.read_objects(file, each),
+        }
+    }
+
+    fn read_objects(&self, file: &PageFile, each: &mut dyn FnMut(u64, Bytes) -> Result<()>) -> Result<()> {
+        let count = file.summary.pages;
+        std::thread::scope(|scope| {
+            // The threads fetch the pages in rotation, and each holds one until it is taken. They stop when their
+            // receivers are dropped.
+            let mut lanes = Vec::new();
+            for first in (0..count).take(CONCURRENT_PAGES) {
+                let (sender, lane) = mpsc::sync_channel(0);
+                lanes.push(lane);
+                scope.spawn(move || {
+                    for number in (first..count).step_by(CONCURRENT_PAGES) {
+                        let object = self.whole(&file.object_name(number));
+                        let is_last = object.is_err();
+                        if sender.send(object).is_err() || is_last {
+                            break;
+                        }
+                    }
+                });
+            }
+
+            let mut seen = Summary::default();
+            for (number, object) in (0..count).zip(lanes.iter().cycle().map_while(|lane| lane.recv().ok())) {
+                let page = seen.unframe(&object?.into());
+                each(number, page.map_err(|cause| self.corrupt(&file.object_name(number), cause))?)?;
+            }
+            if seen == file.summary { Ok(()) } else { Err(self.corrupt(&file.name, Corruption::Checksum)) }
+        })
+    }
+
+    fn read_file(
         &self,
-        name: &str,
-        summary: Summary,
+        directory: &Path,
+        file: &PageFile,
         each: &mut dyn FnMut(u64, Bytes) -> Result<()>,
     ) -> Result<()> {
-        if summary.pages == 0 {
-            return Ok(());
-        }
-        let path = self.directory.join(name);
-        let mut reader = Reader::new(File::open(&path).map_err(at(&path))?, summary);
+        let name = &file.name;
+        let path = directory.join(name);
+        let mut reader = Reader::new(File::open(&path).map_err(at(&path))?, file.summary);
         std::thread::scope(|scope| {
             // A second thread reads and checks the next pages while the caller works. It stops when the receiver is
             // dropped.
-            let (sender, pages) = std::sync::mpsc::sync_channel::<Result<Bytes, Corruption>>(READ_AHEAD_PAGES);
+            let (sender, pages) = mpsc::sync_channel::<Result<Bytes, Corruption>>(READ_AHEAD_PAGES);
             scope.spawn(move || {
                 while let Some(page) = reader.read().transpose() {
                     let is_last = page.is_err();
@@ -120,16 +172,15 @@ impl Archive {
         })
     }
 
-    pub(crate) fn decode(&self, name: &str, page: Bytes) -> Result<Page> {
-        Page::decode(page).ok().filter(Page::is_readable).ok_or_else(|| self.corrupt(name, Corruption::Message))
+    pub(crate) fn decode(&self, file: &PageFile, page: Bytes) -> Result<Page> {
+        Page::decode(page).ok().filter(Page::is_readable).ok_or_else(|| self.corrupt(&file.name, Corruption::Message))
     }
 
     fn whole(&self, name: &str) -> Result<Vec<u8>> {
-        let path = self.directory.join(name);
-        fs::read(&path).map_err(at(&path))
+        self.store.get(name)?.ok_or_else(|| self.corrupt(name, Corruption::Missing))
     }
 
     fn corrupt(&self, name: &str, cause: Corruption) -> Error {
-        Error::Corrupt { path: self.directory.join(name), cause }
+        Error::Corrupt { path: self.store.address().join(name), cause }
     }
 }

@@ -11,8 +11,8 @@ use clap::{Args, Subcommand};
 
 use crate::error::at;
 use crate::{
-    Archive, CreateOptions, Error, ImportOptions, Link, Progress, QueueName, RestoreOptions, Result, SalvageOptions,
-    Status,
+    Address, Archive, CreateOptions, Error, ImportOptions, Link, Progress, QueueName, RestoreOptions, Result,
+    SalvageOptions, Status, list,
 };
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -56,21 +56,29 @@ pub struct Invocation<C: Subcommand> {
 pub enum Backup {
     /// Copies a running cluster's definitions and messages, and consumes nothing
     Create {
-        /// A new or empty directory
+        /// A new or empty directory, or s3://BUCKET/PREFIX
         dir: PathBuf,
         #[command(flatten)]
         options: CreateOptions,
     },
+    /// Lists the backups in a directory or a bucket, without a node
+    List {
+        /// The directory or s3://BUCKET/PREFIX that has the backups
+        dir: PathBuf,
+        /// Prints JSON instead of a table
+        #[arg(long)]
+        json: bool,
+    },
     /// Fills a cluster from a backup; repeat it to go on after an interruption
     Restore {
-        /// The backup
+        /// The backup: a directory, or s3://BUCKET/PREFIX
         dir: PathBuf,
         #[command(flatten)]
         options: RestoreOptions,
     },
     /// Checks every checksum of a backup, without a node
     Verify {
-        /// The backup
+        /// The backup: a directory, or s3://BUCKET/PREFIX
         dir: PathBuf,
     },
 }
@@ -127,23 +135,35 @@ impl QueueOptions {
 
 /// A set of subcommands.
 pub trait Command: Subcommand {
-    /// Runs the subcommand, and returns the verb for its summary line, such as "Imported".
-    fn run(&self, link: &dyn Link, progress: &Progress) -> Result<&'static str>;
+    /// Runs the subcommand, and returns the verb for its summary line, such as "Imported", if it has one.
+    fn run(&self, link: &dyn Link, progress: &Progress) -> Result<Option<&'static str>>;
 }
 
 impl Command for Backup {
-    fn run(&self, link: &dyn Link, progress: &Progress) -> Result<&'static str> {
+    fn run(&self, link: &dyn Link, progress: &Progress) -> Result<Option<&'static str>> {
+        let open = |dir: &Path| Address::parse(dir)?.open(|| link.s3_settings());
         match self {
-            Backup::Create { dir, options } => crate::create(link, dir, options, progress).map(|()| "Copied"),
-            Backup::Restore { dir, options } => crate::restore(link, dir, options, progress).map(|()| "Restored"),
-            Backup::Verify { dir } => Archive::open(dir)?.verify(progress).map(|()| "Verified"),
+            Backup::Create { dir, options } => {
+                crate::create(link, &*open(dir)?, options, progress).map(|()| Some("Copied"))
+            }
+            Backup::Restore { dir, options } => {
+                crate::restore(link, &open(dir)?, options, progress).map(|()| Some("Restored"))
+            }
+            Backup::Verify { dir } => Archive::open(open(dir)?)?.verify(progress).map(|()| Some("Verified")),
+            Backup::List { dir, json } => {
+                let rows = list::list(&*open(dir)?, progress)?;
+                let out = &mut io::stdout().lock();
+                let written =
+                    if *json { writeln!(out, "{}", serde_json::json!(rows)) } else { list::write_table(&rows, out) };
+                written.map(|()| None).map_err(Error::Output)
+            }
         }
     }
 }
 
 impl Command for Messages {
-    fn run(&self, link: &dyn Link, progress: &Progress) -> Result<&'static str> {
-        match self {
+    fn run(&self, link: &dyn Link, progress: &Progress) -> Result<Option<&'static str>> {
+        let verb = match self {
             Messages::Export { queue, file } => {
                 write_to(link, file, progress, &|out| crate::export(link, &queue.name(), out, progress))
                     .map(|()| "Exported")
@@ -163,7 +183,8 @@ impl Command for Messages {
                 }
                 crate::import(link, &queue.name(), &mut input, options, progress).map(|()| "Imported")
             }
-        }
+        };
+        verb.map(Some)
     }
 }
 
@@ -215,7 +236,7 @@ impl<C: Command> Invocation<C> {
         let status = progress.status();
         let warnings = warnings(&status);
         warnings.iter().for_each(|warning| tell(&format!("Warning: {warning}")));
-        if !quiet && (status.balance.found() > 0 || outcome.is_ok() && status.phase != "verifying") {
+        if !quiet && (status.balance.found() > 0 || matches!(outcome, Ok(Some(_))) && status.phase != "verifying") {
             tell(&format!("Balance: {}", status.balance));
         }
         let verb = match outcome {
@@ -224,7 +245,7 @@ impl<C: Command> Invocation<C> {
             Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(warnings.len() + 1),
             outcome => outcome?,
         };
-        if !quiet {
+        if !quiet && let Some(verb) = verb {
             tell(&format!("{verb} {} in {:.1} s", counts(&status), started.elapsed().as_secs_f64()));
             if let count @ 1.. = status.queues_restored_before {
                 tell(&format!("{count} queues had this backup already"));

@@ -1,4 +1,4 @@
-//! Copies a running cluster into a directory.
+//! Copies a running cluster into a directory or a bucket.
 //!
 //! The backup is a *consistent cut*: it misses no message that moves between queues while it runs. Two measures ensure
 //! that. A *hold* stops shovels and jobs from removing messages from their sources. A *lease* makes a queue keep the
@@ -27,31 +27,30 @@
 
 mod legacy;
 mod scans;
+mod spool;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, File};
-use std::io::{Seek, Write};
 use std::num::NonZeroU32;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use warren_management::Code;
 
 use self::scans::OpenScans;
-use crate::error::at;
-use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, Manifest, QueueEntry, RECORDS};
-use crate::format::pages::Summary;
+use self::spool::Spool;
+use self::writer::Writer;
+use crate::format::manifest::{self, CHECKSUM, MANIFEST, Manifest, PageFile, QueueEntry, Run, Scheduled};
+use crate::format::page::CONCURRENT_PAGES;
 use crate::leases::{Gap, OutboxLeases, holding};
 use crate::protocol::answers::{CatalogPart, Moves, Survey};
 use crate::protocol::{Cursor, Operation, Purpose, Suspension, retry};
-use crate::{Error, Link, Progress, QueueName, Result};
+use crate::store::Store;
+use crate::{Error, Link, Progress, QueueName, Result, stored};
 
-/// Pages under way at a time, so that the node reads while the tool writes and syncs.
-const CONCURRENT_PAGES: usize = 4;
 /// The most times that the catalog is read. It is read again if it shows a new queue that needs a lease.
 const CATALOG_ATTEMPTS: usize = 16;
 /// How long a backup waits for deleted queues that still pass messages on.
@@ -64,10 +63,6 @@ const FEW_MESSAGES: u64 = 8;
 /// shovel's messages may never arrive.
 const TRANSIT_TIMEOUT: Duration = Duration::from_secs(5);
 const TRANSIT_POLL: Duration = Duration::from_millis(20);
-/// A file is synced in steps of this size. One long sync at its end would stall a node that shares the disk.
-const SYNC_BYTES: u64 = 16 << 20;
-/// Room that a backup leaves on its disk, since a node whose disk is full exits.
-const RESERVE_BYTES: u64 = 256 << 20;
 
 /// What to back up, and how.
 #[derive(Debug, Clone, Default, clap::Args, serde::Deserialize)]
@@ -79,38 +74,43 @@ pub struct CreateOptions {
     /// Megabytes per second, at most
     #[arg(long, value_name = "MB")]
     pub rate: Option<NonZeroU32>,
+    /// 1 is the default for a directory; 2 is that of buckets, and needs Warren 0.8 to restore
+    #[arg(long, value_name = "NUMBER")]
+    pub format: Option<u64>,
 }
 
-/// Writes a backup into a new or empty directory. After a failure the directory is empty again.
-pub fn create(link: &dyn Link, directory: &Path, options: &CreateOptions, progress: &Progress) -> Result<()> {
-    link.logged("backup", &directory.display(), progress, &mut || {
-        warren_files::create_private_dir_all(directory).map_err(at(directory))?;
-        if fs::read_dir(directory).map_err(at(directory))?.flatten().any(|entry| entry.file_name() != "lost+found") {
-            return Err(Error::NotEmpty { path: directory.to_owned() });
-        }
-        // Create this file before anything that cleans up on failure. If two backups race for one directory, the loser
-        // fails here, and deletes none of the winner's files.
-        let definitions = create_private(&directory.join(DEFINITIONS))?;
+/// Writes a backup into a new or empty store. After a failure the store is empty again, if it can be reached.
+pub fn create(link: &dyn Link, store: &dyn Store, options: &CreateOptions, progress: &Progress) -> Result<()> {
+    create_for(None, link, store, options, progress)
+}
+
+/// Like [`create`], and marks the backup as that of a schedule if one is given.
+pub fn create_for(
+    schedule: Option<Scheduled>,
+    link: &dyn Link,
+    store: &dyn Store,
+    options: &CreateOptions,
+    progress: &Progress,
+) -> Result<()> {
+    let run = Run { id: warren_env::random::id() >> 11, started: now(), schedule };
+    link.logged("backup", &store.address().display(), progress, &mut || {
+        let writer = Writer::reserve(store, options.format, &run)?;
         let mut manifest = Manifest {
-            format: FORMAT,
-            id: warren_env::random::id() >> 11,
+            format: writer.format,
+            id: run.id,
             warren_version: warren_broker::identity::VERSION.to_owned(),
-            started: now(),
+            started: run.started.clone(),
             ..Manifest::default()
         };
-        let backup = Backup { link, directory, options, progress, scans: OpenScans::new(link, progress) };
-        backup.write(&definitions, &mut manifest).inspect_err(|_| {
-            let others = [CHECKSUM, MANIFEST, RECORDS, DEFINITIONS].map(str::to_owned);
-            for name in manifest.queues.iter().map(QueueEntry::file_name).chain(others) {
-                let _ = fs::remove_file(directory.join(name));
+
+        let backup = Backup { link, writer, options, progress, scans: OpenScans::new(link, progress) };
+        backup.write(&mut manifest).inspect_err(|error| {
+            // The deletion has a progress of its own, because a cancelled backup cleans up too.
+            if error.is_store_down() || stored::delete(store, &Progress::default()).is_err() {
+                progress.notify(format!("an incomplete backup remains in {}", store.address().display()));
             }
         })
     })
-}
-
-/// Creates a file that only its owner can read. It never replaces one.
-fn create_private(path: &Path) -> Result<File> {
-    File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))
 }
 
 /// Returns `names`, or the placeholder `unknown` if there are none, as in replies from Warren 0.4.
@@ -145,18 +145,18 @@ fn now() -> String {
 
 struct Backup<'a> {
     link: &'a dyn Link,
-    directory: &'a Path,
+    writer: Writer<'a>,
     options: &'a CreateOptions,
     progress: &'a Progress,
     scans: OpenScans<'a>,
 }
 
 impl Backup<'_> {
-    fn write(&self, definitions: &File, manifest: &mut Manifest) -> Result<()> {
+    fn write(&self, manifest: &mut Manifest) -> Result<()> {
         let survey = self.link.survey()?;
         let renewal = survey.has_warren_0_8.then_some(scans::RENEWAL);
         let mut copies = Vec::new();
-        let copied = self.scans.keep_during(renewal, || self.copy_all(&survey, definitions, manifest, &mut copies));
+        let copied = self.scans.keep_during(renewal, || self.copy_all(&survey, manifest, &mut copies));
         for copy in copies {
             let scan = copy.scan.into_inner();
             manifest.warnings.extend(scan.warnings);
@@ -168,35 +168,25 @@ impl Backup<'_> {
         }
         copied?;
 
-        definitions.sync_all().map_err(at(&self.directory.join(DEFINITIONS)))?;
         manifest.warnings.iter().for_each(|warning| self.progress.warn(warning.clone()));
         manifest.finished = now();
-        let text = serde_json::to_vec_pretty(manifest).map_err(warren_management::Error::internal)?;
-        self.write_durably(MANIFEST, &text)?;
-        self.write_durably(CHECKSUM, manifest::checksum(&text).as_bytes())
+        let text = stored::to_json(manifest)?;
+        self.writer.store.put(MANIFEST, &text)?;
+        self.writer.store.put(CHECKSUM, manifest::checksum(&text).as_bytes())
     }
 
-    /// Reads the catalog into the manifest and the metadata files, replacing the result of any earlier call.
-    fn copy_metadata(&self, mut definitions: &File, manifest: &mut Manifest) -> Result<()> {
-        let path = self.directory.join(DEFINITIONS);
-        let mut records = PageFile::new(self.directory.join(RECORDS));
-        definitions.set_len(0).and_then(|()| definitions.rewind()).map_err(at(&path))?;
-        let _ = fs::remove_file(&records.path);
-        manifest.definitions_crc32c = 0;
+    /// Reads the catalog into the manifest and the spool, replacing the result of any earlier call.
+    fn copy_metadata(&self, spool: &mut Spool, manifest: &mut Manifest) -> Result<()> {
+        spool.clear();
         manifest.queues.clear();
         manifest.warnings.clear();
 
         self.link.scan_catalog(Operation::Catalog, &mut |part, page| {
             self.check_current(&part)?;
             manifest.warnings.extend(part.stale.then(|| Error::StaleMetadata.to_string()));
-            definitions.write_all(part.definitions.as_bytes()).map_err(at(&path))?;
-            manifest.definitions_crc32c =
-                crc32c::crc32c_append(manifest.definitions_crc32c, part.definitions.as_bytes());
             manifest.queues.extend(part.queues);
-            records.append(&page).map(drop)
-        })?;
-        manifest.records = records.finish()?;
-        Ok(())
+            spool.append(&part.definitions, &page)
+        })
     }
 
     fn check_current(&self, catalog: &CatalogPart) -> Result<()> {
@@ -220,19 +210,15 @@ impl Backup<'_> {
     fn plan_copies(&self, manifest: &mut Manifest) -> Vec<QueueCopy> {
         self.progress.begin("copying", manifest.queues.len(), self.options.rate);
         (1..).zip(&mut manifest.queues).for_each(|(number, entry)| entry.number = number);
-        manifest.queues.iter().map(|entry| QueueCopy::new(self.directory, entry)).collect()
+        manifest.queues.iter().map(QueueCopy::new).collect()
     }
 
     /// Copies the metadata and all queues.
-    fn copy_all(
-        &self,
-        survey: &Survey,
-        definitions: &File,
-        manifest: &mut Manifest,
-        copies: &mut Vec<QueueCopy>,
-    ) -> Result<()> {
+    fn copy_all(&self, survey: &Survey, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
+        let mut spool =
+            Spool::new(self.writer.store.directory().map_or_else(|| self.link.spool_directory(), Path::to_owned));
         if !survey.has_warren_0_4 {
-            return self.copy_without_leases(definitions, manifest, copies);
+            return self.copy_without_leases(spool, manifest, copies);
         }
 
         // No scan lists the results of atomic commits, so they must reach their targets before any list is fixed.
@@ -243,13 +229,16 @@ impl Backup<'_> {
         let mut before = Moves::default();
         let mut after = Moves::default();
         let mut carriers = Vec::new();
-        holding(self.link, Suspension::Moves(manifest.id), || {
-            before = self.moves();
-            carriers = self.await_arrivals(&before, TRANSIT_TIMEOUT)?;
-            self.cut(definitions, manifest, copies)?;
-            after = self.moves();
-            Ok(())
+        self.writer.deferring(|| {
+            holding(self.link, Suspension::Moves(manifest.id), || {
+                before = self.moves();
+                carriers = self.await_arrivals(&before, TRANSIT_TIMEOUT)?;
+                self.cut(&mut spool, manifest, copies)?;
+                after = self.moves();
+                Ok(())
+            })
         })?;
+        spool.store(&self.writer, manifest)?;
         let gaps = self.finish_all(&mut manifest.queues, copies, &mut after)?;
 
         manifest.warnings.extend(gaps);
@@ -328,14 +317,14 @@ impl Backup<'_> {
     }
 
     /// Lists and opens all queues while those that pass messages on are leased.
-    fn cut(&self, definitions: &File, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
+    fn cut(&self, spool: &mut Spool, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
         // The catalog must be newer than every lease. Otherwise a message could leave a queue before its lease, for one
         // that was declared after the catalog. A queue that still lacks its lease after the last attempt gets a
         // warning.
         let mut leases = OutboxLeases::new(self.link, manifest.id);
         for _ in 0..CATALOG_ATTEMPTS {
             leases.take(self.list_queues()?.iter().filter(|entry| entry.passes_on).map(QueueName::from).collect());
-            self.copy_metadata(definitions, manifest)?;
+            self.copy_metadata(spool, manifest)?;
 
             // Read the catalog again if a deleted queue has passed messages on meanwhile: they may be in a queue that
             // this catalog lacks.
@@ -352,7 +341,7 @@ impl Backup<'_> {
             self.open_in_cut(copy, &mut leases)?;
             // Read a small origin (a queue that no other queue passes messages to) at once, but not under a rate limit,
             // which would keep the shovels suspended for longer.
-            if self.options.rate.is_none() && copy.scan.lock().found <= Some(FEW_MESSAGES) {
+            if self.options.rate.is_none() && self.writer.has_room() && copy.scan.lock().found <= Some(FEW_MESSAGES) {
                 self.copy_page(copy).or_else(|error| copy.postpone(error))?;
             }
         }
@@ -453,7 +442,9 @@ impl Backup<'_> {
     fn start(&self, copy: &QueueCopy) -> Result<()> {
         let mut scan = copy.scan.lock();
         scan.moment = now();
-        self.fetch(copy, scan, Operation::Scan { queue: copy.queue.clone(), purpose: Purpose::Backup, only_open: true })
+        let queue = copy.queue.clone();
+        let defer_stream = !self.writer.has_room();
+        self.fetch(copy, scan, Operation::Scan { queue, purpose: Purpose::Backup, only_open: true, defer_stream })
     }
 
     fn copy_page(&self, copy: &QueueCopy) -> Result<()> {
@@ -474,13 +465,12 @@ impl Backup<'_> {
         // The file is locked before the next page can be asked for, which keeps the pages in order.
         let mut file = copy.file.lock();
         drop(scan);
-        let unsynced = file.append(&page)?;
+        let bytes = page.len();
+        let pending = self.writer.append(&mut file, page)?;
         drop(file);
 
-        if let Some(file) = unsynced {
-            file.sync_data().map_err(at(self.directory))?;
-        }
-        self.progress.add(part.messages, page.len())
+        self.writer.complete(pending)?;
+        self.progress.add(part.messages, bytes)
     }
 
     /// Records a queue's copy in the manifest. An incomplete copy is first redone from a new scan, which is later than
@@ -538,13 +528,17 @@ impl Backup<'_> {
         if let Some(found) = scan.found.filter(|found| *found != scan.messages) {
             return Err(Error::Short { found, copied: scan.messages }.of(&copy.queue));
         }
-        entry.file = copy.file.lock().finish()?;
+
+        let file = copy.file.lock();
+        self.writer.finish(&file)?;
+        entry.file = file.summary;
+        entry.attempt = file.attempt;
         entry.messages = scan.messages;
         entry.copied.clone_from(&scan.moment);
         Ok(())
     }
 
-    /// Resets an incomplete copy and deletes its file. Returns false if the copy was complete.
+    /// Resets an incomplete copy and its file. Returns false if the copy was complete.
     fn discard_incomplete(&self, copy: &QueueCopy) -> bool {
         let mut scan = copy.scan.lock();
         if scan.is_complete {
@@ -552,18 +546,8 @@ impl Backup<'_> {
         }
         self.progress.update(|status| status.messages -= scan.messages);
         *scan = ScanState::default();
-
-        let mut file = copy.file.lock();
-        let _ = fs::remove_file(&file.path);
-        file.summary = Summary::default();
+        self.writer.discard(&mut copy.file.lock());
         true
-    }
-
-    fn write_durably(&self, name: &str, content: &[u8]) -> Result<()> {
-        let path = self.directory.join(name);
-        let mut file = create_private(&path)?;
-        file.write_all(content).and_then(|()| file.sync_all()).map_err(at(&path))?;
-        warren_files::sync_dir(self.directory).map_err(at(self.directory))
     }
 }
 
@@ -592,8 +576,8 @@ struct ScanState {
 }
 
 impl QueueCopy {
-    fn new(directory: &Path, entry: &QueueEntry) -> Self {
-        let file = PageFile::new(directory.join(entry.file_name()));
+    fn new(entry: &QueueEntry) -> Self {
+        let file = entry.pages();
         QueueCopy { queue: entry.into(), scan: Mutex::default(), file: Mutex::new(file), gap: None, was_deleted: false }
     }
 
@@ -604,48 +588,5 @@ impl QueueCopy {
     /// Leaves the copy incomplete if its queue cannot be read just now, so that the others do not wait for it.
     fn postpone(&self, error: Error) -> Result<()> {
         if error.is_transient() || error.code() == Code::NotFound { Ok(()) } else { Err(error.of(&self.queue)) }
-    }
-}
-
-/// A file that is created with its first page. It is closed between pages, since there may be more queues than
-/// descriptors.
-struct PageFile {
-    path: PathBuf,
-    summary: Summary,
-}
-
-impl PageFile {
-    fn new(path: PathBuf) -> Self {
-        PageFile { path, summary: Summary::default() }
-    }
-
-    fn open(&self) -> Result<File> {
-        match self.summary.pages {
-            0 => create_private(&self.path),
-            _ => File::options().append(true).open(&self.path).map_err(at(&self.path)),
-        }
-    }
-
-    /// Appends a page. Returns the file if the caller should sync it now.
-    fn append(&mut self, page: &[u8]) -> Result<Option<File>> {
-        if page.is_empty() {
-            return Ok(None);
-        }
-        let mut file = self.open()?;
-        // Ignore a free space of 0, which some network file systems always report.
-        if warren_files::free_space(&self.path).is_ok_and(|free| (1..RESERVE_BYTES + page.len() as u64).contains(&free))
-        {
-            return Err(Error::DiskFull { path: self.path.clone() });
-        }
-        let steps = self.summary.bytes / SYNC_BYTES;
-        self.summary.write(&mut file, page).map_err(at(&self.path))?;
-        Ok((self.summary.bytes / SYNC_BYTES > steps).then_some(file))
-    }
-
-    fn finish(&self) -> Result<Summary> {
-        if self.summary.pages > 0 {
-            self.open()?.sync_all().map_err(at(&self.path))?;
-        }
-        Ok(self.summary)
     }
 }

@@ -8,6 +8,7 @@ use warren_management::Code;
 use crate::QueueName;
 use crate::format::line::LineError;
 use crate::format::pages::Corruption;
+use crate::store::S3Error;
 
 /// The result of this crate's operations.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -22,6 +23,14 @@ pub enum Error {
     Queue { queue: QueueName, cause: Box<Error> },
     #[error("{path}: {cause}")]
     File { path: PathBuf, cause: io::Error },
+    #[error("{path}: {cause}")]
+    Bucket { path: PathBuf, cause: S3Error },
+    #[error("an S3 address has the form s3://BUCKET/PREFIX, and none of its parts is empty, '.' or '..'")]
+    InvalidAddress,
+    #[error("the format is 1 or 2 for a directory, and 2 for a bucket")]
+    InvalidFormat,
+    #[error("{path} has format 1, which is read only from a directory: copy it into one")]
+    FilesInBucket { path: PathBuf },
     #[error("failed to write the messages: {0}")]
     Output(io::Error),
     #[error(transparent)]
@@ -122,14 +131,24 @@ impl Error {
                 Code::Timeout
             }
             Error::Unavailable(_) | Error::Stream(_) | Error::Cursor(_) | Error::Running { .. } => Code::Unavailable,
+            Error::Bucket { cause, .. } if cause.is_transient() => Code::Unavailable,
             Error::NoSuchBackup(_) => Code::NotFound,
             _ => Code::Invalid,
         }
     }
 
-    /// Whether another attempt may succeed.
+    /// Whether another attempt may succeed. A request to a bucket has had its attempts already.
     pub(crate) fn is_transient(&self) -> bool {
-        matches!(self.code(), Code::Timeout | Code::Unavailable)
+        matches!(self.code(), Code::Timeout | Code::Unavailable) && !self.is_store_down()
+    }
+
+    /// Whether the bucket is unavailable, so that further requests would only wait in vain.
+    pub(crate) fn is_store_down(&self) -> bool {
+        match self {
+            Error::Bucket { cause, .. } => cause.is_transient(),
+            Error::Queue { cause, .. } => cause.is_store_down(),
+            _ => false,
+        }
     }
 
     pub(crate) fn of(self, queue: &QueueName) -> Self {

@@ -14,6 +14,7 @@ use warren_management::{Code, Error as NodeError};
 
 use crate::error::at;
 use crate::protocol::Operation;
+use crate::store::Directory;
 use crate::{Archive, CreateOptions, Error, Link, Node, Progress, Reply, Request, RestoreOptions, Result};
 
 /// Exports and imports that run at a time. Each has a thread and a page.
@@ -162,13 +163,12 @@ impl Node {
             let link: &dyn Link = &link;
             let progress = &running.progress;
             let outcome = match &action {
-                Action::Create(options) => {
-                    crate::create(link, &path, options, progress).inspect_err(|_| drop(std::fs::remove_dir(&path)))
-                }
-                Action::Verify => {
-                    link.logged(word, &path.display(), progress, &mut || Archive::open(&path)?.verify(progress))
-                }
-                Action::Restore(options) => crate::restore(link, &path, options, progress),
+                Action::Create(options) => crate::create(link, &*Directory::at(&path), options, progress)
+                    .inspect_err(|_| drop(std::fs::remove_dir(&path))),
+                Action::Verify => link.logged(word, &path.display(), progress, &mut || {
+                    Archive::open(Directory::at(&path))?.verify(progress)
+                }),
+                Action::Restore(options) => crate::restore(link, &Directory::at(&path), options, progress),
             };
             *running.outcome.lock() = Some(outcome);
         };
@@ -205,7 +205,7 @@ impl Node {
         if job.is_none() && !path.is_dir() {
             return Err(Error::NoSuchBackup(name.to_owned()));
         }
-        let manifest = Archive::open(&path).ok().map(|archive| archive.manifest);
+        let manifest = Archive::open(Directory::at(&path)).ok().map(|archive| archive.manifest);
         let queues = || manifest.iter().flat_map(|manifest| &manifest.queues);
         Ok(json!({
             "name": name,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
-use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -12,12 +12,13 @@ use warren_metastore::records::QueueMark;
 
 use crate::definitions::{Definitions, ExceededLimits, Steps};
 use crate::format::line;
-use crate::format::manifest::{Limits, QueueEntry, RECORDS};
+use crate::format::manifest::{Limits, QueueEntry};
 use crate::leases::holding;
 use crate::protocol::answers::Start;
 use crate::protocol::{Admission, Marking, Operation, Put, SourceLimits, Suspension, retry};
 use crate::receipts::Filled;
 use crate::routes::Routes;
+use crate::store::Store;
 use crate::{Archive, Error, Link, Progress, QueueName, Result};
 
 /// Queues that are filled at a time.
@@ -61,10 +62,10 @@ pub struct RestoreOptions {
 }
 
 /// Restores a backup. The cluster is not changed until the files are verified and all queues can take them.
-pub fn restore(link: &dyn Link, directory: &Path, options: &RestoreOptions, progress: &Progress) -> Result<()> {
-    let archive = Archive::open(directory)?;
+pub fn restore(link: &dyn Link, store: &Arc<dyn Store>, options: &RestoreOptions, progress: &Progress) -> Result<()> {
+    let archive = Archive::open(Arc::clone(store))?;
     let vhost = options.vhost.as_deref().or(options.queue.as_ref().map(|_| "/"));
-    link.logged_in(vhost, "restore", &directory.display(), progress, &mut || {
+    link.logged_in(vhost, "restore", &store.address().display(), progress, &mut || {
         let mut restore = Restore {
             link,
             backup: archive.manifest.id,
@@ -101,7 +102,7 @@ impl Restore<'_> {
         definitions.announce_remote_links(options.drill, progress);
         self.declared_limits = definitions.declared_limits();
         progress.account(|balance| queues.iter().for_each(|entry| balance.find(entry.messages)));
-        self.archive.verify_queues(&queues, progress)?;
+        self.archive.verify_queues(&queues, None, progress)?;
         for some in queues.chunks(QUEUES_PER_REQUEST) {
             link.run(Operation::Check { backup, queues: some.to_vec(), append: options.append, again: options.again })?;
         }
@@ -136,7 +137,7 @@ impl Restore<'_> {
         self.fill_all(work)?;
         quotas.iter().try_for_each(|quotas| self.define(quotas))?;
         if options.queue.is_none() {
-            self.archive.read(RECORDS, self.archive.manifest.records, &mut |_, page| {
+            self.archive.read(&self.archive.manifest.record_pages(), &mut |_, page| {
                 retry(|| link.store_records(options.vhost.clone(), &page, progress))
             })?;
         }
@@ -284,9 +285,9 @@ impl Restore<'_> {
     }
 
     /// Records a queue's failure so that the other queues can still be filled. Returns the error if the restore was
-    /// cancelled or its node is gone.
+    /// cancelled, or its node or its store is gone.
     fn go_on_after(&self, error: Error) -> Result<()> {
-        if self.progress.add(0, 0).is_err() || self.link.survey().is_err() {
+        if error.is_store_down() || self.progress.add(0, 0).is_err() || self.link.survey().is_err() {
             return Err(error);
         }
         match &mut *self.failure.lock() {
@@ -357,9 +358,9 @@ impl Restore<'_> {
     }
 
     fn has_transient(&self, entry: &QueueEntry) -> Result<bool> {
-        let file = entry.file_name();
+        let file = entry.pages();
         let mut found = false;
-        self.archive.read(&file, entry.file, &mut |_, page| {
+        self.archive.read(&file, &mut |_, page| {
             found = found || self.archive.decode(&file, page)?.messages.iter().any(line::is_transient);
             Ok(())
         })?;
@@ -367,14 +368,14 @@ impl Restore<'_> {
     }
 
     fn put_pages(&self, entry: &QueueEntry, first: u64, given: &mut Given) -> Result<()> {
-        let file = entry.file_name();
+        let file = entry.pages();
         let admission = self.admission(entry);
         // Whether pages share a request must not depend on the options, so that a repeated restore resends all pages of
         // an interrupted request.
         let joins = self.has_warren_0_4 && entry.file.pages > LONG_FILE_PAGES;
 
         let mut pages: Vec<Bytes> = Vec::new();
-        self.archive.read(&file, entry.file, &mut |number, page| {
+        self.archive.read(&file, &mut |number, page| {
             if number < first {
                 given.before += self.archive.decode(&file, page)?.messages.len() as u64;
                 return Ok(());

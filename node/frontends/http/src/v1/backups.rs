@@ -30,9 +30,11 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::new("GET /backups", Administrator, "List this node's backups", list),
         Route::new("GET /backups/{name}", Administrator, "Get a backup and the progress of its job", get),
-        Route::new("PUT /backups/{name}", Administrator, "Start a backup", create)
-            .own_entries()
-            .body(&["skip_unavailable:boolean?", "rate:integer?"]),
+        Route::new("PUT /backups/{name}", Administrator, "Start a backup", create).own_entries().body(&[
+            "skip_unavailable:boolean?",
+            "rate:integer?",
+            "format:integer?",
+        ]),
         Route::new("DELETE /backups/{name}", Administrator, "Delete a backup", delete).recorded_as("delete_backup"),
         Route::new("POST /backups/{name}/verify", Administrator, "Start to verify a backup", verify).own_entries(),
         Route::new("POST /backups/{name}/restore", Administrator, "Start a restore", restore).own_entries().body(&[

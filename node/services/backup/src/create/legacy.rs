@@ -1,9 +1,8 @@
 //! Backs up a cluster without `warren_0.4.0`. It has neither holds nor leases, so the backup is no consistent cut.
 
-use std::fs::File;
 use std::time::Duration;
 
-use super::{Backup, QueueCopy, may_have_moved, transit_warning};
+use super::{Backup, QueueCopy, Spool, may_have_moved, transit_warning};
 use crate::Result;
 use crate::format::manifest::Manifest;
 
@@ -13,7 +12,7 @@ const NO_CUT: &str = "until warren_0.4.0 is enabled, a backup can miss messages 
 impl Backup<'_> {
     pub(super) fn copy_without_leases(
         &self,
-        definitions: &File,
+        mut spool: Spool,
         manifest: &mut Manifest,
         copies: &mut Vec<QueueCopy>,
     ) -> Result<()> {
@@ -21,10 +20,11 @@ impl Backup<'_> {
         let before = self.moves();
         let carriers = self.await_arrivals(&before, Duration::ZERO)?;
 
-        self.copy_metadata(definitions, manifest)?;
+        self.copy_metadata(&mut spool, manifest)?;
         *copies = self.plan_copies(manifest);
         copies.iter().try_for_each(|copy| self.start(copy).or_else(|error| copy.postpone(error)))?;
         let mut after = self.moves();
+        spool.store(&self.writer, manifest)?;
         // Discard the per-queue warnings that `finish_all` returns. Without a consistent cut, any message that moves
         // between queues (a dead letter, say) can be missed, and the single `NO_CUT` warning below says so.
         self.finish_all(&mut manifest.queues, copies, &mut after)?;

@@ -1,7 +1,11 @@
 //! Backups of a model cluster, whose one message is dead-lettered into a new queue between any two requests.
 
+use std::fs;
+
 use super::*;
+use crate::format::manifest::DEFINITIONS;
 use crate::protocol::answers::{Done, Drains, Leased, QueuePart};
+use crate::store::Directory;
 use crate::{Archive, Reply, Request, Status};
 
 /// The reply of a cluster that has leases, and neither shovels nor deleted queues.
@@ -76,11 +80,11 @@ fn back_up(moves_at: Vec<usize>, policy_at: usize) -> (bool, bool) {
     let model = Mutex::new(Model { queues, requests: 0, moves_at, policy_at });
     let directory = tempfile::tempdir().unwrap();
     let progress = Progress::default();
-    create(&model, directory.path(), &CreateOptions::default(), &progress).unwrap();
+    create(&model, &*Directory::at(directory.path()), &CreateOptions::default(), &progress).unwrap();
 
     assert!(model.lock().queues.iter().all(|queue| !queue.is_leased));
     assert_eq!(fs::read(directory.path().join(DEFINITIONS)).unwrap(), b"{}");
-    Archive::open(directory.path()).unwrap().verify(&Progress::default()).unwrap();
+    Archive::open(Directory::at(directory.path())).unwrap().verify(&Progress::default()).unwrap();
     let status = progress.status();
     (status.messages > 0, !status.warnings.is_empty())
 }
@@ -141,7 +145,7 @@ fn the_deletion_of_a_queue_draws_a_warning_only_if_others_can_pass_messages_to_i
             let model = Mutex::new(Departure { requests: 0, deleted_at, is_origin });
             let directory = tempfile::tempdir().unwrap();
             let progress = Progress::default();
-            create(&model, directory.path(), &CreateOptions::default(), &progress).unwrap();
+            create(&model, &*Directory::at(directory.path()), &CreateOptions::default(), &progress).unwrap();
 
             let Status { messages, warnings, .. } = progress.status();
             let is_whole = messages > 0 && warnings.is_empty();

@@ -7,15 +7,61 @@ use warren_metastore::records::QueueKind;
 
 use super::pages::Summary;
 
-/// The format that this version writes and reads.
-pub const FORMAT: u64 = 1;
+/// The format with one file for each queue.
+pub const FORMAT_FILES: u64 = 1;
+/// The format with one object for each page.
+pub const FORMAT_OBJECTS: u64 = 2;
 
+/// Holds the [`Run`]. It is written first and deleted last. Of the backups in format 1, only scheduled ones have it.
+pub const RUN: &str = "run.json";
+/// Holds the [`Verdict`] of a scheduled backup.
+pub const VERIFIED: &str = "verified.json";
 pub const MANIFEST: &str = "manifest.json";
 /// Written last, so that a backup without it is incomplete.
 pub const CHECKSUM: &str = "manifest.crc32c";
 pub const DEFINITIONS: &str = "definitions.json";
 /// The records of the metadata that are no definitions: MQTT sessions and retained messages.
 pub const RECORDS: &str = "records.pages";
+
+/// Who writes a backup.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Run {
+    /// The backup's id.
+    pub id: u64,
+    pub started: String,
+    pub schedule: Option<Scheduled>,
+}
+
+/// What entitles a cluster to prune a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scheduled {
+    /// The cluster's `internal_cluster_id`.
+    pub cluster: String,
+    /// The name that the schedule gave the backup. An operator's copy under another name is not pruned.
+    pub name: String,
+}
+
+/// Says that a backup was read again, and found intact.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Verdict {
+    pub warnings: usize,
+}
+
+/// The pages of one queue, or of the records.
+#[derive(Debug, Clone)]
+pub struct PageFile {
+    pub name: String,
+    /// The number of earlier copies that were interrupted. Always 0 in format 1.
+    pub attempt: u64,
+    pub summary: Summary,
+}
+
+impl PageFile {
+    /// The name of a page's object in format 2.
+    pub fn object_name(&self, page: u64) -> String {
+        format!("{}.{}.{page:08}", self.name, self.attempt)
+    }
+}
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Manifest {
@@ -65,6 +111,19 @@ pub struct QueueEntry {
     /// The number in its file's name. A queue without pages has no file.
     pub number: usize,
     pub file: Summary,
+    /// Which attempt at copying it was completed, from 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub attempt: u64,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
+impl Manifest {
+    pub fn record_pages(&self) -> PageFile {
+        PageFile { name: RECORDS.to_owned(), attempt: 0, summary: self.records }
+    }
 }
 
 /// A queue's length limits.
@@ -106,15 +165,23 @@ impl QueueEntry {
         self.passes_on && !self.is_transient && !self.is_origin
     }
 
-    /// The name of the queue's file. It is built from a number, so that neither a queue's name nor a crafted manifest
+    /// The queue's file. Its name is built from a number, so that neither a queue's name nor a crafted manifest
     /// can point outside the directory.
-    pub fn file_name(&self) -> String {
-        format!("queue-{:06}.pages", self.number)
+    pub fn pages(&self) -> PageFile {
+        PageFile { name: format!("queue-{:06}.pages", self.number), attempt: self.attempt, summary: self.file }
     }
 
     pub fn is_stream(&self) -> bool {
         self.kind == QueueKind::Stream.name()
     }
+}
+
+/// Whether a file or object of this name holds pages, in either format.
+pub fn has_pages(name: &str) -> bool {
+    let is_numeric = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    name.split_once(".pages").is_some_and(|(stem, numbers)| {
+        (stem == "records" || stem.strip_prefix("queue-").is_some_and(is_numeric)) && is_numeric(numbers)
+    })
 }
 
 /// The content of [`CHECKSUM`].

@@ -9,6 +9,8 @@ use warren_queues::{Listed, Standing};
 
 /// A page ends once its content exceeds this size.
 pub const PAGE_BYTES: usize = 2 << 20;
+/// The pages that travel to or from a store at a time.
+pub const CONCURRENT_PAGES: usize = 4;
 /// The bytes that each item adds to a page's size besides its content, so that a page of empty messages is bounded too.
 pub const ITEM_BYTES: usize = 128;
 

@@ -32,20 +32,43 @@ pub enum Corruption {
     Page { offset: u64 },
     #[error("its checksum or length is not the recorded one")]
     Checksum,
+    #[error("it is missing")]
+    Missing,
     #[error("it has a message that this version cannot read")]
     Message,
     #[error(transparent)]
     Json(#[from] serde_json::Error),
 }
 
+fn header_of(page: &[u8]) -> [[u8; 4]; 2] {
+    [page.len() as u32, crc32c(page)].map(u32::to_le_bytes)
+}
+
 impl Summary {
     /// Appends an encoded page to the file that this describes.
     pub fn write(&mut self, out: &mut impl Write, page: &[u8]) -> io::Result<()> {
-        let header = [page.len() as u32, crc32c(page)].map(u32::to_le_bytes);
+        let header = header_of(page);
         out.write_all(header.as_flattened())?;
         out.write_all(page)?;
         self.count(header.as_flattened(), page);
         Ok(())
+    }
+
+    /// Counts an encoded page, and returns it with its header, as the content of an object.
+    pub fn frame(&mut self, page: &[u8]) -> Vec<u8> {
+        let header = header_of(page);
+        self.count(header.as_flattened(), page);
+        [header.as_flattened(), page].concat()
+    }
+
+    /// Checks and counts the content of an object, and returns its page.
+    pub fn unframe(&mut self, object: &Bytes) -> Result<Bytes, Corruption> {
+        let (header, page) = object.split_at_checked(HEADER).ok_or(Corruption::Checksum)?;
+        if header != header_of(page).as_flattened() {
+            return Err(Corruption::Checksum);
+        }
+        self.count(header, page);
+        Ok(object.slice(HEADER..))
     }
 
     fn count(&mut self, header: &[u8], page: &[u8]) {

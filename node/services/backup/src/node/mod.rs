@@ -149,7 +149,9 @@ impl Node {
         match operation {
             Operation::Catalog => return self.open_catalog(catalog::Scope::All).await,
             Operation::Queues => return self.open_catalog(catalog::Scope::Queues).await,
-            Operation::Scan { queue, purpose, only_open } => return self.open_scan(&queue, purpose, only_open).await,
+            Operation::Scan { queue, purpose, only_open, defer_stream } => {
+                return self.open_scan(&queue, purpose, only_open, defer_stream).await;
+            }
             Operation::Take(queue, take) => return self.take_here(&queue, take).await,
             Operation::Lease { queue, backup, ttl_ms } => {
                 return self.lease(&queue, backup, ttl_ms).await.map(Reply::new);

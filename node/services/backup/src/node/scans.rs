@@ -93,7 +93,13 @@ impl Node {
         self.advance_catalog(parts, charge, !is_current).await
     }
 
-    pub(super) async fn open_scan(&self, queue: &QueueName, purpose: Purpose, only_open: bool) -> Result<Reply> {
+    pub(super) async fn open_scan(
+        &self,
+        queue: &QueueName,
+        purpose: Purpose,
+        only_open: bool,
+        defer_stream: bool,
+    ) -> Result<Reply> {
         let target = self.target(queue).await?;
         let mut charge = self.admit(purpose)?;
         let mut found = None;
@@ -111,8 +117,8 @@ impl Node {
 
         let open = Open { source, charge };
         // A stream has no `found` count, and gets its first page at once even with `only_open`, because its retention
-        // keeps deleting during a scan.
-        if only_open && found > Some(0) {
+        // keeps deleting during a scan. A tool defers that page only if it has no room for it.
+        if only_open && found.map_or(defer_stream, |count| count > 0) {
             return Ok(Reply::new(QueuePart { found, cursor: Some(self.park(open)), ..QueuePart::default() }));
         }
         self.advance_queue(open, found).await

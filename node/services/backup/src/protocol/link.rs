@@ -1,6 +1,7 @@
 //! The tool's side of the protocol, which pairs each operation with the type of its answer.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use super::answers::{
 };
 use super::{Admission, Cursor, Marking, Operation, Purpose, QueueName, Reply, Request};
 use crate::format::manifest::QueueEntry;
-use crate::{Progress, Result};
+use crate::{Progress, Result, S3Settings};
 
 /// Attempts at a step that a change of leader may have interrupted.
 const ATTEMPTS: usize = 3;
@@ -23,6 +24,16 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub trait Link: Sync {
     /// Blocks until the node has replied.
     fn call(&self, request: Request) -> Result<Reply, NodeError>;
+
+    /// The keys `backup.s3.*` of the configuration on the tool's machine.
+    fn s3_settings(&self) -> S3Settings {
+        S3Settings::default()
+    }
+
+    /// Where the tool may keep a temporary file.
+    fn spool_directory(&self) -> PathBuf {
+        std::env::temp_dir()
+    }
 
     /// Whether the operator has asked the tool's process to end.
     fn is_interrupted(&self) -> bool {
@@ -140,7 +151,8 @@ impl dyn Link + '_ {
     }
 
     pub(crate) fn export(&self, queue: &QueueName, each: &mut dyn FnMut(QueuePart, Bytes) -> Result<()>) -> Result<()> {
-        let operation = Operation::Scan { queue: queue.clone(), purpose: Purpose::Export, only_open: false };
+        let operation =
+            Operation::Scan { queue: queue.clone(), purpose: Purpose::Export, only_open: false, defer_stream: false };
         self.scan(operation, |part: &QueuePart| part.cursor, each)
     }
 

@@ -118,6 +118,9 @@ pub enum Operation {
         /// Asks only to open the scan, without reading its first page. Warren 0.3 sends the page anyway.
         #[serde(default)]
         only_open: bool,
+        /// Makes `only_open` hold for a stream too. Releases before 0.8 ignore it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        defer_stream: bool,
     },
     Read(Cursor),
     Close(Cursor),

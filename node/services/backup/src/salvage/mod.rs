@@ -19,6 +19,7 @@ use crate::format::line::Line;
 use crate::format::manifest::MANIFEST;
 use crate::format::page::{Item, State};
 use crate::messages::Lines;
+use crate::store::Directory;
 use crate::{Archive, Error, Link, Node, Progress, QueueName, Result};
 use sources::Sources;
 pub use stopped::{StoppedNode, StoredReplica};
@@ -49,7 +50,7 @@ pub fn salvage(path: &Path, options: &SalvageOptions, out: &mut dyn Write, progr
     let lines = Lines { out, queue: QueueName::default(), progress };
     let mut salvage = Salvage { options: options.clone(), names: HashMap::new(), lines };
     if path.join(MANIFEST).exists() {
-        salvage.backup(&Archive::open(path)?)?;
+        salvage.backup(&Archive::open(Directory::at(path))?)?;
     } else {
         salvage.files(&Sources::find(path)?)?;
     }
@@ -136,9 +137,8 @@ impl Salvage<'_> {
 
         for entry in &queues {
             self.lines.queue = entry.into();
-            let name = entry.file_name();
-            let read =
-                archive.read(&name, entry.file, &mut |_, page| self.lines.write_page(&archive.decode(&name, page)?));
+            let file = entry.pages();
+            let read = archive.read(&file, &mut |_, page| self.lines.write_page(&archive.decode(&file, page)?));
             self.go_on(read)?;
         }
         Ok(())
@@ -263,7 +263,7 @@ impl Salvage<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::manifest::{CHECKSUM, FORMAT, Manifest, QueueEntry, checksum};
+    use crate::format::manifest::{CHECKSUM, FORMAT_FILES, Manifest, QueueEntry, checksum};
 
     fn warnings_of(manifest: &Manifest, vhost: Option<&str>) -> String {
         let directory = tempfile::tempdir().unwrap();
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn a_salvage_warns_of_what_its_backup_lacks() {
-        let mut manifest = Manifest { format: FORMAT, ..Manifest::default() };
+        let mut manifest = Manifest { format: FORMAT_FILES, ..Manifest::default() };
         assert_eq!(warnings_of(&manifest, None), "");
 
         manifest.queues.push(QueueEntry {

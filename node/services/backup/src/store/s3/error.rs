@@ -1,0 +1,59 @@
+//! What a request to S3 or to its token service can fail with.
+
+use std::io;
+use std::path::PathBuf;
+
+/// The codes for which AWS documents a retry, although their status is 400 or 409.
+const RETRIED_CODES: [&str; 6] = [
+    "BadDigest",
+    "ConditionalRequestConflict",
+    "IDPCommunicationError",
+    "OperationAborted",
+    "RequestTimeout",
+    "Throttling",
+];
+
+/// Why a bucket cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant's text says what it is")]
+pub enum S3Error {
+    #[error("the store answered {status} {code}: {message}")]
+    Refused { status: u16, code: String, message: String },
+    #[error("the bucket is in the region {region}: set backup.s3.region or AWS_REGION")]
+    OtherRegion { region: String },
+    #[error("the connection to {server} failed: {cause}")]
+    Connection { server: String, cause: Box<ureq::Error> },
+    #[error("the reply is not one of S3: check the endpoint")]
+    Malformed,
+    #[error(
+        "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a web identity, or their keys \
+         under backup.s3"
+    )]
+    NoCredentials,
+    #[error("{0} and {1} must be set together")]
+    Unpaired(&'static str, &'static str),
+    #[error("an endpoint must be an http:// or https:// URL without a user or a query")]
+    InvalidEndpoint,
+    #[error("a region has only letters, digits, '-' and '_'")]
+    InvalidRegion,
+    #[error("failed to read the web identity token {path}: {cause}")]
+    Token { path: PathBuf, cause: io::Error },
+    #[error("failed to assume the role: {0}")]
+    Role(Box<S3Error>),
+    #[error("failed to load the certificate authorities: {0}")]
+    Tls(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl S3Error {
+    /// Whether the same request may succeed later.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            S3Error::Refused { status, code, .. } => {
+                matches!(status, 408 | 429 | 500 | 502..=504) || RETRIED_CODES.contains(&code.as_str())
+            }
+            S3Error::Connection { .. } => true,
+            S3Error::Role(cause) => cause.is_transient(),
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! How to reach a bucket: the keys `backup.s3.*`, and the variables that stand in for them.
+
+use std::fmt;
+
+use rusty_s3::{Bucket, UrlStyle};
+use url::Url;
+
+use super::S3Error;
+
+const DEFAULT_REGION: &str = "us-east-1";
+
+/// The endpoint and the credentials for S3.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct S3Settings {
+    /// The URL of a store other than AWS.
+    pub endpoint: Option<String>,
+    /// The bucket's region.
+    pub region: Option<String>,
+    /// A file with the authorities to trust instead of the system's.
+    pub cacertfile: Option<String>,
+    /// The public half of an access key.
+    pub access_key_id: Option<String>,
+    /// Its secret half.
+    pub secret_access_key: Option<String>,
+    /// The token of a temporary access key.
+    pub session_token: Option<String>,
+    /// The role to assume with a web identity.
+    pub role_arn: Option<String>,
+    /// The file with that identity's token.
+    pub web_identity_token_file: Option<String>,
+    /// The URL of a token service other than that of AWS.
+    pub sts_endpoint: Option<String>,
+}
+
+impl fmt::Debug for S3Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("S3Settings").field("region", &self.region).finish_non_exhaustive()
+    }
+}
+
+impl S3Settings {
+    /// Fills what is not set from the environment variables of AWS's tools.
+    pub(crate) fn or_variables(mut self, variable: &dyn Fn(&str) -> Option<String>) -> Self {
+        // A secret that was made from a file often ends with a line break.
+        let get = |name: &str| variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
+        self.endpoint = self.endpoint.or(get("AWS_ENDPOINT_URL_S3")).or(get("AWS_ENDPOINT_URL"));
+        self.sts_endpoint = self.sts_endpoint.or(get("AWS_ENDPOINT_URL_STS")).or(get("AWS_ENDPOINT_URL"));
+        self.region = self.region.or(get("AWS_REGION")).or(get("AWS_DEFAULT_REGION"));
+        self.cacertfile = self.cacertfile.or(get("AWS_CA_BUNDLE"));
+
+        // Credentials come whole from the first source that has any.
+        if self.access_key_id.is_none() && self.role_arn.is_none() {
+            self.access_key_id = get("AWS_ACCESS_KEY_ID");
+            self.secret_access_key = get("AWS_SECRET_ACCESS_KEY");
+            self.session_token = get("AWS_SESSION_TOKEN");
+        }
+        if self.access_key_id.is_none() && self.role_arn.is_none() {
+            self.role_arn = get("AWS_ROLE_ARN");
+            self.web_identity_token_file = get("AWS_WEB_IDENTITY_TOKEN_FILE");
+        }
+        self
+    }
+
+    /// Checks the form of what is set. It sends no request.
+    pub fn check(&self) -> Result<(), S3Error> {
+        if self.access_key_id.is_some() != self.secret_access_key.is_some() {
+            return Err(S3Error::Unpaired("the access key id", "the secret access key"));
+        }
+        if self.role_arn.is_some() != self.web_identity_token_file.is_some() {
+            return Err(S3Error::Unpaired("the role", "the web identity token file"));
+        }
+        if !self.region().bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
+            return Err(S3Error::InvalidRegion);
+        }
+        self.endpoint.iter().chain(&self.sts_endpoint).try_for_each(|endpoint| parse_endpoint(endpoint).map(drop))
+    }
+
+    pub(super) fn bucket(&self, name: &str) -> Result<Bucket, S3Error> {
+        // AWS's certificates do not cover a bucket's host name if the bucket has a dot.
+        let is_label = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+        let style = if self.endpoint.is_none() && is_label { UrlStyle::VirtualHost } else { UrlStyle::Path };
+        let endpoint = self.url_of("s3", self.endpoint.as_deref())?;
+        Bucket::new(endpoint, style, name.to_owned(), self.region().to_owned()).map_err(|_| S3Error::InvalidEndpoint)
+    }
+
+    pub(super) fn token_service(&self) -> Result<Url, S3Error> {
+        self.url_of("sts", self.sts_endpoint.as_deref())
+    }
+
+    pub(super) fn needs_tls(&self) -> bool {
+        let is_secure = |endpoint: &Option<String>| endpoint.as_ref().is_none_or(|url| !url.starts_with("http://"));
+        is_secure(&self.endpoint) || (self.role_arn.is_some() && is_secure(&self.sts_endpoint))
+    }
+
+    fn url_of(&self, service: &str, custom: Option<&str>) -> Result<Url, S3Error> {
+        let region = self.region();
+        let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+        parse_endpoint(custom.unwrap_or(&format!("https://{service}.{region}.{domain}")))
+    }
+
+    fn region(&self) -> &str {
+        self.region.as_deref().unwrap_or(DEFAULT_REGION)
+    }
+}
+
+fn parse_endpoint(text: &str) -> Result<Url, S3Error> {
+    let is_valid = |url: &Url| matches!(url.scheme(), "http" | "https") && !text.contains(['@', '?', '#']);
+    Url::parse(text).ok().filter(is_valid).ok_or(S3Error::InvalidEndpoint)
+}

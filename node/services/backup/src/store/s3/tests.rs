@@ -1,0 +1,177 @@
+//! Replies that S3 documents, from a scripted server on loopback. The cluster tests use a real store.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::sync::mpsc;
+
+use super::*;
+
+struct Server {
+    /// Both of its endpoints are this server.
+    settings: S3Settings,
+    requests: mpsc::Receiver<String>,
+}
+
+impl Server {
+    /// Answers one connection with each of the `replies`.
+    fn start(replies: Vec<String>) -> Server {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = Some(format!("http://{}", listener.local_addr().unwrap()));
+        let (seen, requests) = mpsc::channel();
+        std::thread::spawn(move || {
+            let mut replies = replies.into_iter();
+            for socket in listener.incoming() {
+                let mut socket = BufReader::new(socket.unwrap());
+                let mut request = String::new();
+                while socket.read_line(&mut request).unwrap() > 2 {}
+                let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+                socket.by_ref().take(length.unwrap_or(0)).read_to_string(&mut request).unwrap();
+                seen.send(request).unwrap();
+                socket.get_mut().write_all(replies.next().unwrap_or_default().as_bytes()).unwrap();
+            }
+        });
+        Server { settings: S3Settings { sts_endpoint: endpoint.clone(), endpoint, ..S3Settings::default() }, requests }
+    }
+
+    fn open(&self, variables: &[(&str, &str)]) -> Result<Prefix, S3Error> {
+        let variable = |name: &str| variables.iter().find(|pair| pair.0 == name).map(|pair| pair.1.to_owned());
+        Prefix::new("bucket", "a b/", &self.settings.clone().or_variables(&variable))
+    }
+
+    fn store(&self) -> Prefix {
+        self.open(&[("AWS_ACCESS_KEY_ID", "key\n"), ("AWS_SECRET_ACCESS_KEY", "secret")]).unwrap()
+    }
+
+    fn requests(&self) -> Vec<String> {
+        self.requests.try_iter().collect()
+    }
+}
+
+fn reply(status: u16, body: &str) -> String {
+    let headers = "connection: close\r\nlocation: /elsewhere\r\nx-amz-bucket-region: eu-west-1";
+    format!("HTTP/1.1 {status} X\r\n{headers}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+}
+
+fn error(status: u16, code: &str) -> String {
+    reply(status, &format!("<Error><Code>{code}</Code><Message>why</Message><Url>X-Amz-Signature</Url></Error>"))
+}
+
+fn listing(content: &str, next: Option<&str>) -> String {
+    let body = format!(
+        "<ListBucketResult><EncodingType>url</EncodingType><IsTruncated>{}</IsTruncated>{content}\
+         <NextContinuationToken>{}</NextContinuationToken></ListBucketResult>",
+        next.is_some(),
+        next.unwrap_or_default()
+    );
+    reply(200, &body)
+}
+
+#[test]
+fn transient_errors_and_broken_replies_are_retried() {
+    let server = Server::start(vec![
+        error(500, "InternalError"),
+        error(503, "SlowDown"),
+        error(400, "RequestTimeout"),
+        String::new(),
+        reply(200, "content").replace("\ncontent-length: 7", "\ncontent-length: 9"),
+        reply(200, "whole"),
+    ]);
+    assert_eq!(server.store().get("page").unwrap().unwrap(), b"whole");
+    assert!(server.requests().iter().all(|request| request.starts_with("GET /bucket/a%20b/page?")));
+}
+
+#[test]
+fn an_error_names_its_cause_and_never_the_signature() {
+    for (answer, cause, attempts) in [
+        (error(403, "AccessDenied"), "403 AccessDenied: why", 1),
+        (error(404, "NoSuchBucket"), "NoSuchBucket", 1),
+        (error(507, "StorageFull"), "StorageFull", 1),
+        (error(307, "TemporaryRedirect"), "TemporaryRedirect", 1),
+        (error(301, "PermanentRedirect"), "region eu-west-1", 1),
+        (reply(502, "<html>X-Amz-Signature"), "Bad Gateway", 8),
+        (String::new(), "connection to http://127.0.0.1", 8),
+    ] {
+        let server = Server::start(vec![answer; 9]);
+        let text = server.store().get("page").unwrap_err().to_string();
+        assert!(
+            text.starts_with("s3://bucket/a b/page: ") && text.contains(cause) && !text.contains("X-Amz"),
+            "{text}"
+        );
+        assert_eq!(server.requests().len(), attempts, "{text}");
+    }
+}
+
+#[test]
+fn a_reservation_whose_reply_was_lost_is_told_from_that_of_another() {
+    for (stored, is_reserved) in [("mine", true), ("theirs", false)] {
+        let conflict = error(409, "ConditionalRequestConflict");
+        let server = Server::start(vec![conflict, String::new(), error(412, "PreconditionFailed"), reply(200, stored)]);
+        assert_eq!(server.store().put_new("run.json", b"mine").unwrap(), is_reserved);
+        assert!(server.requests()[0].contains("if-none-match: *"));
+    }
+}
+
+#[test]
+fn a_listing_follows_its_tokens_through_empty_pages() {
+    let full: String =
+        (0..1000).map(|n| ["<Contents><Key>a+b/", &n.to_string(), "</Key></Contents>"].concat()).collect();
+    let last = ["a%20b/c%2B/", "a+b/../"].map(|key| format!("<CommonPrefixes><Prefix>{key}</Prefix></CommonPrefixes>"));
+    let server =
+        Server::start(vec![listing(&full, Some("1+/=")), listing("", Some("2")), listing(&last.concat(), None)]);
+
+    let mut all = Listing::default();
+    let mut gather = |part: Listing| {
+        all.objects.extend(part.objects);
+        all.folders.extend(part.folders);
+        Ok(())
+    };
+    server.store().list(&mut gather).unwrap();
+    assert_eq!(all.objects.len(), 1000);
+    assert_eq!(all.folders, ["c+"]);
+    assert!(server.requests()[1].contains("continuation-token=1%2B%2F%3D"));
+}
+
+#[test]
+fn a_listing_that_cannot_go_on_is_not_taken_for_an_empty_one() {
+    for answer in [listing("", Some("")), listing("", Some("same")), reply(200, "<html/>")] {
+        let server = Server::start(vec![answer; 2]);
+        assert!(matches!(server.store().prepare(), Err(Error::Bucket { cause: S3Error::Malformed, .. })));
+    }
+}
+
+#[test]
+fn an_expiring_key_is_renewed_with_the_current_token() {
+    let key = |year: u32| {
+        let fields = "<AccessKeyId>k</AccessKeyId><SecretAccessKey>s</SecretAccessKey>";
+        let expiry = format!("<Expiration>{year}-01-01T00:00:00Z</Expiration>");
+        reply(200, &format!("<Credentials>{fields}<SessionToken>t{year}</SessionToken>{expiry}</Credentials>"))
+    };
+    let server = Server::start(vec![key(2000), reply(204, ""), key(3000), reply(204, ""), reply(204, "")]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let variables = [("AWS_ROLE_ARN", "role"), ("AWS_WEB_IDENTITY_TOKEN_FILE", file.path().to_str().unwrap())];
+    let store = server.open(&variables).unwrap();
+
+    for token in ["first\n", "second", "third"] {
+        std::fs::write(&file, token).unwrap();
+        store.delete("page").unwrap();
+    }
+    let requests = server.requests();
+    assert!(requests[0].ends_with("WebIdentityToken=first") && requests[2].ends_with("WebIdentityToken=second"));
+    assert!(requests[4].contains("X-Amz-Security-Token=t3000"));
+}
+
+#[test]
+fn nothing_is_sent_without_whole_credentials() {
+    let server = Server::start(Vec::new());
+    assert!(matches!(server.open(&[]), Err(S3Error::NoCredentials)));
+    assert!(matches!(server.open(&[("AWS_ACCESS_KEY_ID", "key")]), Err(S3Error::Unpaired(..))));
+    assert!(server.requests().is_empty());
+}
+
+#[test]
+fn an_address_cannot_lead_out_of_its_prefix() {
+    for text in ["s3://", "s3:///a", "s3://b/../a", "s3://../a", "s3://b//a", "s3://key:secret@b/a"] {
+        assert!(Address::parse(Path::new(text)).is_err(), "{text}");
+    }
+    assert_eq!(Address::parse(Path::new("S3://b/a/")).unwrap().to_path().to_str(), Some("s3://b/a"));
+}
