@@ -40,6 +40,14 @@ pub struct Scan {
     entries: Arc<dyn EntryReader>,
 }
 
+/// The results that one queue owes to another.
+pub struct ResultScan {
+    /// `None` for results that are about to be routed again, because all their targets were deleted.
+    pub target: Option<GroupId>,
+    /// The results, in the order of their commits.
+    pub scan: Scan,
+}
+
 impl QueueHosts {
     /// A scan that has every message that was confirmed before the call. `None` for a stream, and for a queue that does
     /// not run here or has no leader.
@@ -59,6 +67,24 @@ impl QueueHosts {
             }
         };
         Some(Scan { group, inventory, content, entries: self.entry_reader() })
+    }
+
+    /// Scans of the results of a queue's atomic commits, one for each target that has yet to take some. `None` as for
+    /// [`scan`](Self::scan).
+    #[warren_env::boxed]
+    pub async fn scan_results(&self, group: GroupId) -> Option<Vec<ResultScan>> {
+        self.quorum.read_index(group).await.ok()?;
+        let open = |machine: &GroupMachine| match machine {
+            GroupMachine::Quorum(machine) => Some(machine.scan_results()),
+            GroupMachine::Stream(_) => None,
+        };
+        let (lists, pinned) = self.quorum.inspect(&[group], open).await.pop()?.1?;
+
+        let scans = lists.into_iter().map(|(target, inventory)| {
+            let content = Content::Log { pinned: Some(Arc::clone(&pinned)), host: self.quorum.clone() };
+            ResultScan { target, scan: Scan { group, inventory, content, entries: self.entry_reader() } }
+        });
+        Some(scans.collect())
     }
 
     /// An [id](Listed::id) above those of all confirmed messages, and not above that of any later publish. The flag is

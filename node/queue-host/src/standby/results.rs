@@ -1,5 +1,5 @@
-//! Waits for the results of earlier atomic commits. A backup has a result only once it has reached its target, since a
-//! restore would put it into its source as a job.
+//! Waits for the results of earlier atomic commits. A scan of a queue lists a result only once that queue has taken
+//! it, so a backup must know which sources still have some.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -19,13 +19,14 @@
 //! - A shovel or link with the `ack-mode` `on-publish` or `no-ack` has taken messages that its destination does not
 //!   confirm within `TRANSIT_TIMEOUT`.
 //! - A shovel or link fails or is stopped, and cannot wait for the end of the round to acknowledge what it has moved.
-//! - The results of an earlier atomic commit do not reach their targets within 15 seconds.
+//! - The results of an earlier atomic commit do not reach their targets in time, and cannot be [saved](results).
 //! - The outbox of a queue that was deleted earlier does not drain within `DRAIN_TIMEOUT`.
 //! - The only node or most nodes of a deleted durable queue are down, and no earlier backup or standby has seen that
 //!   queue drained. This ends when those nodes return or are forgotten. A node that stops in order reports its drained
 //!   classic queues.
 
 mod legacy;
+mod results;
 mod scans;
 mod spool;
 #[cfg(test)]
@@ -40,6 +41,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use warren_management::Code;
 
+use self::results::Late;
 use self::scans::OpenScans;
 use self::spool::Spool;
 use self::writer::Writer;
@@ -221,8 +223,8 @@ impl Backup<'_> {
             return self.copy_without_leases(spool, manifest, copies);
         }
 
-        // No scan lists the results of atomic commits, so they must reach their targets before any list is fixed.
-        let late_results = if survey.has_warren_0_7 { self.link.await_results()?.notices } else { Vec::new() };
+        // A queue's scan lists no waiting results of atomic commits, so wait for them before any list is fixed.
+        let mut late = self.await_results(survey)?;
 
         // Count how often shovels and jobs have moved messages, before and after the queues are opened. A difference
         // shows that their suspension expired in between.
@@ -233,7 +235,7 @@ impl Backup<'_> {
             holding(self.link, Suspension::Moves(manifest.id), || {
                 before = self.moves();
                 carriers = self.await_arrivals(&before, TRANSIT_TIMEOUT)?;
-                self.cut(&mut spool, manifest, copies)?;
+                self.cut(&mut spool, &mut late, manifest, copies)?;
                 after = self.moves();
                 Ok(())
             })
@@ -242,7 +244,7 @@ impl Backup<'_> {
         let gaps = self.finish_all(&mut manifest.queues, copies, &mut after)?;
 
         manifest.warnings.extend(gaps);
-        manifest.warnings.extend(late_results);
+        manifest.warnings.extend(late.warnings);
         manifest.warnings.extend(carriers.into_iter().map(transit_warning));
         if may_have_moved(&before, &after, copies.len()) {
             manifest.warnings.push(format!(
@@ -317,7 +319,13 @@ impl Backup<'_> {
     }
 
     /// Lists and opens all queues while those that pass messages on are leased.
-    fn cut(&self, spool: &mut Spool, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
+    fn cut(
+        &self,
+        spool: &mut Spool,
+        late: &mut Late,
+        manifest: &mut Manifest,
+        copies: &mut Vec<QueueCopy>,
+    ) -> Result<()> {
         // The catalog must be newer than every lease. Otherwise a message could leave a queue before its lease, for one
         // that was declared after the catalog. A queue that still lacks its lease after the last attempt gets a
         // warning.
@@ -335,6 +343,7 @@ impl Backup<'_> {
         }
 
         *copies = self.plan_copies(manifest);
+        self.open_results(late, copies)?;
         let (mut origins, mut others): (Vec<_>, Vec<_>) =
             manifest.queues.iter().zip(copies.iter_mut()).partition(|(entry, _)| entry.is_origin && entry.passes_on);
         for (_, copy) in &mut origins {
@@ -529,6 +538,10 @@ impl Backup<'_> {
             return Err(Error::Short { found, copied: scan.messages }.of(&copy.queue));
         }
 
+        entry.results = self.copy_results(copy, &mut scan.warnings)?;
+        scan.messages += entry.results;
+        scan.found = Some(scan.messages);
+
         let file = copy.file.lock();
         self.writer.finish(&file)?;
         entry.file = file.summary;
@@ -557,6 +570,8 @@ struct QueueCopy {
     /// Locked while a page is fetched.
     scan: Mutex<ScanState>,
     file: Mutex<PageFile>,
+    /// The scans of the results that wait for this queue, each with its source.
+    results: Vec<(QueueName, Cursor)>,
     /// Why the backup may lack messages that this queue has passed on.
     gap: Option<Gap>,
     /// The queue no longer existed when the backup first tried to open its scan. If a later attempt succeeds, it copies
@@ -578,7 +593,14 @@ struct ScanState {
 impl QueueCopy {
     fn new(entry: &QueueEntry) -> Self {
         let file = entry.pages();
-        QueueCopy { queue: entry.into(), scan: Mutex::default(), file: Mutex::new(file), gap: None, was_deleted: false }
+        QueueCopy {
+            queue: entry.into(),
+            scan: Mutex::default(),
+            file: Mutex::new(file),
+            results: Vec::new(),
+            gap: None,
+            was_deleted: false,
+        }
     }
 
     fn may_have_more(&self) -> bool {

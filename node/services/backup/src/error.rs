@@ -61,6 +61,8 @@ pub enum Error {
     StreamInUse(QueueName),
     #[error("{queue} has the type {found}, and {expected} in the backup: delete it first")]
     WrongType { queue: QueueName, found: &'static str, expected: String },
+    #[error("the backup has committed results for a stream: enable the feature flag warren_0.8.0 to restore them")]
+    ResultsNeedFlag,
     #[error("it was deleted, or another backup was restored into it, while this restore ran")]
     Superseded,
     #[error("the queue is at its length limit, and rejects messages")]

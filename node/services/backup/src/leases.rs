@@ -63,6 +63,11 @@ pub enum Gap {
          its members, and repeat the backup"
     )]
     OldVersion,
+    #[error(
+        "has committed results that wait for a full or unavailable queue, and may be missing: repeat the backup once \
+         that queue takes messages"
+    )]
+    Results,
 }
 
 /// The leases that make queues keep the messages they would dead-letter or release to other queues. Dropping this value

@@ -99,6 +99,10 @@ impl Restore<'_> {
     fn run(&mut self) -> Result<()> {
         let Restore { link, backup, options, progress, .. } = *self;
         let (mut definitions, queues) = self.select()?;
+        // An older node would skip these messages, and report success.
+        if queues.iter().any(|entry| entry.is_stream() && entry.results > 0) && !link.survey()?.has_warren_0_8 {
+            return Err(Error::ResultsNeedFlag);
+        }
         definitions.announce_remote_links(options.drill, progress);
         self.declared_limits = definitions.declared_limits();
         progress.account(|balance| queues.iter().for_each(|entry| balance.find(entry.messages)));

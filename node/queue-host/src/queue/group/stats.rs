@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use warren_proto::ids::NodeId;
-use warren_proto::ids::SessionRef;
+use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_queues::quorum::{ConsumerStatus, GroupSize, Mode};
 use warren_queues::{ConsumerKey, ConsumerRef, Inventory};
 use warren_raft::machine::GroupCx;
@@ -61,6 +60,25 @@ impl QuorumMachine {
     /// Lists all messages, and returns a pin that keeps their log entries until it is dropped.
     pub(crate) fn scan(&self) -> (Inventory, Arc<PinnedRanges>) {
         (self.replica.queue.inventory(), self.replica.pins.pin_ranges(self.replica.queue.live()))
+    }
+
+    /// Lists the waiting results for each of their targets, and keeps their log entries. `None` stands for the results
+    /// that have no target.
+    pub(crate) fn scan_results(&self) -> (Vec<(Option<GroupId>, Inventory)>, Arc<PinnedRanges>) {
+        let results = self.replica.queue.results();
+        let mut lists = Vec::new();
+        for target in results.targets() {
+            let mut owed = Inventory::default();
+            owed.extend(results.envelopes(target, 0).map(|envelope| envelope.letter.listed()));
+            lists.push((Some(target), owed));
+        }
+
+        let mut unrouted = Inventory::default();
+        unrouted.extend(results.unrouted(0).map(|(_, letter)| letter.listed()));
+        lists.extend((unrouted.len() > 0).then_some((None, unrouted)));
+
+        let entries = results.letters().map(|letter| Reference(letter.position).index());
+        (lists, self.replica.pins.pin_ranges(entries.map(|index| index..=index).collect()))
     }
 
     pub(crate) fn log_usage(&self) -> (u64, u64) {

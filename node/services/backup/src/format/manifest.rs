@@ -108,6 +108,9 @@ pub struct QueueEntry {
     pub skipped: Option<String>,
     pub copied: String,
     pub messages: u64,
+    /// How many of the `messages` are results of atomic commits that still waited for this queue. They come last.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub results: u64,
     /// The number in its file's name. A queue without pages has no file.
     pub number: usize,
     pub file: Summary,

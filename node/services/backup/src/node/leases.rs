@@ -10,15 +10,13 @@ use warren_management::Result;
 use warren_proto::ids::NodeId;
 
 use super::Node;
-use crate::protocol::answers::{Drains, Leased, Moves, Notices, Survey};
+use crate::protocol::answers::{Drains, Leased, Moves, Survey};
 use crate::protocol::{Operation, Suspension};
 use crate::{Error, QueueName, Request};
 
 /// The timeout for sending a hold to one peer. It is well below a hold's lifetime, so that a silent peer cannot make
 /// the hold expire on the others.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a backup waits for the results of earlier atomic commits.
-const RESULTS_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Node {
     pub(super) async fn hold(&self, hold: Suspension, ttl_ms: u32, is_forwarded: bool) {
@@ -103,19 +101,6 @@ impl Node {
             }
         }
         reply
-    }
-
-    pub(super) async fn await_results(&self) -> Notices {
-        let mut notices = Vec::new();
-        for group in self.broker.queue_hosts().await_results(RESULTS_TIMEOUT).await {
-            let Some(record) = self.broker.metadata().queue_of_group(group) else { continue };
-            let queue = QueueName { vhost: record.vhost.to_string(), name: record.name.to_string() };
-            notices.push(format!(
-                "{queue} has committed results that wait for a full or unavailable queue, and may be missing: repeat \
-                 the backup once that queue takes messages"
-            ));
-        }
-        Notices { notices }
     }
 
     /// The surveys of the peers that answer.

@@ -9,6 +9,7 @@ mod marks;
 mod prepare;
 mod publish;
 mod put;
+mod results;
 mod routes;
 mod scans;
 mod take;
@@ -72,7 +73,7 @@ impl Node {
         let _charge = self.broker.sessions().budget().forwarding.charge(request.page.len());
         let node = match &request.operation {
             _ if request.forwarded => self.broker.me(),
-            Operation::Scan { queue, .. } => self.leader(queue).await?,
+            Operation::Scan { queue, .. } | Operation::ScanResults(queue) => self.leader(queue).await?,
             Operation::Take(_, Take { cursor: Some(cursor), .. }) => self.node_of_take(cursor),
             Operation::Take(queue, _) | Operation::Lease { queue, .. } => self.leader(queue).await?,
             Operation::Put(put) => self.leader(&put.queue).await?,
@@ -94,6 +95,7 @@ impl Node {
             Operation::Import { queue, .. }
             | Operation::Take(queue, _)
             | Operation::Scan { queue, .. }
+            | Operation::ScanResults(queue)
             | Operation::Lease { queue, .. } => queue,
             _ => return Ok(()),
         };
@@ -159,6 +161,8 @@ impl Node {
             Operation::Read(cursor) => return self.read_scan(cursor.id).await,
             Operation::Survey => return self.survey().map(Reply::new),
             Operation::AwaitResults => return Ok(Reply::new(self.await_results().await)),
+            Operation::LateResults => return Ok(Reply::new(self.late_results().await)),
+            Operation::ScanResults(queue) => return self.scan_results(&queue).await.map(Reply::new),
             Operation::Drains => return Ok(Reply::new(self.drains().await)),
             Operation::Moves => return Ok(Reply::new(self.cluster_moves().await)),
             Operation::Define => return self.define(page).await.map(Reply::new),

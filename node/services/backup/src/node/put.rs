@@ -143,6 +143,11 @@ impl Node {
                 .collect();
             self.publish(target, rows).await?;
         }
+
+        // These are results of atomic commits, which had no offsets yet. They follow the stream's last chunk.
+        if !page.messages.is_empty() {
+            messages += self.publish_items(target, &page.messages, put.admission).await?.messages;
+        }
         Ok(Published { messages, ..Published::default() })
     }
 }

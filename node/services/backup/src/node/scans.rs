@@ -23,7 +23,7 @@ use warren_queues::stream::Operation;
 
 use super::take::Taking;
 use super::{Node, catalog};
-use crate::format::page::{ITEM_BYTES, Item, PAGE_BYTES, Page};
+use crate::format::page::{ITEM_BYTES, Item, PAGE_BYTES, Page, State};
 use crate::protocol::answers::{CatalogPart, QueuePart};
 use crate::protocol::{self, Cursor, Purpose};
 use crate::{Error, QueueName, Reply, Request};
@@ -50,6 +50,8 @@ struct Open {
 enum Source {
     Catalog(catalog::Parts),
     Queue(Box<Scan>),
+    /// The results of atomic commits that one target lacks.
+    Results(Box<Scan>),
     Take(Box<Taking>),
     /// A stream's reader, and the stream's status when the scan was opened.
     Stream(Reader, Box<StreamReply>),
@@ -129,6 +131,11 @@ impl Node {
         self.park(Open { source: Source::Take(taking), charge })
     }
 
+    pub(super) fn park_results(&self, scan: Scan) -> Cursor {
+        let charge = self.broker.sessions().budget().scans.charge(scan.inventory().memory());
+        self.park(Open { source: Source::Results(Box::new(scan)), charge })
+    }
+
     pub(super) fn resume_take(&self, id: u64) -> Result<Box<Taking>, Error> {
         match self.broker.service::<Scans>().take(id).map(|open| open.source) {
             Some(Source::Take(taking)) => Ok(taking),
@@ -205,6 +212,9 @@ impl Node {
             Source::Queue(scan) => {
                 warren_env::blocking::spawn(|| read_queue(scan)).await.map_err(NodeError::internal)??
             }
+            Source::Results(scan) => {
+                warren_env::blocking::spawn(|| read_results(scan)).await.map_err(NodeError::internal)??
+            }
             Source::Stream(reader, status) => read_stream(reader, status).await?,
             Source::Catalog(_) | Source::Take(_) => return Err(Error::ScanLost.into()),
         };
@@ -238,6 +248,14 @@ fn read_queue(mut scan: Box<Scan>) -> Result<(QueuePart, Bytes, Option<Source>),
     };
     let part = QueuePart { messages: page.messages.len() as u64, ..QueuePart::default() };
     Ok((part, page.encode_to_vec().into(), (scan.inventory().len() > 0).then_some(Source::Queue(scan))))
+}
+
+/// A result has no state yet. Its delay and its time to live begin when its target takes it.
+fn read_results(mut scan: Box<Scan>) -> Result<(QueuePart, Bytes, Option<Source>), Error> {
+    let item = |(_, content)| Item { content, state: State::Unknown.into(), ..Item::default() };
+    let page = Page { messages: scan.read(PAGE_BYTES)?.into_iter().map(item).collect(), ..Page::default() };
+    let part = QueuePart { messages: page.messages.len() as u64, ..QueuePart::default() };
+    Ok((part, page.encode_to_vec().into(), (scan.inventory().len() > 0).then_some(Source::Results(scan))))
 }
 
 async fn read_stream(

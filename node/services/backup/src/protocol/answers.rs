@@ -22,12 +22,14 @@ impl Answer for CheckedRoutes {}
 impl Answer for Done {}
 impl Answer for Drains {}
 impl Answer for LastImport {}
+impl Answer for LateResults {}
 impl Answer for Leased {}
 impl Answer for Marked {}
 impl Answer for Moves {}
 impl Answer for Notices {}
 impl Answer for Published {}
 impl Answer for QueuePart {}
+impl Answer for ResultScans {}
 impl Answer for Survey {}
 impl Answer for Taken {}
 
@@ -113,6 +115,23 @@ pub struct Drains {
     /// Names those queues, as far as they are known. Warren 0.4 names none.
     pub draining: Vec<String>,
     pub notices: Vec<String>,
+}
+
+/// Answers `LateResults`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LateResults {
+    pub sources: Vec<QueueName>,
+}
+
+/// Answers `ScanResults`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResultScans {
+    /// Each target with the scan of the results that it lacks.
+    pub targets: Vec<(QueueName, Cursor)>,
+    /// Some results are in no scan, because their target was deleted and they have no new one yet.
+    pub has_unrouted: bool,
 }
 
 /// Answers `Lease`.

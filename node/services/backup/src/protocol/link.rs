@@ -9,8 +9,8 @@ use warren_management::Error as NodeError;
 use warren_metastore::records::QueueMark;
 
 use super::answers::{
-    Alarm, Answer, Begun, CatalogPart, CheckedRoutes, Done, Drains, LastImport, Leased, Marked, Moves, Notices,
-    Published, QueuePart, Survey,
+    Alarm, Answer, Begun, CatalogPart, CheckedRoutes, Done, Drains, LastImport, LateResults, Leased, Marked, Moves,
+    Notices, Published, QueuePart, ResultScans, Survey,
 };
 use super::{Admission, Cursor, Marking, Operation, Purpose, QueueName, Reply, Request};
 use crate::format::manifest::QueueEntry;
@@ -66,6 +66,14 @@ impl dyn Link + '_ {
 
     pub(crate) fn await_results(&self) -> Result<Notices> {
         self.ask(Operation::AwaitResults)
+    }
+
+    pub(crate) fn late_results(&self) -> Result<LateResults> {
+        self.ask(Operation::LateResults)
+    }
+
+    pub(crate) fn scan_results(&self, source: &QueueName) -> Result<ResultScans> {
+        self.ask(Operation::ScanResults(source.clone()))
     }
 
     pub(crate) fn drains(&self) -> Result<Drains> {

@@ -208,6 +208,10 @@ pub enum Operation {
     // The following ones need `warren_0.8.0`.
     /// Restarts the idle time of these scans, on whichever nodes they are.
     KeepScans(Vec<Cursor>),
+    /// Waits briefly for the results of earlier atomic commits, and asks which queues still have some.
+    LateResults,
+    /// Opens a scan of a queue's waiting results for each of their targets.
+    ScanResults(QueueName),
 }
 
 /// Which mark a tool asks for. A mark is a reading of a queue's identity and counters. A tool compares the marks from
