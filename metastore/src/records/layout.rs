@@ -45,6 +45,7 @@ const MQTT_SESSIONS: &str = "mqtt_sessions";
 const MQTT_SHARES: &str = "mqtt_shares";
 const MQTT_ASSIGNMENTS: &str = "mqtt_assignments";
 const MQTT_RETAINED: &str = "mqtt_retained";
+const BACKUP_SCHEDULE: &str = "backup_schedule";
 const MARKS: &str = "marks";
 const RELOCATION: &str = "relocation";
 const RESTORES: &str = "restores";
@@ -204,6 +205,10 @@ pub(crate) fn standby() -> Path {
 
 pub(crate) fn standby_drill() -> Path {
     path([word(ROOT), word(STANDBY_DRILL)])
+}
+
+pub(crate) fn backup_schedule() -> Path {
+    path([word(ROOT), word(BACKUP_SCHEDULE)])
 }
 
 pub(crate) fn relocation() -> Path {

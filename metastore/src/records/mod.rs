@@ -5,6 +5,7 @@
 
 mod admissions;
 mod arguments;
+mod backup_schedule;
 mod binding;
 mod cluster;
 mod conversion;
@@ -46,6 +47,7 @@ mod topic_permission;
 mod user;
 mod vhost;
 
+pub use backup_schedule::{BackupRun, BackupSchedule};
 pub use binding::{Binding, BindingNode, DestinationKind};
 pub use cluster::Cluster;
 pub use conversion::{Conversion, Handover};

@@ -10,6 +10,7 @@
 
 mod admin;
 pub mod attention;
+pub mod backup_schedule;
 mod clients;
 mod error;
 pub mod health;

@@ -77,6 +77,10 @@ pub enum Problem {
     QuotaReached,
     /// A warm standby does not keep up with its primary, or its promotion is stuck.
     StandbyBehind,
+    /// The last scheduled backup failed, or may lack messages.
+    BackupFailed,
+    /// Two intervals have passed without a clean backup.
+    BackupOverdue,
     /// Disks are slow, and no peer's is known to be much better.
     SlowWrites,
     /// A node cannot resolve a peer's host name. If that cuts the peer off, another finding says so.
@@ -103,6 +107,10 @@ pub enum Problem {
     ConfigDiffers,
     /// Nodes still accept the previous cluster secret.
     PreviousSecret,
+    /// Scheduled backups wait for a feature flag.
+    BackupWaiting,
+    /// Old backups could not be deleted.
+    BackupNotPruned,
     /// A node is drained.
     Maintenance,
     /// The cluster is a warm standby.
@@ -113,7 +121,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 38] = [
+    pub const ALL: [Problem; 42] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -136,6 +144,8 @@ impl Problem {
         Problem::UndecryptableUri,
         Problem::QuotaReached,
         Problem::StandbyBehind,
+        Problem::BackupFailed,
+        Problem::BackupOverdue,
         Problem::SlowWrites,
         Problem::NameUnresolved,
         Problem::WrongClock,
@@ -149,6 +159,8 @@ impl Problem {
         Problem::ConfigChanged,
         Problem::ConfigDiffers,
         Problem::PreviousSecret,
+        Problem::BackupWaiting,
+        Problem::BackupNotPruned,
         Problem::Maintenance,
         Problem::Standby,
         Problem::StandbyDrill,
@@ -179,6 +191,8 @@ impl Problem {
             Problem::UndecryptableUri => "undecryptable_uri",
             Problem::QuotaReached => "quota_reached",
             Problem::StandbyBehind => "standby_behind",
+            Problem::BackupFailed => "backup_failed",
+            Problem::BackupOverdue => "backup_overdue",
             Problem::SlowWrites => "slow_writes",
             Problem::NameUnresolved => "name_unresolved",
             Problem::WrongClock => "wrong_clock",
@@ -192,6 +206,8 @@ impl Problem {
             Problem::ConfigChanged => "config_changed",
             Problem::ConfigDiffers => "config_differs",
             Problem::PreviousSecret => "previous_secret",
+            Problem::BackupWaiting => "backup_waiting",
+            Problem::BackupNotPruned => "backup_not_pruned",
             Problem::Maintenance => "maintenance",
             Problem::Standby => "standby",
             Problem::StandbyDrill => "standby_drill",
@@ -215,6 +231,8 @@ impl Problem {
             | Problem::ConfigChanged
             | Problem::ConfigDiffers
             | Problem::PreviousSecret
+            | Problem::BackupWaiting
+            | Problem::BackupNotPruned
             | Problem::Maintenance
             | Problem::Standby
             | Problem::StandbyDrill => Severity::Info,

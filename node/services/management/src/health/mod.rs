@@ -3,6 +3,7 @@
 //! [`Health::survey`] asks each node for what it has already published about itself and its replicas, so it wakes no
 //! hibernating group and costs nothing until somebody asks. All that follows is a pure function of the replies.
 
+mod backups;
 mod bindings;
 mod checks;
 mod commits;
@@ -62,6 +63,8 @@ pub struct Health {
     unreplicated: Vec<Unreplicated>,
     weak_placements: Vec<placement::WeakPlacement>,
     network: Network,
+    /// Set if the cluster makes scheduled backups.
+    backups: Option<backups::Backups>,
     /// Set if the cluster is a warm standby.
     standby: Option<Lag>,
     /// The seconds since the standby last copied anything, while it is promoted for a drill.
@@ -97,6 +100,7 @@ impl Health {
             groups,
             unreplicated,
             weak_placements: Vec::new(),
+            backups: None,
             standby: None,
             drill_lag_seconds: None,
             compound_bindings: Vec::new(),

@@ -52,6 +52,7 @@ impl Health {
         rules.standby();
         rules.uris();
         rules.drill();
+        rules.found.extend(self.backups.iter().flat_map(|backups| backups.findings(is_visible)));
         rules.bindings();
         rules.policies();
         rules.found.extend(self.commit_findings(is_visible));

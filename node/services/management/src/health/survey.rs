@@ -42,6 +42,7 @@ impl Health {
         Ok(Health {
             unreplicated: unreplicated(broker),
             weak_placements: super::placement::find(broker, &queues),
+            backups: super::backups::Backups::read(broker),
             standby: Lag::read(broker),
             drill_lag_seconds: drill_lag_seconds(broker),
             compound_bindings,

@@ -130,6 +130,18 @@ fn recent_history(page: &mut Page, broker: &Broker) {
     page.single("warren_recent_history_evicted_total", "Messages that histories had no room for.", usage.evicted);
 }
 
+fn backups(page: &mut Page, broker: &Broker) {
+    let Some(status) = crate::backup_schedule::Status::read(broker) else { return };
+    let seconds = status.record.last_clean.map_or(0, |run| run.updated_ms / 1000);
+    let help = "When the last clean scheduled backup ended, or 0 if there is none.";
+    page.single("warren_backup_last_success_timestamp_seconds", help, seconds);
+    page.single(
+        "warren_backup_interval_seconds",
+        "The time between scheduled backups.",
+        status.plan.interval.as_secs(),
+    );
+}
+
 fn clock(page: &mut Page) {
     let seconds = warren_broker::clock::wall_error_ms() as f64 / 1000.0;
     let help = "How far this node's wall clock is ahead of the median of all nodes' clocks.";
@@ -205,6 +217,7 @@ pub fn write(page: &mut Page, process: &dyn Process, databases: &[Database]) -> 
     recent_history(page, broker);
     certificates(page, process);
     clock(page);
+    backups(page, broker);
     for family in process.frontend_metrics(broker) {
         page.metric(family.name, family.help, family.samples);
     }
