@@ -20,7 +20,9 @@ pub struct Assignment {
 
 /// Whether the value of a key must not be shown.
 pub fn is_secret(key: &str, value: &str) -> bool {
-    let is_password = ["pass", "password", "passphrase", "secret", "acl_token"].iter().any(|word| key.ends_with(word));
+    let is_password = ["pass", "password", "passphrase", "secret", "secret_access_key", "acl_token"]
+        .iter()
+        .any(|word| key.ends_with(word));
     let is_key = key.contains(".signing_keys") && !value.starts_with('/');
     let has_credentials = value.contains("://") && value.contains(['@', '?']);
     is_password || is_key || has_credentials

@@ -6,12 +6,13 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use warren_backup::cli::{Command, Invocation, NodeOptions};
-use warren_backup::{Link, METHOD, Reply, Request};
+use warren_backup::{Link, METHOD, Reply, Request, S3Settings};
 use warren_management::{Code, Error};
 
 use super::arguments::Globals;
 use super::target::Target;
 use crate::config::environment::{self, Environment};
+use crate::config::{self, Overrides};
 use crate::process::exit::Exit;
 
 /// For one request. The longest is the import of all definitions.
@@ -78,6 +79,17 @@ impl Remote {
 }
 
 impl Link for Remote {
+    fn s3_settings(&self) -> S3Settings {
+        match config::load(&Overrides::default(), &Environment::new(&environment::process)) {
+            Ok(configuration) => configuration.settings.backup.s3,
+            // A restore must work on a machine whose configuration is broken, or is not readable for this user.
+            Err(_) => {
+                complain!("Warning: the configuration does not load, so only the AWS_* variables apply");
+                S3Settings::default()
+            }
+        }
+    }
+
     fn is_interrupted(&self) -> bool {
         self.signalled.get().is_some()
     }

@@ -20,7 +20,15 @@ use super::syntax::Assignment;
 use super::{Configuration, Overrides};
 
 /// The keys that must be the same on all nodes.
-const SHARED_KEYS: [&str; 3] = ["net_ticktime", "management.rates_mode", "queue_leader_return.enabled"];
+const SHARED_KEYS: [&str; 7] = [
+    "backup.destination",
+    "backup.interval",
+    "backup.offset",
+    "backup.keep",
+    "net_ticktime",
+    "management.rates_mode",
+    "queue_leader_return.enabled",
+];
 /// The same for families of keys.
 const SHARED_PREFIXES: [&str; 3] = ["default_limits.", "default_policies.", "default_users."];
 /// Age from which a result is renewed although the files are the same: a file that they name may have gone.

@@ -356,6 +356,7 @@ fn finish(mut draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Prob
         }
     }
     draft.validator.finish(&mut settings, problems);
+    keys::backup::check(&settings.backup, problems, warnings);
     settings.shovel.max_message_size = settings.limits.max_message_size as usize;
     problems.extend(draft.outgoing_tls.iter().filter_map(|(client, options)| outgoing_tls::check(client, options)));
     problems.extend(

@@ -36,6 +36,8 @@ pub struct Settings {
     pub frontends: crate::frontends::Settings,
     /// Shovels and federation.
     pub shovel: warren_shovel::Settings,
+    /// Scheduled backups.
+    pub backup: warren_backup::schedule::Settings,
     /// Limits on what clients may do.
     pub limits: Limits,
     /// What a blank node creates at its first boot.
@@ -458,6 +460,7 @@ impl Default for Settings {
             listeners: Default::default(),
             frontends: Default::default(),
             shovel: warren_shovel::Settings::default(),
+            backup: warren_backup::schedule::Settings::default(),
             handshake: Default::default(),
             limits: Default::default(),
             defaults: Default::default(),

@@ -486,6 +486,7 @@ impl Server {
         // Testcontainers and many scripts wait for these words.
         tracing::info!("Server startup complete; {} plugins started.", broker.plugins().names().len());
 
+        let mut backups = warren_backup::schedule::Service::start(broker, &settings.backup);
         let tasks = warren_broker::Tasks::default();
         tasks.spawn("roster", Arc::clone(state), |state: Arc<NodeState>| warren_management::health::keep_roster(state));
         if settings.queues.leader_return {
@@ -505,6 +506,7 @@ impl Server {
         };
 
         drop(maintenance);
+        backups.stop().await;
         let transition = if transition == Transition::Upgrade { drain(state, signals).await } else { transition };
         tasks.shutdown().await;
         tracing::info!("stopping");

@@ -45,6 +45,10 @@ pub enum Error {
     NotEmpty { path: PathBuf },
     #[error("the disk of {path} is nearly full")]
     DiskFull { path: PathBuf },
+    #[error("node {node} is close to its disk alarm, and a backup keeps consumed messages on disk: free some space")]
+    NearDiskAlarm { node: String },
+    #[error("{first} (warning 1 of {count})")]
+    Warnings { first: String, count: usize },
     #[error("{0}; --skip-unavailable backs up what can be read")]
     Unavailable(Box<Error>),
     #[error("the backup has no {0}")]

@@ -6,6 +6,7 @@
 //! sides.
 //!
 //! The [command line](cli) runs a tool in its own process, and the HTTP API runs one as a [job](jobs) inside the node.
+//! The [`schedule`] runs one at fixed intervals. A backup is kept in a [`Store`], which is a directory or a bucket.
 //! [`Archive::verify`] and [`salvage`] need no node. `docs/internals/backup-format.md` describes the files.
 
 // Raise the limit, because proving that a request's future is `Send` recurses through the whole type of the metadata
@@ -33,6 +34,7 @@ mod receipts;
 mod restore;
 mod routes;
 mod salvage;
+pub mod schedule;
 mod store;
 mod stored;
 

@@ -6,6 +6,7 @@
 
 mod access;
 mod amqp;
+pub(super) mod backup;
 mod cluster;
 mod definitions;
 mod forwarding;
@@ -138,6 +139,7 @@ const TOPICS: &[Topic] = &[
     ("Metadata store", &[cluster::METADATA]),
     ("Queues", &[queues::KEYS]),
     ("Shovels and federation", &[forwarding::KEYS]),
+    ("Backups", &[backup::KEYS]),
     ("Alarms", &[limits::ALARMS]),
     ("Storage and shutdown", &[cluster::STORAGE]),
     ("Feature flags", &[cluster::FLAGS]),

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod destinations;
+mod disks;
 mod exports;
 mod imports;
 mod leases;
@@ -164,6 +165,7 @@ impl Node {
             Operation::LateResults => return Ok(Reply::new(self.late_results().await)),
             Operation::ScanResults(queue) => return self.scan_results(&queue).await.map(Reply::new),
             Operation::Drains => return Ok(Reply::new(self.drains().await)),
+            Operation::DiskRoom => return Ok(Reply::new(self.disk_room())),
             Operation::Moves => return Ok(Reply::new(self.cluster_moves().await)),
             Operation::Define => return self.define(page).await.map(Reply::new),
             Operation::Begin { backup, queues, again } => {

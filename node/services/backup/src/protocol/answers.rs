@@ -19,6 +19,7 @@ impl Answer for Alarm {}
 impl Answer for Begun {}
 impl Answer for CatalogPart {}
 impl Answer for CheckedRoutes {}
+impl Answer for DiskRoom {}
 impl Answer for Done {}
 impl Answer for Drains {}
 impl Answer for LastImport {}
@@ -104,6 +105,13 @@ pub struct Moves {
     pub carriers: Vec<String>,
     /// By node, the name of the shovel, link or job that has made the last of its `moves`.
     pub latest_movers: BTreeMap<String, String>,
+}
+
+/// Answers `DiskRoom`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskRoom {
+    pub is_low: bool,
 }
 
 /// Answers `Drains`.

@@ -212,6 +212,8 @@ pub enum Operation {
     LateResults,
     /// Opens a scan of a queue's waiting results for each of their targets.
     ScanResults(QueueName),
+    /// Asks whether this node is close to its disk alarm.
+    DiskRoom,
 }
 
 /// Which mark a tool asks for. A mark is a reading of a queue's identity and counters. A tool compares the marks from
