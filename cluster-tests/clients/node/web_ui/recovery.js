@@ -207,6 +207,16 @@ module.exports = {
     await ui.page.unroute('**/api/standby');
   },
 
+  async 'the schedule shows its last good backup and the cause of a failure'(ui) {
+    const good = { address: '/mnt/backups/20270102T060000Z-4f1c', updated_at: Date.now() };
+    const json = { enabled: true, destination: '/mnt/backups', interval_seconds: 60, last_clean: good, last: { error: '<b>full</b>' } };
+    await ui.page.route('**/api/backup-schedule', (route) => route.fulfill({ json }));
+    await ui.open('backups');
+    await ui.sees(good.address);
+    await ui.sees('not clean: <b>full</b>');
+    await ui.page.unroute('**/api/backup-schedule');
+  },
+
   async 'a deleted queue comes back from a backup'(ui) {
     const { messages } = await ui.api('GET', ['queues', '/', 'parked']);
     await ui.open('backups');

@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use warren_backup::jobs::Action;
 use warren_backup::{ImportOptions, Link, Node, Progress, QueueName, SalvageOptions};
-use warren_management::Error;
+use warren_management::{Error, backup_schedule};
 use warren_metastore::projections::QueueTarget;
 
 use super::queues;
@@ -28,6 +28,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn routes() -> Vec<Route> {
     vec![
+        Route::new("GET /backup-schedule", Administrator, "Get the state of the scheduled backups", schedule),
         Route::new("GET /backups", Administrator, "List this node's backups", list),
         Route::new("GET /backups/{name}", Administrator, "Get a backup and the progress of its job", get),
         Route::new("PUT /backups/{name}", Administrator, "Start a backup", create).own_entries().body(&[
@@ -72,6 +73,10 @@ fn node(call: &Call) -> Node {
 
 async fn blocking(work: impl FnOnce() -> Result + Send + 'static) -> Result {
     warren_env::blocking::spawn(work).await.map_err(Error::internal)?
+}
+
+async fn schedule(call: Call) -> Result {
+    ok(backup_schedule::Status::read(&call.broker).map_or(json!({"enabled": false}), |status| status.view()))
 }
 
 async fn list(call: Call) -> Result {

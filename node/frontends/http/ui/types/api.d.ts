@@ -429,6 +429,26 @@ declare namespace Api {
     job: BackupJob | null;
   }
 
+  interface BackupSchedule {
+    enabled: true;
+    destination: string;
+    interval_seconds: number;
+    waits_for_flag: boolean;
+    overdue: boolean;
+    running: BackupRun | null;
+    last: BackupRun | null;
+    last_clean: BackupRun | null;
+  }
+
+  interface BackupRun {
+    address: string;
+    node: string;
+    started_at: number;
+    updated_at: number;
+    error: string | null;
+    prune_error: string | null;
+  }
+
   interface BackupJob {
     action: string;
     state: "running" | "done" | "failed";

@@ -1,12 +1,25 @@
-// The backups and the quarantine of the node that serves the UI.
+// The scheduled backups, and the backups and the quarantine of the node that serves the UI.
 
 import { download, get, path, post, put, remove } from "../api.js";
 import { actionsColumn, numberColumn, wide } from "../components/columns.js";
 import { confirmButton, deleteButton, openForm } from "../components/dialog.js";
-import { badge, bar, button, heading, note, notice, panel, stateBadge, when } from "../components/display.js";
+import {
+  badge,
+  bar,
+  button,
+  card,
+  facts,
+  heading,
+  note,
+  notice,
+  panel,
+  part,
+  stateBadge,
+  when,
+} from "../components/display.js";
 import { checkbox, inline, input } from "../components/fields.js";
 import { table } from "../components/table.js";
-import { bytes, count, dateTime } from "../format.js";
+import { age, bytes, count, dateTime } from "../format.js";
 import { refreshSoon } from "../state.js";
 
 function createBackup() {
@@ -107,6 +120,27 @@ const COLUMNS = [
   actionsColumn(actions),
 ];
 
+/** @returns {Promise<View>} */
+async function scheduleCard() {
+  /** @type {Api.BackupSchedule | { enabled: false }} */
+  const schedule = await get("backup-schedule");
+  if (!schedule.enabled) return null;
+
+  const { running, last, last_clean: clean } = schedule;
+  return card("Schedule", [
+    when(schedule.waits_for_flag, notice("warn", "The schedule waits for the feature flag warren_0.8.0.")),
+    when(schedule.overdue, notice("warn", "Two intervals have passed without a good backup.")),
+    when(last?.error, notice("warn", `The last backup is not clean: ${last?.error}`)),
+    facts({
+      "Last good backup": clean ? [`${dateTime(clean.updated_at)} `, note(clean.address)] : "None yet",
+      Destination: schedule.destination,
+      Interval: age(schedule.interval_seconds),
+      Running: running && `On ${running.node} since ${dateTime(running.started_at)}`,
+      "Not pruned": last?.prune_error,
+    }),
+  ]);
+}
+
 /** @type {Page} */
 export const backupsPage = async () => {
   /** @type {Api.Backup[]} */
@@ -115,12 +149,13 @@ export const backupsPage = async () => {
   return [
     heading(
       "Backups",
-      "Copies of the whole cluster, kept on the node that serves this page",
+      "Copies of the whole cluster. Those that you create here stay on the node that serves this page",
       confirmButton("Salvage", "quarantined messages", "Downloads those of this node as JSON Lines.", () =>
         download("quarantine/export", "quarantine.jsonl"),
       ),
       button("Create backup", createBackup, "primary"),
     ),
+    await part("The schedule", scheduleCard()),
     panel(table("backups", backups, COLUMNS)),
   ];
 };
