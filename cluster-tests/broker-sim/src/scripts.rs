@@ -72,6 +72,8 @@ pub enum Script {
     LeaderWithWrongClock,
     /// An MQTT session outlasts long outages, and expires although the cluster keeps restarting
     SessionsAcrossOutages,
+    /// An MQTT session outlasts a power cut that one node survives
+    SessionsWithoutMajority,
     /// A fast publisher is paced for a consumer that acknowledges at once, and not for one that takes its time
     ConsumerComesFirst,
     /// Reading a backlog out of order, keeping a third of it and catching up cost what the guarantees allow
@@ -217,6 +219,7 @@ impl Script {
             Script::LoneClockGoesBack => crate::clocks::clocks_go_back(&world).await,
             Script::NoMajorityOfClocks => crate::clocks::no_majority_of_clocks(&world).await,
             Script::LeaderWithWrongClock => crate::clocks::leader_with_wrong_clock(&world).await,
+            Script::SessionsWithoutMajority => crate::clocks::sessions_without_majority(&world).await,
             Script::SessionsAcrossOutages => crate::clocks::sessions_across_outages(&world).await,
             Script::SparseBacklog => crate::costs::sparse_backlog(&world).await,
             Script::DeadLettersToQos0 => dead_letters_to_qos_0(&world).await,

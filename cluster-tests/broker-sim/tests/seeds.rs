@@ -250,6 +250,7 @@ fn correcting_clocks_that_were_behind_makes_nothing_early() {
 #[test]
 fn an_mqtt_session_ages_only_while_the_cluster_runs() {
     passes("run 1 --script sessions-across-outages");
+    passes("run 1 --script sessions-without-majority");
     passes("run 1 --standby late-promotion");
 }
 

@@ -198,3 +198,35 @@ pub async fn sessions_across_outages(world: &World) -> Attempt {
     assert!(frame.kind & 0xf0 == kind::PUBLISH && frame.body.ends_with(b"order"), "{frame:?}");
     device.disconnect().await
 }
+
+pub async fn sessions_without_majority(world: &World) -> Attempt {
+    const EXPIRY_SECONDS: u32 = 30;
+    let mut site = Site::new(world);
+    let visit = async |node, seconds| -> Attempt<bool> {
+        let device = mqtt::Connection::open_with(node, "meter", Some(seconds), None).await?;
+        let was_present = device.session_present;
+        device.disconnect().await?;
+        // The node stores the disconnection after the client has left.
+        sleep(Duration::from_secs(1)).await;
+        Ok(was_present)
+    };
+    visit(0, EXPIRY_SECONDS).await?;
+
+    // One node has a battery, which runs out in the second power cut.
+    for runs_out in [false, true] {
+        site.switch_off(&[0, 1]).await;
+        sleep(Duration::from_secs(u64::from(EXPIRY_SECONDS) + 5)).await;
+        if runs_out {
+            site.outage(WEEKEND).await;
+            site.boot(&[2, 0, 1]).await;
+        } else {
+            site.boot(&[0, 1]).await;
+        }
+        assert!(visit(world.any_node(), EXPIRY_SECONDS).await?, "the time without a majority has ended a session");
+    }
+
+    visit(2, 3).await?;
+    sleep(Duration::from_secs(3)).await;
+    assert!(!visit(2, 3).await?, "a session does not age although the majority is back");
+    Ok(())
+}

@@ -46,19 +46,24 @@ impl<'a> Site<'a> {
 
     /// Stops all nodes, in order or by a power loss, for `lasts_ms`. All clocks are right afterwards.
     pub async fn outage(&mut self, lasts_ms: i64) {
+        note!("an outage of {lasts_ms} ms");
+        self.switch_off(&self.nodes()).await;
+
+        self.skipped_ms += lasts_ms;
+        self.set_clocks(&self.nodes(), 0).await;
+    }
+
+    pub async fn switch_off(&self, nodes: &[usize]) {
         let is_orderly = self.world.one_in(2);
-        note!("an outage of {lasts_ms} ms; orderly: {is_orderly}");
-        for node in &self.world.nodes {
-            let mut node = node.borrow_mut();
+        note!("{nodes:?} are switched off; orderly: {is_orderly}");
+        for node in nodes {
+            let mut node = self.world.nodes[*node].borrow_mut();
             // The story is about time, so the classic queues are to keep their messages.
             node.write_back();
             node.is_given_up = true;
             if is_orderly { node.stop() } else { node.interventions.push(Intervention::GiveUp) }
         }
-        self.wait_until(&self.nodes(), Status::Down).await;
-
-        self.skipped_ms += lasts_ms;
-        self.set_clocks(&self.nodes(), 0).await;
+        self.wait_until(nodes, Status::Down).await;
     }
 
     /// Starts the nodes in this order, and waits until they serve.

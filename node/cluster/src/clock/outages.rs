@@ -1,7 +1,7 @@
-//! `$DATA/outages.json`: the spans of cluster time in which no node was in service.
+//! `$DATA/outages.json`: the spans of cluster time in which the cluster was stopped or had no majority.
 //!
-//! Nodes that start together add a span. Any other starting node gets the list together with the time, so it has the
-//! list before it serves a client.
+//! Nodes that start together add a span, and so does a node that runs without a majority. Any other starting node gets
+//! the list together with the time, so it has the list before it serves a client.
 
 use std::io;
 use std::ops::Range;
@@ -20,10 +20,11 @@ pub(super) struct Outages(Vec<Range<u64>>);
 
 impl Outages {
     pub fn add(&mut self, span: Range<u64>) {
-        // A power loss may have undone the reading that was saved after the previous outage.
-        let start = self.0.last().map_or(span.start, |last| last.end.max(span.start));
-        if start < span.end {
-            self.0.push(start..span.end);
+        match self.0.last_mut() {
+            // The last outage goes on, or a power loss has undone the reading that was saved after it.
+            Some(last) if span.start <= last.end => last.end = last.end.max(span.end),
+            _ if span.is_empty() => {}
+            _ => self.0.push(span),
         }
 
         // The shortest span is moved up to its successor. That can only lengthen what `since` returns.
@@ -48,7 +49,11 @@ impl Outages {
         }
     }
 
+    /// Writes the file if it differs.
     pub fn store(&self, data: &Path) -> io::Result<()> {
+        if Self::load(data).is_ok_and(|stored| stored == *self) {
+            return Ok(());
+        }
         fs::replace(&data.join(FILE), &serde_json::to_vec(self)?)
     }
 }

@@ -21,6 +21,9 @@ use super::setback::Setback;
 use super::walls::Walls;
 use super::{AGREEMENT_MS, TOLERANCE_MS, now_ms, skew_of};
 
+/// A shorter time without a majority may be an election, which clients wait for.
+const MIN_OUTAGE_MS: u64 = 10_000;
+
 pub(super) struct State {
     /// `None` once the time is no longer provisional.
     agreement: Option<Agreement>,
@@ -31,6 +34,8 @@ pub(super) struct State {
     /// Empty until the metadata is current.
     members: Vec<NodeId>,
     history: History,
+    /// The cluster time since which this node has had no majority.
+    majority_lost_ms: Option<u64>,
     walls: Walls,
     /// A wall clock was set or is not known yet, so the next comparison should not wait.
     are_walls_stale: bool,
@@ -59,6 +64,7 @@ impl State {
             is_coarse: false,
             nodes: saved.as_ref().map_or(0, |_| contacts),
             history: History { served_until_ms: saved.map(|saved| saved.cluster_ms), outages },
+            majority_lost_ms: None,
             members: Vec::new(),
             walls: Walls::default(),
             are_walls_stale: true,
@@ -142,8 +148,8 @@ impl State {
         }
     }
 
-    /// Makes the time final, and returns the outages up to now.
-    pub fn settle(&mut self, keeps_outages: bool) -> Outages {
+    /// Makes the time final.
+    pub fn settle(&mut self, keeps_outages: bool) {
         self.follow_agreement();
         set_unconfirmed(false);
         self.is_coarse = false;
@@ -157,7 +163,20 @@ impl State {
                 self.history.outages.add(stopped_ms..now_ms());
             }
         }
-        self.history.outages.clone()
+    }
+
+    /// Counts the time without a majority as an outage, which one surviving node would otherwise hide. A node that is
+    /// only cut off cannot tell the difference, and errs towards keeping sessions.
+    pub fn observe_majority(&mut self, has_majority: bool) {
+        if has_majority || self.agreement.is_some() {
+            self.majority_lost_ms = None;
+            return;
+        }
+
+        let lost_ms = *self.majority_lost_ms.get_or_insert_with(now_ms);
+        if now_ms().saturating_sub(lost_ms) >= MIN_OUTAGE_MS {
+            self.history.outages.add(lost_ms..now_ms());
+        }
     }
 
     /// Follows the cluster's size, and forgets the clocks of removed nodes. Call it only with current metadata.

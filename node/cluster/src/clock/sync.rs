@@ -96,7 +96,7 @@ impl ClusterClock {
         self.cluster.store(cluster, Ordering::Relaxed);
     }
 
-    /// For how many ms the whole cluster was stopped after a cluster time.
+    /// For how many ms the cluster was stopped or had no majority after a cluster time.
     pub fn stopped_ms_since(&self, time_ms: u64) -> u64 {
         self.state.lock().history().outages.since(time_ms)
     }
@@ -193,17 +193,7 @@ impl ClusterClock {
             }
         }
         self.await_votes().await;
-
-        // The outage is stored first, because the next reading overwrites the time at which it began.
-        let outages = self.state.lock().settle(self.has_warren_0_8);
-        let data = self.data.clone();
-        let store = move || match Outages::load(&data) {
-            Ok(stored) if stored == outages => Ok(()),
-            _ => outages.store(&data),
-        };
-        if let Ok(Err(error)) = warren_env::blocking::spawn(store).await {
-            tracing::warn!(%error, "failed to save outages.json");
-        }
+        self.state.lock().settle(self.has_warren_0_8);
 
         let now = Instant::now();
         *self.saved.lock() = Some(Saved { skews: Skews::default(), first_at: now, last_at: now });
@@ -238,7 +228,17 @@ impl ClusterClock {
         // same time.
         let sync = before.differs_from(skews);
         let data = self.data.clone();
-        if let Ok(Err(error)) = warren_env::blocking::spawn(move || Reading::now(skews).store(&data, sync)).await {
+        let outages = self.state.lock().history().outages.clone();
+        let store = move || {
+            // An outage is stored first, because the reading overwrites the time at which it began.
+            if outages != Outages::default()
+                && let Err(error) = outages.store(&data)
+            {
+                tracing::warn!(%error, "failed to save outages.json");
+            }
+            Reading::now(skews).store(&data, sync)
+        };
+        if let Ok(Err(error)) = warren_env::blocking::spawn(store).await {
             tracing::warn!(%error, "failed to save clock.json");
         }
     }
@@ -255,7 +255,7 @@ impl ClusterClock {
     }
 
     /// Compares the time with the running nodes for as long as this one runs.
-    pub async fn keep_in_step(self: Arc<Self>, metadata: Metadata) {
+    pub async fn keep_in_step(self: Arc<Self>, metadata: Metadata, flags: Arc<FeatureFlags>) {
         let mut compared_at = Instant::now();
         let mut told_ms = wall_offset_ms();
         loop {
@@ -263,6 +263,10 @@ impl ClusterClock {
             // Before the node is in service, its metadata may name the members of long ago.
             if self.saved.lock().is_some() {
                 self.follow_members(&metadata);
+            }
+            if flags.has_warren_0_8() {
+                let has_majority = metadata.has_majority();
+                self.state.lock().observe_majority(has_majority);
             }
 
             // The peers learn of a step at once. Their median would otherwise lag when all clocks are corrected.
