@@ -48,6 +48,24 @@ persistence:
   # Empty means the cluster's default.
   storageClass: ""
 
+# Scheduled backups. See docs/guides/scheduled-backups.md.
+backup:
+  # s3://BUCKET/PREFIX, or the path of an extra volume that all pods mount. Empty means no backups.
+  destination: ""
+  interval: 1d
+  # Shifts the runs from midnight UTC.
+  offset: 0s
+  keep: 7
+  s3:
+    # Empty means AWS.
+    endpoint: ""
+    region: ""
+    # A Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    secretName: ""
+
+# An existing ServiceAccount for the pods, such as one with a role for the backups' bucket.
+serviceAccountName: ""
+
 # The memory alarm follows the limit.
 resources:
   requests:

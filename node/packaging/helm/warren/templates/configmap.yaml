@@ -71,6 +71,17 @@ data:
     peer.tls.keyfile = /etc/warren-peer-tls/tls.key
     peer.tls.required = true
     {{- end }}
+    {{- if (.Values.backup).destination }}
+    {{- range $key, $value := omit .Values.backup "s3" }}
+    backup.{{ $key }} = {{ $value }}
+    {{- end }}
+    {{- end }}
+    {{- with ((.Values.backup).s3).endpoint }}
+    backup.s3.endpoint = {{ . }}
+    {{- end }}
+    {{- with ((.Values.backup).s3).region }}
+    backup.s3.region = {{ . }}
+    {{- end }}
     {{- with .Values.config }}
     {{- . | nindent 4 }}
     {{- end }}

@@ -59,6 +59,15 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: At the current rate, node {{ $pod }} raises its disk alarm within a day.
+        {{- if (.Values.backup).destination }}
+        - alert: WarrenBackupOverdue
+          expr: time() - max(warren_backup_last_success_timestamp_seconds{{ $own }}) > 2 * max(warren_backup_interval_seconds{{ $own }})
+          # The timestamp is 0 until the first backup has ended.
+          for: 1h
+          labels: { severity: warning }
+          annotations:
+            summary: The cluster {{ .Release.Namespace }}/{{ include "warren.name" . }} has no clean backup from the last two intervals.
+        {{- end }}
         - alert: WarrenFileDescriptorsNearLimit
           expr: rabbitmq_process_open_fds{{ $own }} / rabbitmq_process_max_fds{{ $own }} > 0.8
           for: 10m

@@ -38,6 +38,9 @@ spec:
         {{- end }}
     spec:
       automountServiceAccountToken: false
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ . | quote }}
+      {{- end }}
       # The variables of a Service named warren or rabbitmq would look like settings.
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | int }}
@@ -116,6 +119,12 @@ spec:
               valueFrom: { secretKeyRef: { name: {{ include "warren.secretName" . }}, key: username } }
             - name: WARREN_DEFAULT_PASS
               valueFrom: { secretKeyRef: { name: {{ include "warren.secretName" . }}, key: password } }
+            {{- end }}
+            {{- with ((.Values.backup).s3).secretName }}
+            - name: AWS_ACCESS_KEY_ID
+              valueFrom: { secretKeyRef: { name: {{ . | quote }}, key: AWS_ACCESS_KEY_ID } }
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom: { secretKeyRef: { name: {{ . | quote }}, key: AWS_SECRET_ACCESS_KEY } }
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
