@@ -48,7 +48,7 @@ env: ## what cargo by hand needs, to share these builds (for eval)
 	@echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="$(ROCKSDB_LIB_DIR)" ROCKSDB_STATIC=1 PATH="$(WARREN_TOOLS)/bin:$$PATH"'
 
 setup: setup-build ## install what building, testing and linting need (Debian packages, Python and Node.js clients, nextest, linters)
-	@cluster-tests/setup.sh clients browser jepsen lint nextest registries
+	@cluster-tests/setup.sh clients browser jepsen lint nextest registries s3
 
 ifeq ($(ROCKSDB_LIB_DIR),$(ROCKSDB_COMPILED))
 setup-build: setup-release
@@ -65,7 +65,7 @@ setup-release:
 	@cluster-tests/rocksdb.sh "$(ROCKSDB_COMPILED)"
 
 setup-clients: setup-build
-	@cluster-tests/setup.sh clients registries
+	@cluster-tests/setup.sh clients registries s3
 
 setup-browser:
 	@cluster-tests/setup.sh browser

@@ -10,6 +10,7 @@
 #   setup.sh containers  what builds and runs the image without an engine, and its tests' packages under $WARREN_TEST_ENV
 #   setup.sh hosts     the same, QEMU and Testcontainers; Helm, Prometheus, Kubernetes, etcd and CoreDNS under $WARREN_TOOLS
 #   setup.sh registries  etcd from Debian and Consul from conda-forge, under $WARREN_TOOLS
+#   setup.sh s3        SeaweedFS and rclone from conda-forge, under $WARREN_TOOLS
 #   setup.sh dist      dpkg-dev and rpm, on systems that have dpkg
 #   setup.sh docs      mdBook and the link checker lychee, under $WARREN_TOOLS
 #   setup.sh figures   curl, and Matplotlib under $WARREN_TOOLS
@@ -240,6 +241,12 @@ registries() {
   if [ ! -x "$tools/bin/consul" ] && has_conda; then attempt conda_tool consul 1.7.3; fi
 }
 
+s3() {
+  has_conda || return 0
+  [ -x "$tools/bin/weed" ] || attempt conda_tool weed 4.18 seaweedfs
+  [ -x "$tools/bin/rclone" ] || attempt conda_tool rclone 1.73.3
+}
+
 kubernetes() {
   conda_tool kube-apiserver 1.34.3 kubernetes
   ln -sf "$tools"/kube-apiserver/bin/{kube-controller-manager,kube-proxy,kube-scheduler,kubectl,kubelet} "$tools/bin/"
@@ -328,7 +335,7 @@ fi
 
 for part in "$@"; do
   case $part in
-    build | clients | docs | hosts | lint | linters | maven | nextest | registries | semver) "$part" ;;
+    build | clients | docs | hosts | lint | linters | maven | nextest | registries | s3 | semver) "$part" ;;
     containers) python_env "$here/containers" "$env_dir/containers" ;;
     figures) python_env "$here/figures" "$tools/figures" ;;
     browser | dist | java | jepsen) ;; # packages alone

@@ -7,7 +7,7 @@ options=$(cluster-tests/runners/packages.sh "$1")
 read -r -a packages <<<"$options"
 targets=("${@:2}")
 [ $# -gt 1 ] || targets=(--bins --tests)
-parts=(browser clients jepsen nextest registries)
+parts=(browser clients jepsen nextest registries s3)
 
 # Debian's packages come first: apt may ask for a password, or replace a library that the compiler is using.
 cluster-tests/setup.sh --only-packages "${parts[@]}"

@@ -11,13 +11,13 @@ use tempfile::TempDir;
 use warren_cluster_tests::{Cluster, PortBlock, Pytest, Setup, Stop, wait_for, warren_binary};
 
 /// A cluster with HTTP, and with MQTT and the stream protocol on a second claim's ports.
-struct Site {
-    cluster: Cluster,
+pub struct Site {
+    pub cluster: Cluster,
     ports: PortBlock,
 }
 
 impl Site {
-    fn lay_out(setup: Setup, count: usize) -> Site {
+    pub fn lay_out(setup: Setup, count: usize) -> Site {
         let cluster = setup.http().lay_out(count);
         let ports = PortBlock::new();
         for (index, node) in cluster.iter().enumerate() {
@@ -35,13 +35,18 @@ impl Site {
 
     /// Runs cases until one fails. They hand files to later ones in `files`.
     fn pass(&self, files: &TempDir, steps: &str) {
+        self.run(files, Pytest::new("backup", steps));
+    }
+
+    /// The same for cases with options of their own.
+    pub fn run(&self, files: &TempDir, cases: Pytest) {
         let nodes = self.cluster.iter().enumerate().map(|(index, node)| {
             json!({
                 "name": node.name(), "data": node.data_dir(), "log": node.log_path(), "pid": node.pid(),
                 "http": self.cluster.http_port(index), "mqtt": self.ports.amqp(index), "stream": self.ports.peer(index),
             })
         });
-        Pytest::new("backup", steps)
+        cases
             .arg("--ports", self.cluster.ports())
             .arg("--nodes", nodes.collect::<Value>())
             .arg("--warren", warren_binary().display())

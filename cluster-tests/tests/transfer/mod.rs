@@ -1,6 +1,7 @@
 //! Messages and definitions that move between brokers, or to and from files.
 
 mod backup;
+mod buckets;
 mod forwarding;
 mod migrate;
 mod standby;

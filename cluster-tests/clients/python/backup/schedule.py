@@ -1,0 +1,30 @@
+"""Three intervals of one node's schedule."""
+
+from backup.bucket import DESTINATION, SECRET, Bucket
+from backup.site import Site
+
+
+def test_it_waits_for_the_flag_and_names_the_cause_of_a_failure(site: Site, bucket: Bucket) -> None:
+    assert list(bucket.findings()) == ["backup_waiting"]
+    assert bucket.schedule()["last"] is None
+    assert SECRET not in site.run("ctl", "environment")
+
+    site.run("ctl", "enable_feature_flag", "warren_0.8.0")
+    bucket.await_run("last")
+    assert "NoSuchBucket" in bucket.findings()["backup_failed"]
+
+
+def test_a_clean_backup_is_reported(site: Site, bucket: Bucket) -> None:
+    run = bucket.await_run("last_clean")
+    assert bucket.findings() == {}
+    assert f"warren_backup_last_success_timestamp_seconds {run['updated_at'] // 1000}" in site.run("diagnostics", "metrics")
+    (site.files / "first").write_text(run["address"])
+
+
+def test_only_the_older_scheduled_backup_is_pruned(site: Site, bucket: Bucket) -> None:
+    first = (site.files / "first").read_text()
+    run = bucket.await_run("last_clean", lambda run: run["address"] != first)
+    by_hand, scheduled = bucket.backups()
+    assert by_hand["scheduled_by"] is None
+    assert (f"{DESTINATION}/{scheduled['name']}", scheduled["state"]) == (run["address"], "clean")
+    assert bucket.rclone("ls", first) == ""
