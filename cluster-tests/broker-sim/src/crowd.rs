@@ -141,6 +141,8 @@ fn retain(connection: &mut Connection, topic: &str, payload: &[u8]) {
 
 async fn report_online((device, mut connection): (usize, Connection)) -> Attempt<(usize, Connection)> {
     retain(&mut connection, &format!("dev/{device}/status"), b"online");
+    // The node reads this ping together with the publish, and no other follows until it is answered.
+    connection.ping();
     if let Some(reason @ 0x80..) = connection.reply(kind::PUBACK).await?.get(2) {
         return Err(format!("the status of device {device} was rejected with {reason:#x}").into());
     }

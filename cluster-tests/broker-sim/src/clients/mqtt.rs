@@ -94,6 +94,11 @@ impl Connection {
         self.output.extend_from_slice(publish.payload);
     }
 
+    pub fn ping(&mut self) {
+        self.may_ping = false;
+        write::frame(&mut self.output, kind::PINGREQ, &[]);
+    }
+
     pub fn ack(&mut self, kind: Ack, packet_id: u16) {
         write::ack(&mut self.output, VERSION, kind, packet_id, Reason::SUCCESS);
     }
@@ -118,8 +123,7 @@ impl Connection {
             return Err("the broker is silent".into());
         }
         if self.may_ping && now() > self.heard_at + PING_AFTER_MS {
-            self.may_ping = false;
-            write::frame(&mut self.output, kind::PINGREQ, &[]);
+            self.ping();
         }
         timeout(Duration::from_millis(SILENCE_TIMEOUT_MS), self.socket.write_all_buf(&mut self.output)).await??;
         loop {

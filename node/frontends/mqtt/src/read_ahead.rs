@@ -10,6 +10,11 @@ pub fn packet_len(input: &[u8]) -> Option<usize> {
     Some(1 + digits + remaining).filter(|len| *len <= input.len())
 }
 
+/// Removes the replies to pings from whole packets of `output`, and returns them.
+pub fn take_ping_replies(output: &mut BytesMut) -> BytesMut {
+    ReadAhead::default().take(output, &[kind::PINGRESP])
+}
+
 /// Positions in an input that grows while its first packet waits.
 #[derive(Debug, Default)]
 pub struct ReadAhead {

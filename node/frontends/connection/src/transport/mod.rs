@@ -390,6 +390,17 @@ impl Transport {
         result
     }
 
+    /// Lets `edit` change a copy of the output that was added since the last write, which then replaces that output.
+    pub fn edit_held_output<T>(&mut self, edit: impl FnOnce(&mut BytesMut) -> T) -> T {
+        let mut left_over = BytesMut::new();
+        left_over.put(std::mem::replace(&mut self.output, Egress::new()));
+        let mut held = left_over.split_off(left_over.len().min(self.traffic.pending.load(Relaxed) as usize));
+
+        let result = edit(&mut held);
+        self.output.buffer().put(left_over.chain(held));
+        result
+    }
+
     /// When the socket last took bytes.
     pub fn last_write(&self) -> Instant {
         self.last_write

@@ -21,7 +21,7 @@ use warren_proto::mqtt::{kind, write};
 use super::Connection;
 use super::held::READ_AHEAD;
 use super::pacing::Pacing;
-use crate::read_ahead::ReadAhead;
+use crate::read_ahead::{ReadAhead, take_ping_replies};
 use crate::writes::{Line, Turn};
 
 /// A shorter wait leaves the socket alone, so packets are answered in their order. It is half the shortest keep alive.
@@ -123,6 +123,10 @@ impl HeldClient<'_> {
     /// Returns when there is no more input, or no room for it. Cancel safe.
     async fn serve(&mut self, on_hangup: OnHangup) {
         self.gate.show(self.gate.reason().or(Some(HoldReason::Metadata)));
+
+        // The batch may have had a ping of its own, whose reply is held back with the rest of its output.
+        let replies = self.transport.edit_held_output(take_ping_replies);
+        let _ = self.transport.try_write_ahead(&replies);
         self.answer_pings();
 
         while self.transport.may_read_ahead(READ_AHEAD) {
