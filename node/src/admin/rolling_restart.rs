@@ -10,11 +10,12 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use warren_broker::Broker;
 use warren_broker::secret_rotation::{self, Fingerprints};
 use warren_management::health::{self, Affected, Health, Pauses};
 use warren_management::history::Operation;
+use warren_management::peer_commands::{PeerCommand, plain};
 use warren_management::wire::Request;
 use warren_management::{Process, Progress, Result, Transition, peers};
 use warren_proto::ids::NodeId;
@@ -28,9 +29,12 @@ use crate::server::check::{self, NextBoot};
 /// Checks the cluster and all nodes, and replies with a [`Plan`].
 pub const PLAN: &str = "plan_rolling_restart";
 /// Checks one node, and replies with its [`Member`].
-pub const CHECK: &str = "local_restart_check";
+pub const CHECK: PeerCommand<(), Member> = plain("local_restart_check");
 /// Advances the restart of the node `member` from the process `boot`, and replies with a [`Stage`].
 pub const STEP: &str = "restart_step";
+/// Relays a [`STEP`] and its reply unread, since both ends may be newer than this node.
+const RELAY_STEP: PeerCommand<Map<String, Value>, Value> =
+    PeerCommand::new(STEP, |args| Request { args: Map::clone(args), ..Request::default() });
 /// The argument of [`STEP`] that lists the resources for which the member had an alarm before its restart.
 pub const KNOWN_ALARMS: &str = "known-alarms";
 /// The option that accepts the pause of groups without a spare voter.
@@ -105,7 +109,7 @@ pub async fn plan(state: &NodeState, request: &Request) -> Result<Plan> {
             check(state).await
         } else {
             let node = NodeId::of_name(&name);
-            peers::forward(broker, node, CHECK, Request::default(), CHECK_TIMEOUT, &Progress::default()).await
+            peers::forward(broker, node, CHECK, &(), CHECK_TIMEOUT, &Progress::default()).await
         };
         match checked {
             Ok(member) => members.push(member),
@@ -233,9 +237,8 @@ pub async fn step(state: &NodeState, request: &Request) -> CommandResult {
     if node == broker.me() {
         return reply(advance(state, request).await);
     }
-    let forwarded = Request { args: request.args.clone(), ..Request::default() };
     reply(
-        peers::forward::<Value>(broker, node, STEP, forwarded, operation_timeout(request), &Progress::default()).await,
+        peers::forward(broker, node, RELAY_STEP, &request.args, operation_timeout(request), &Progress::default()).await,
     )
 }
 

@@ -8,7 +8,8 @@ use tokio::sync::Notify;
 use warren_broker::membership::identity_file::IdentityError;
 use warren_broker::start::StartError;
 use warren_broker::{Broker, NodeConfig};
-use warren_management::wire::{LOCAL_CONNECTIONS, Reply};
+use warren_management::peer_commands::LOCAL_CONNECTIONS;
+use warren_management::wire::Reply;
 use warren_metastore::records::QueueKind;
 use warren_net::{AmqpDispatch, Handler};
 use warren_raft::transport::{CallHandler, IncomingCall, Replies};
@@ -49,7 +50,7 @@ impl CallHandler for Admin {
                 }
                 return;
             }
-            if let Some(broker) = broker.as_ref().filter(|_| call.method.ends_with(LOCAL_CONNECTIONS)) {
+            if let Some(broker) = broker.as_ref().filter(|_| call.method.ends_with(LOCAL_CONNECTIONS.name)) {
                 let rows = serde_json::to_value(warren_management::connections::local(broker)).expect("they are JSON");
                 let _ = replies.send(serde_json::to_vec(&Reply::Ok(rows)).expect("it is JSON")).await;
                 return;

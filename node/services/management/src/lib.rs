@@ -36,7 +36,7 @@ pub use progress::Progress;
 pub use warren_broker::operations::Actor;
 
 // The folders group the source by subject. Callers name these modules directly under the crate.
-pub use admin::{any_node, peers, wire};
+pub use admin::{any_node, peer_commands, peers, wire};
 pub use clients::{connections, listener_health, logins};
 pub use metadata::{
     access, definitions, metadata_tree, migration, policies, policy_changes, policy_effect, policy_preview, prune,

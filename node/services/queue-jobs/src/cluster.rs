@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use warren_broker::access::{Permission, Resource};
 use warren_broker::operations::admin::check_unprotected;
 use warren_broker::{Broker, BrokerError};
+use warren_management::peer_commands::PeerCommand;
 use warren_management::wire::Request;
 use warren_management::{Actor, Error, Listing, Progress, Result, peers};
 use warren_metastore::records::QueueKind;
@@ -23,6 +24,11 @@ use crate::{sender, worker};
 
 /// The admin command with which nodes reach each other's jobs.
 pub const COMMAND: &str = "local_queue_jobs";
+/// Starts or cancels a job in a virtual host.
+const CHANGE: PeerCommand<(String, Call), Job> =
+    PeerCommand::new(COMMAND, |(vhost, call): &(String, Call)| call.request(vhost));
+/// A node's jobs in a virtual host.
+const LIST: PeerCommand<String, Vec<Job>> = PeerCommand::new(COMMAND, |vhost: &String| Call::List.request(vhost));
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than a batch whose targets and source both time out.
 const CALL_TIMEOUT: Duration = Duration::from_secs(50);
@@ -42,11 +48,10 @@ impl Call {
     }
 
     async fn at(self, broker: &Arc<Broker>, node: NodeId, vhost: &str) -> Result<Job> {
-        let request = self.request(vhost);
         if node == broker.me() {
-            return serde_json::from_value(serve(broker, &request).await?).map_err(Error::internal);
+            return serde_json::from_value(serve(broker, &self.request(vhost)).await?).map_err(Error::internal);
         }
-        peers::forward(broker, node, COMMAND, request, CALL_TIMEOUT, &Progress::default()).await
+        peers::forward(broker, node, CHANGE, &(vhost.to_owned(), self), CALL_TIMEOUT, &Progress::default()).await
     }
 }
 
@@ -95,7 +100,7 @@ pub async fn start(broker: &Arc<Broker>, actor: &Actor, vhost: &str, queue: &str
 
 async fn gather(broker: &Broker, vhost: &str) -> Listing<Job> {
     let own = broker.service::<Registry>().list(vhost);
-    let mut jobs = peers::list_with(broker, own, COMMAND, Call::List.request(vhost), LOOKUP_TIMEOUT).await;
+    let mut jobs = peers::list(broker, own, LIST, &vhost.to_owned(), LOOKUP_TIMEOUT).await;
     jobs.items.sort_by_key(|job| Reverse(job.started_at));
     jobs
 }
@@ -130,4 +135,18 @@ pub async fn cancel(broker: &Arc<Broker>, actor: &Actor, vhost: &str, queue: &st
     let Job { id, node, .. } = find(broker, actor, vhost, queue, id).await?;
     tracing::info!(%actor, id, queue, vhost, "cancelling queue job");
     Call::Cancel { id }.at(broker, NodeId::of_name(&node), vhost).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_those_of_released_nodes() {
+        let vhost = "v".to_owned();
+        let list = serde_json::to_string(&LIST.request(&vhost)).unwrap();
+        assert_eq!(list, r#"{"node":"","args":{"call":"list"},"vhost":"v","columns":[],"timeout_ms":0}"#);
+        let cancel = CHANGE.request(&(vhost, Call::Cancel { id: "j".to_owned() }));
+        assert_eq!(cancel.args["call"], json!({"cancel": {"id": "j"}}));
+    }
 }

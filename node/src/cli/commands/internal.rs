@@ -1,7 +1,7 @@
 //! Requests that only the command line's own code and peers send. They are not offered as commands.
 
 use serde_json::json;
-use warren_management::{self as management, forget, groups, members, wire};
+use warren_management::{self as management, forget, groups, members, peer_commands as peer, wire};
 use warren_proto::ids::GroupId;
 use warren_queue_jobs::{self as jobs, Spec};
 
@@ -23,8 +23,8 @@ const fn step(name: &'static str) -> Command {
 }
 
 pub const COMMANDS: &[Command] = &[
-    reads(wire::LOCAL_FACTS).runs_anytime(&async |c| value(management::cluster::local_facts(c.state).await)),
-    step(wire::LOCAL_VOTE).runs_anytime(&async |c| cluster::vote(c.state, c.request)),
+    reads(peer::LOCAL_FACTS.name).runs_anytime(&async |c| value(management::cluster::local_facts(c.state).await)),
+    step(peer::LOCAL_VOTE.name).runs_anytime(&async |c| cluster::vote(c.state, c.request)),
     super::policies::PREVIEW_POLICY,
     super::policies::PREVIEW_OPERATOR_POLICY,
     reads(arguments::PLAN_UPDATES).runs(&async |c| arguments::plan_updates(c).await),
@@ -38,7 +38,7 @@ pub const COMMANDS: &[Command] = &[
         .runs(&async |c| relocation::start(c).await),
     reads("plugin_status").runs_anytime(&async |c| plugins::status(c.state)),
     reads(rolling_restart::PLAN).runs(&async |c| reply(rolling_restart::plan(c.state, c.request).await)),
-    reads(rolling_restart::CHECK).runs(&async |c| reply(rolling_restart::check(c.state).await)),
+    reads(rolling_restart::CHECK.name).runs(&async |c| reply(rolling_restart::check(c.state).await)),
     changes(rolling_restart::STEP, &[]).own_entries().runs(&async |c| rolling_restart::step(c.state, c.request).await),
     changes("reload_plugins", &["action?", "plugin*"]).runs_anytime(&async |c| plugins::reload(c.state).await),
     reads("get_job").runs(&async |c| {
@@ -65,21 +65,23 @@ pub const COMMANDS: &[Command] = &[
     // This node's parts of operations on the whole cluster.
     step(warren_shovel::COMMAND).runs(&async |c| reply(warren_shovel::serve(c.broker()?, c.request))),
     step(jobs::COMMAND).runs(&async |c| reply(jobs::serve(c.broker()?, c.request).await)),
-    reads(wire::LOCAL_CONNECTIONS).runs(&async |c| rows(management::connections::local(c.broker()?))),
-    reads(wire::LOCAL_STATS).runs(&async |c| rows(management::stats::for_peer(c.state, c.request).await?)),
-    reads(wire::LOCAL_HISTORY).runs(&async |c| rows(management::history::for_peer(c.broker()?, c.request).await?)),
-    reads(wire::LOCAL_PEEK).runs(&async |c| rows(management::messages::peek_for_peer(c.broker()?, c.request).await?)),
-    reads(wire::LOCAL_MESSAGE_SIZES).runs(&async |c| value(management::message_sizes::local(c.broker()?))),
-    step(wire::LOCAL_RESET_HISTORY).runs(&async |c| node::reset_statistics(c.broker()?)),
-    step(wire::LOCAL_RESET_LOGINS).runs(&async |c| connections::reset_logins(c.broker()?)),
-    reads(wire::LOCAL_LOGIN_SOURCES).runs(&async |c| value(management::logins::by_source(c.broker()?))),
-    reads(wire::LOCAL_CHANNELS).runs(&async |c| rows(management::connections::local_channels(c.broker()?))),
-    step(wire::LOCAL_CLOSE).runs(&async |c| reply(management::connections::close_for_peer(c.broker()?, c.request))),
-    reads(wire::LOCAL_GROUPS).runs(&async |c| rows(groups::local_replicas(c.broker()?, c.request))),
-    reads(wire::LOCAL_MEMBER)
+    reads(peer::LOCAL_CONNECTIONS.name).runs(&async |c| rows(management::connections::local(c.broker()?))),
+    reads(peer::LOCAL_STATS.name).runs(&async |c| rows(management::stats::for_peer(c.state, c.request).await?)),
+    reads(peer::LOCAL_HISTORY.name).runs(&async |c| rows(management::history::for_peer(c.broker()?, c.request).await?)),
+    reads(peer::LOCAL_PEEK.name)
+        .runs(&async |c| rows(management::messages::peek_for_peer(c.broker()?, c.request).await?)),
+    reads(peer::LOCAL_MESSAGE_SIZES.name).runs(&async |c| value(management::message_sizes::local(c.broker()?))),
+    step(peer::LOCAL_RESET_HISTORY.name).runs(&async |c| node::reset_statistics(c.broker()?)),
+    step(peer::LOCAL_RESET_LOGINS.name).runs(&async |c| connections::reset_logins(c.broker()?)),
+    reads(peer::LOCAL_LOGIN_SOURCES.name).runs(&async |c| value(management::logins::by_source(c.broker()?))),
+    reads(peer::LOCAL_CHANNELS.name).runs(&async |c| rows(management::connections::local_channels(c.broker()?))),
+    step(peer::LOCAL_CLOSE.name)
+        .runs(&async |c| reply(management::connections::close_for_peer(c.broker()?, c.request))),
+    reads(peer::LOCAL_GROUPS.name).runs(&async |c| rows(groups::local_replicas(c.broker()?, c.request))),
+    reads(peer::LOCAL_MEMBER.name)
         .runs(&async |c| rows(groups::local_member(c.broker()?, GroupId(c.request.integer("group")?)))),
-    step(wire::LOCAL_CHECKPOINT)
+    step(peer::LOCAL_CHECKPOINT.name)
         .runs(&async |c| reply(members::snapshot_local(c.broker()?, GroupId(c.request.integer("group")?)))),
-    step(wire::LOCAL_PURGE_LEGACY_STORE).runs(&async |c| value(c.broker()?.legacy().purge_legacy_store().await?)),
-    reads(wire::LOCAL_SEES).runs(&async |c| value(forget::sees(c.broker()?, c.arg("member")?).await)),
+    step(peer::LOCAL_PURGE_LEGACY_STORE.name).runs(&async |c| value(c.broker()?.legacy().purge_legacy_store().await?)),
+    reads(peer::LOCAL_SEES.name).runs(&async |c| value(forget::sees(c.broker()?, c.arg("member")?).await)),
 ];

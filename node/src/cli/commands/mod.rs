@@ -89,7 +89,14 @@ mod tests {
     #[test]
     fn the_commands_that_released_nodes_forward_are_served() {
         assert_eq!([warren_management::wire::AREA, warren_backup::METHOD], ["admin/", "backup/1"]);
-        for name in warren_management::wire::peer_commands() {
+        let names = "
+            close_connection drain forget_cluster_node list_vhosts local_channels local_checkpoint local_close
+            local_connections local_facts local_groups local_history local_login_sources local_member
+            local_message_sizes local_peek local_purge_legacy_store local_queue_jobs local_reset_history
+            local_reset_logins local_restart_check local_sees local_shovels local_stats local_vote memory_breakdown
+            rebalance restart_step revive
+        ";
+        for name in names.split_whitespace() {
             assert!(served_as(name).is_some(), "`{name}` was renamed or removed");
         }
     }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::wire::{LOCAL_LOGIN_SOURCES, LOCAL_RESET_HISTORY, LOCAL_RESET_LOGINS, Request};
+use crate::peer_commands::{
+    DRAIN, LOCAL_LOGIN_SOURCES, LOCAL_RESET_HISTORY, LOCAL_RESET_LOGINS, MEMORY_BREAKDOWN, REVIVE,
+};
 use crate::{Actor, Process, Progress, Result, logins, maintenance, node, peers};
 
 /// Timeout of a forwarded drain or revive. It is long because a drain transfers every leader of the node.
@@ -37,15 +39,15 @@ pub async fn run(process: &dyn Process, actor: &Actor, node: &str, operation: Op
     }
     if node != broker.name() {
         let (command, timeout) = match operation {
-            Operation::MemoryBreakdown => ("memory_breakdown", peers::TIMEOUT),
+            Operation::MemoryBreakdown => (MEMORY_BREAKDOWN, peers::TIMEOUT),
             Operation::LoginSources => (LOCAL_LOGIN_SOURCES, peers::TIMEOUT),
-            Operation::Drain => ("drain", CHANGE_TIMEOUT),
-            Operation::Revive => ("revive", CHANGE_TIMEOUT),
+            Operation::Drain => (DRAIN, CHANGE_TIMEOUT),
+            Operation::Revive => (REVIVE, CHANGE_TIMEOUT),
             Operation::ResetHistory => (LOCAL_RESET_HISTORY, peers::TIMEOUT),
             Operation::ResetLogins => (LOCAL_RESET_LOGINS, peers::TIMEOUT),
         };
         let id = broker.replicas().running_node(node)?.id;
-        return peers::forward(broker, id, command, Request::default(), timeout, &Progress::default()).await;
+        return peers::forward(broker, id, command, &(), timeout, &Progress::default()).await;
     }
     match operation {
         Operation::MemoryBreakdown => return Ok(json!(node::memory_breakdown(process).await?)),

@@ -2,5 +2,6 @@
 
 pub mod any_node;
 pub(crate) mod legacy;
+pub mod peer_commands;
 pub mod peers;
 pub mod wire;

@@ -10,7 +10,8 @@ use warren_broker::Broker;
 use warren_proto::ids::NodeId;
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
-use crate::wire::{AREA, PROGRESS, Reply, Request, peer_commands};
+use crate::peer_commands::PeerCommand;
+use crate::wire::{AREA, PROGRESS, Reply, Request};
 use crate::{Code, Error, Progress, Result};
 
 /// Default timeout of a call to a peer.
@@ -41,8 +42,6 @@ pub(crate) async fn call(
     timeout: Duration,
     progress: &Progress,
 ) -> Result<Option<Value>, CallError> {
-    debug_assert!(peer_commands().any(|known| known == command), "`{command}` is missing from `PEER_COMMANDS`");
-
     request.timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
     let payload = Bytes::from(serde_json::to_vec(&request).unwrap_or_default());
     let mut replies = transport.call(target, &format!("{AREA}{command}"), payload, timeout).await?;
@@ -61,16 +60,16 @@ pub(crate) async fn call(
 }
 
 /// Calls the given nodes concurrently, except this one.
-pub(crate) async fn gather<T: DeserializeOwned>(
+pub(crate) async fn gather<A, T: DeserializeOwned>(
     broker: &Broker,
     nodes: &[NodeId],
-    command: &'static str,
-    request: Request,
+    command: PeerCommand<A, T>,
+    args: &A,
     timeout: Duration,
 ) -> Gathered<T> {
     let mut unresponsive = nodes.to_vec();
     unresponsive.retain(|node| *node != broker.me() && is_up(broker, *node));
-    let mut calls = start_calls(broker, &unresponsive, command, &request, timeout);
+    let mut calls = start_calls(broker, &unresponsive, command.name, &command.request(args), timeout);
 
     let mut replies = Vec::new();
     while let Some(joined) = calls.join_next().await {
@@ -79,7 +78,8 @@ pub(crate) async fn gather<T: DeserializeOwned>(
             Ok(Ok(reply)) => replies.push((node, reply)),
             Err(CallError::Failed { .. }) => {}
             Ok(Err(error)) => {
-                tracing::warn!(peer = name(broker, node), command, %error, "failed to decode admin reply");
+                let peer = name(broker, node);
+                tracing::warn!(peer, command = command.name, %error, "failed to decode admin reply");
                 continue;
             }
             Err(_) => continue,
@@ -92,13 +92,13 @@ pub(crate) async fn gather<T: DeserializeOwned>(
 }
 
 /// The replies of the given nodes that arrive within [`TIMEOUT`].
-pub(crate) async fn ask<T: DeserializeOwned>(
+pub(crate) async fn ask<A, T: DeserializeOwned>(
     broker: &Broker,
     nodes: &[NodeId],
-    command: &'static str,
-    request: Request,
+    command: PeerCommand<A, T>,
+    args: &A,
 ) -> Vec<(NodeId, T)> {
-    gather(broker, nodes, command, request, TIMEOUT).await.replies
+    gather(broker, nodes, command, args, TIMEOUT).await.replies
 }
 
 /// Spawns one call for each node. This is separate from the generic [`gather`], so that it is compiled only once.
@@ -121,39 +121,29 @@ fn start_calls(
 }
 
 /// Extends this node's items with those of all other running nodes.
-pub(crate) async fn list<T: DeserializeOwned>(
-    broker: &Broker,
-    items: Vec<T>,
-    command: &'static str,
-    timeout: Duration,
-) -> Listing<T> {
-    list_with(broker, items, command, Request::default(), timeout).await
-}
-
-/// Extends this node's items with those of all other running nodes, for a command that takes arguments.
-pub async fn list_with<T: DeserializeOwned>(
+pub async fn list<A, T: DeserializeOwned>(
     broker: &Broker,
     mut items: Vec<T>,
-    command: &'static str,
-    request: Request,
+    command: PeerCommand<A, Vec<T>>,
+    args: &A,
     timeout: Duration,
 ) -> Listing<T> {
-    let gathered = gather::<Vec<T>>(broker, &all(broker), command, request, timeout).await;
+    let gathered = gather(broker, &all(broker), command, args, timeout).await;
     items.extend(gathered.replies.into_iter().flat_map(|(_, items)| items));
     Listing { items, unresponsive: names(broker, &gathered.unresponsive) }
 }
 
 /// Runs a command on another node and relays its progress, result and error.
-pub async fn forward<T: DeserializeOwned>(
+pub async fn forward<A, T: DeserializeOwned>(
     broker: &Broker,
     node: NodeId,
-    command: &str,
-    request: Request,
+    command: PeerCommand<A, T>,
+    args: &A,
     timeout: Duration,
     progress: &Progress,
 ) -> Result<T> {
-    let request = request.with(PROGRESS, true);
-    match call(broker.transport(), CallTarget::Node(node), command, request, timeout, progress).await {
+    let request = command.request(args).with(PROGRESS, true);
+    match call(broker.transport(), CallTarget::Node(node), command.name, request, timeout, progress).await {
         Ok(Some(reply)) => serde_json::from_value(reply).map_err(Error::internal),
         Ok(None) => Err(Error::internal(format!("{}: malformed reply", name(broker, node)))),
         Err(CallError::Failed { code, message }) => Err(Error::from_wire(&code, message)),

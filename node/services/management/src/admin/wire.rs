@@ -146,54 +146,6 @@ pub const PLAN_CONVERSION: &str = "plan_conversion";
 /// The command that tells what `forget_cluster_node` would delete.
 pub const PLAN_FORGET: &str = "plan_forget";
 
-/// The commands that nodes send to each other. Nodes of different releases share a cluster, so a released name stays.
-/// The names are spelled out, so that a change to one of the constants fails a test.
-pub fn peer_commands() -> impl Iterator<Item = &'static str> {
-    PEER_COMMANDS.split_whitespace()
-}
-
-const PEER_COMMANDS: &str = "
-    close_connection drain forget_cluster_node list_vhosts local_channels local_checkpoint local_close
-    local_connections local_facts local_groups local_history local_login_sources local_member local_message_sizes
-    local_peek local_purge_legacy_store local_queue_jobs local_reset_history local_reset_logins local_restart_check
-    local_sees local_shovels local_stats local_vote memory_breakdown rebalance restart_step revive
-";
-
-/// A node's connections.
-pub const LOCAL_CONNECTIONS: &str = "local_connections";
-/// A node's statistics.
-pub const LOCAL_STATS: &str = "local_stats";
-/// Ready messages of a queue that a node leads.
-pub const LOCAL_PEEK: &str = "local_peek";
-/// A node's counts of published messages by size.
-pub const LOCAL_MESSAGE_SIZES: &str = "local_message_sizes";
-/// A node's authentication attempts by source.
-pub const LOCAL_LOGIN_SOURCES: &str = "local_login_sources";
-/// Resets a node's counts of authentication attempts.
-pub const LOCAL_RESET_LOGINS: &str = "local_reset_logins";
-/// Forgets the history of a node's statistics.
-pub const LOCAL_RESET_HISTORY: &str = "local_reset_history";
-/// A node's entries of the history.
-pub const LOCAL_HISTORY: &str = "local_history";
-/// A node's channels.
-pub const LOCAL_CHANNELS: &str = "local_channels";
-/// Closes connections of a node.
-pub const LOCAL_CLOSE: &str = "local_close";
-/// A node's member of a Raft group.
-pub const LOCAL_MEMBER: &str = "local_member";
-/// A node's members of quorum queues.
-pub const LOCAL_GROUPS: &str = "local_groups";
-/// Has a node's member of a group take a snapshot.
-pub const LOCAL_CHECKPOINT: &str = "local_checkpoint";
-/// What a node tells about itself for `cluster_status`.
-pub const LOCAL_FACTS: &str = "local_facts";
-/// Whether a node gets heartbeats from another one.
-pub const LOCAL_SEES: &str = "local_sees";
-/// Has a node whose app is stopped vote for its own removal.
-pub const LOCAL_VOTE: &str = "local_vote";
-/// Deletes one node's migrated legacy tables.
-pub const LOCAL_PURGE_LEGACY_STORE: &str = "local_purge_legacy_store";
-
 #[cfg(test)]
 mod tests {
     use super::*;

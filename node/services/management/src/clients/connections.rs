@@ -10,7 +10,8 @@ use warren_broker::{Broker, Channel, CloseReason, Connection};
 use warren_net::Certificate;
 use warren_proto::ids::NodeId;
 
-use crate::wire::{LOCAL_CHANNELS, LOCAL_CLOSE, LOCAL_CONNECTIONS, Request, Row};
+use crate::peer_commands::{CLOSE_CONNECTION, LOCAL_CHANNELS, LOCAL_CLOSE, LOCAL_CONNECTIONS};
+use crate::wire::{Request, Row};
 use crate::{Actor, Code, Error, Listing, Pid, Result, peers};
 
 /// A client connection.
@@ -118,7 +119,7 @@ pub struct Closed {
 /// The connections of all running nodes.
 #[warren_env::boxed]
 pub async fn list(broker: &Broker, timeout: Duration) -> Listing<ConnectionInfo> {
-    peers::list(broker, local(broker), LOCAL_CONNECTIONS, timeout).await
+    peers::list(broker, local(broker), LOCAL_CONNECTIONS, &(), timeout).await
 }
 
 /// The connections of this node.
@@ -129,7 +130,7 @@ pub fn local(broker: &Broker) -> Vec<ConnectionInfo> {
 /// The channels of all running nodes.
 #[warren_env::boxed]
 pub async fn channels(broker: &Broker, timeout: Duration) -> Listing<ChannelInfo> {
-    peers::list(broker, local_channels(broker), LOCAL_CHANNELS, timeout).await
+    peers::list(broker, local_channels(broker), LOCAL_CHANNELS, &(), timeout).await
 }
 
 /// The channels of this node.
@@ -219,8 +220,7 @@ pub async fn close(broker: &Broker, actor: &Actor, pid: &Pid, reason: &str) -> R
     } else {
         let nodes = broker.metadata().nodes();
         let home: Vec<NodeId> = nodes.iter().filter(|node| *node.name == *pid.node).map(|node| node.id).collect();
-        let request = Request::default().with("pid", pid.to_string()).with("reason", reason);
-        !peers::ask::<()>(broker, &home, "close_connection", request).await.is_empty()
+        !peers::ask(broker, &home, CLOSE_CONNECTION, &(pid.clone(), reason.to_owned())).await.is_empty()
     };
     if closed { Ok(()) } else { Err(Error::new(Code::NotFound, format!("there is no connection {pid}"))) }
 }
@@ -252,17 +252,34 @@ pub async fn close_gradually(
 #[warren_env::boxed]
 pub async fn close_all(broker: &Broker, actor: &Actor, filter: Filter<'_>, reason: &CloseReason) -> Result<Closed> {
     actor.require_administrator()?;
-    let (kind, text) = match reason {
-        CloseReason::VhostDeleted(name) => ("vhost_deleted", name.as_str()),
-        CloseReason::Operator(text) => ("operator", text.as_str()),
-        CloseReason::Shutdown => ("operator", "shutdown"),
-        CloseReason::Maintenance => ("operator", "maintenance"),
+    let close = CloseAll {
+        vhost: filter.vhost.map(str::to_owned),
+        user: filter.user.map(str::to_owned),
+        reason: reason.clone(),
     };
-    let request =
-        Request::default().with("vhost", filter.vhost).with("user", filter.user).with("kind", kind).with("text", text);
     let local = close_local(broker, filter, reason);
-    let remote = peers::ask::<Closed>(broker, &peers::all(broker), LOCAL_CLOSE, request).await;
+    let remote = peers::ask(broker, &peers::all(broker), LOCAL_CLOSE, &close).await;
     Ok(Closed { closed: local + remote.iter().map(|(_, reply)| reply.closed).sum::<usize>() })
+}
+
+/// The arguments of [`LOCAL_CLOSE`].
+pub struct CloseAll {
+    pub(crate) vhost: Option<String>,
+    pub(crate) user: Option<String>,
+    pub(crate) reason: CloseReason,
+}
+
+impl CloseAll {
+    pub(crate) fn request(&self) -> Request {
+        let (kind, text) = match &self.reason {
+            CloseReason::VhostDeleted(name) => ("vhost_deleted", name.as_str()),
+            CloseReason::Operator(text) => ("operator", text.as_str()),
+            CloseReason::Shutdown => ("operator", "shutdown"),
+            CloseReason::Maintenance => ("operator", "maintenance"),
+        };
+        let filter = Request::default().with("vhost", self.vhost.as_deref()).with("user", self.user.as_deref());
+        filter.with("kind", kind).with("text", text)
+    }
 }
 
 /// Serves this node's part of a peer's [`close_all`].

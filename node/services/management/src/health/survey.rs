@@ -15,9 +15,9 @@ use warren_raft::log_store::MemberRole;
 use super::{Group, GroupName, Health, Member, Node, NodeState, Unreplicated};
 use crate::cluster::{self, NodeFacts};
 use crate::groups::{RaftState, Replicas};
+use crate::peer_commands::LOCAL_FACTS;
 use crate::queues::{self, Selector};
 use crate::standby::{Lag, drill_lag_seconds};
-use crate::wire::{LOCAL_FACTS, Request};
 use crate::{Process, Result, disk, peers, policy_effect};
 
 /// The pauses before unsettled groups are asked about again. Followers learn a commit index within 100 ms.
@@ -89,7 +89,7 @@ impl Health {
 }
 
 async fn nodes(process: &dyn Process, broker: &Broker) -> Vec<Node> {
-    let replies = peers::ask::<NodeFacts>(broker, &peers::all(broker), LOCAL_FACTS, Request::default()).await;
+    let replies = peers::ask(broker, &peers::all(broker), LOCAL_FACTS, &()).await;
     let mut replies: BTreeMap<NodeId, NodeFacts> = replies.into_iter().collect();
     replies.insert(broker.me(), cluster::local_facts(process).await);
     let drained = broker.maintenance().nodes_in_maintenance();

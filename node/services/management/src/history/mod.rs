@@ -12,7 +12,6 @@ mod operation;
 mod recorder;
 mod store;
 
-use serde_json::json;
 use warren_broker::Broker;
 
 pub use entry::Entry;
@@ -20,7 +19,8 @@ pub use filter::Filter;
 pub use operation::{Operation, Repeats};
 pub use recorder::{AuditSink, MIN_SIZE, Recorder, store_without_broker};
 
-use crate::wire::{LOCAL_HISTORY, Request};
+use crate::peer_commands::LOCAL_HISTORY;
+use crate::wire::Request;
 use crate::{Error, Listing, Result, peers};
 
 /// The latest entries that match, newest first. It names each node whose entries are missing, whatever the reason.
@@ -29,11 +29,8 @@ pub async fn list(broker: &Broker, filter: &Filter) -> Listing<Entry> {
     let mut missing = peers::all(broker);
     missing.retain(|node| filter.selects_node(&peers::name(broker, *node)));
 
-    let request = Request::default().with("filter", json!(filter));
-    let (own, mut replies) = tokio::join!(
-        recorder::read(broker, filter.clone()),
-        peers::ask::<Vec<Entry>>(broker, &missing, LOCAL_HISTORY, request)
-    );
+    let (own, mut replies) =
+        tokio::join!(recorder::read(broker, filter.clone()), peers::ask(broker, &missing, LOCAL_HISTORY, filter));
     match own {
         Ok(entries) => replies.push((broker.me(), entries)),
         Err(error) => tracing::warn!(error = error.message, "failed to read the history"),

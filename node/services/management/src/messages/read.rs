@@ -15,7 +15,8 @@ use warren_proto::amqp091::PropertiesRef;
 use warren_proto::message::{DeliveryCounts, Message};
 
 use super::{CONFIRM_TIMEOUT, open_session, properties};
-use crate::wire::{LOCAL_PEEK, Request};
+use crate::peer_commands::LOCAL_PEEK;
+use crate::wire::Request;
 use crate::{Code, Error, Progress, Result, peers, queues};
 
 /// A fetch takes no further message once it holds this many bytes or has run this long.
@@ -87,16 +88,31 @@ pub async fn peek(
     let target = broker.topology().queue_to_read(caller, queue).await?;
     let leader = broker.router().locate_leader(&target, peers::TIMEOUT).await;
     let leader = leader.filter(|node| peers::is_up(broker, *node)).ok_or_else(unavailable)?;
-    let request = Request { vhost: caller.vhost.to_string(), ..Request::default() }
-        .with("queue", queue)
-        .with("offset", offset)
-        .with("count", count)
-        .with("base64", rendering.base64)
-        .with("truncate", rendering.truncate);
+    let peek = Peek { vhost: caller.vhost.to_string(), queue: queue.to_owned(), offset, count, rendering };
     if leader == broker.me() {
-        return peek_for_peer(broker, &request).await;
+        return peek_for_peer(broker, &peek.request()).await;
     }
-    peers::forward(broker, leader, LOCAL_PEEK, request, CONFIRM_TIMEOUT, &Progress::default()).await
+    peers::forward(broker, leader, LOCAL_PEEK, &peek, CONFIRM_TIMEOUT, &Progress::default()).await
+}
+
+/// The arguments of [`LOCAL_PEEK`].
+pub struct Peek {
+    pub(crate) vhost: String,
+    pub(crate) queue: String,
+    pub(crate) offset: usize,
+    pub(crate) count: usize,
+    pub(crate) rendering: Rendering,
+}
+
+impl Peek {
+    pub(crate) fn request(&self) -> Request {
+        Request { vhost: self.vhost.clone(), ..Request::default() }
+            .with("queue", self.queue.as_str())
+            .with("offset", self.offset)
+            .with("count", self.count)
+            .with("base64", self.rendering.base64)
+            .with("truncate", self.rendering.truncate)
+    }
 }
 
 /// Serves a [`peek`] on the queue's node.

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use serde::Serialize;
 use warren_broker::Broker;
 
-use crate::wire::{LOCAL_PURGE_LEGACY_STORE, Request};
+use crate::peer_commands::LOCAL_PURGE_LEGACY_STORE;
 use crate::{Actor, Listing, Progress, Result, peers, progress};
 
 /// What [`purge`] did on one node.
@@ -23,7 +23,7 @@ pub async fn purge(broker: &Broker, actor: &Actor) -> Result<Listing<Purged>> {
     actor.require_administrator()?;
     let mut replies = vec![(broker.me(), broker.legacy().purge_legacy_store().await?)];
     let mut nodes = peers::all(broker);
-    replies.extend(peers::ask::<bool>(broker, &nodes, LOCAL_PURGE_LEGACY_STORE, Request::default()).await);
+    replies.extend(peers::ask(broker, &nodes, LOCAL_PURGE_LEGACY_STORE, &()).await);
     nodes.retain(|node| !replies.iter().any(|(replied, _)| replied == node));
     let items = replies.into_iter().map(|(node, deleted)| Purged { node: peers::name(broker, node), deleted });
     Ok(Listing { items: items.collect(), unresponsive: peers::names(broker, &nodes) })

@@ -15,7 +15,7 @@ use warren_metastore::records::Vhost;
 use warren_proto::ids::GroupId;
 
 use crate::connections::{self, Filter};
-use crate::wire::Request;
+use crate::peer_commands::LIST_VHOSTS;
 use crate::{Actor, Code, Error, Result, peers};
 
 /// How long the deletion of a virtual host waits to count its messages, and how many queues it asks at a time.
@@ -136,19 +136,19 @@ pub(crate) async fn close_connections(broker: &Broker, actor: &Actor, name: &str
     connections::close_all(broker, actor, Filter { vhost: Some(name), user: None }, &reason).await.map(drop)
 }
 
+/// The column of [`LIST_VHOSTS`] that [`reconcile`] compares.
+#[derive(PartialEq, Deserialize)]
+pub(crate) struct Named {
+    name: String,
+}
+
 /// Waits until all running nodes know the same virtual hosts. A node serves every one that it knows.
 #[warren_env::boxed]
 pub async fn reconcile(broker: &Broker, timeout: Duration) -> Result<Reconciled> {
-    #[derive(PartialEq, Deserialize)]
-    struct Named {
-        name: String,
-    }
     let deadline = Instant::now() + timeout;
     loop {
         let own: Vec<Named> = list(broker)?.into_iter().map(|vhost| Named { name: vhost.name }).collect();
-        let others =
-            peers::gather::<Vec<Named>>(broker, &peers::all(broker), "list_vhosts", Request::default(), peers::TIMEOUT)
-                .await;
+        let others = peers::gather(broker, &peers::all(broker), LIST_VHOSTS, &(), peers::TIMEOUT).await;
         let mut behind: Vec<_> =
             others.replies.iter().filter(|(_, theirs)| *theirs != own).map(|(node, _)| *node).collect();
         behind.extend(others.unresponsive);

@@ -13,12 +13,11 @@ use warren_metastore::records::{Queue, Stored};
 use warren_proto::ids::NodeId;
 use warren_raft::transport::CallTarget;
 
+use crate::peer_commands::{FORGET_NODE, LOCAL_SEES, LOCAL_VOTE};
 use crate::progress::{CONCURRENT_QUEUES, concurrently};
-use crate::wire::{LOCAL_SEES, LOCAL_VOTE, Request};
+use crate::wire::Request;
 use crate::{Actor, Code, Error, Progress, Result, peers};
 
-/// The command's name in the admin protocol.
-pub const COMMAND: &str = "forget_cluster_node";
 /// The flag that stands for [`LastReplica::Delete`] in the admin protocol.
 pub const RESETS: &str = "resets";
 /// How long a node whose app is stopped keeps voting for its own removal after the latest request to do so.
@@ -44,10 +43,6 @@ pub enum LastReplica {
     Refuse,
     /// The queue is deleted: the node is being reset.
     Delete,
-}
-
-pub(crate) fn request(name: &str, last: LastReplica) -> Request {
-    Request::default().with("member", name).with(RESETS, last == LastReplica::Delete)
 }
 
 /// What a removal has done. One that fails may have deleted queues too.
@@ -171,9 +166,11 @@ async fn remove_with_vote(
 /// Asks a node to vote for its removal. Only one whose app is stopped agrees.
 async fn request_vote(broker: &Broker, name: &str) -> bool {
     let Some(address) = broker.node_removal().address_of(NodeId::of_name(name)) else { return false };
-    let request = Request { node: name.to_owned(), ..Request::default() }.with("cluster", broker.cluster().id);
+    let request = Request { node: name.to_owned(), ..LOCAL_VOTE.request(&broker.cluster().id) };
     let target = CallTarget::Address(address);
-    peers::call(broker.transport(), target, LOCAL_VOTE, request, peers::TIMEOUT, &Progress::default()).await.is_ok()
+    peers::call(broker.transport(), target, LOCAL_VOTE.name, request, peers::TIMEOUT, &Progress::default())
+        .await
+        .is_ok()
 }
 
 async fn renew_vote(broker: &Broker, name: &str) -> Infallible {
@@ -200,7 +197,7 @@ async fn remove_on_leader(
 ) -> Result<()> {
     match checked_leader(broker, name).await? {
         leader if leader == broker.me() => remove(broker, name, last, progress).await,
-        leader => peers::forward(broker, leader, COMMAND, request(name, last), timeout, progress).await,
+        leader => peers::forward(broker, leader, FORGET_NODE, &(name.to_owned(), last), timeout, progress).await,
     }
 }
 
@@ -229,8 +226,7 @@ async fn remove(broker: &Arc<Broker>, name: &str, last: LastReplica, progress: &
     let busy = |_| Error::new(Code::Unavailable, "another node is being removed from the cluster");
     let _guard = REMOVING.try_lock().map_err(busy)?;
     // Ask all peers whether they see the node: it may be running, and be partitioned from this node only.
-    let seen =
-        peers::ask::<bool>(broker, &peers::all(broker), LOCAL_SEES, Request::default().with("member", name)).await;
+    let seen = peers::ask(broker, &peers::all(broker), LOCAL_SEES, &name.to_owned()).await;
     if seen.iter().any(|(_, seen)| *seen) {
         return Err(ForgetError::StillRunning(name.to_owned()).into());
     }

@@ -12,7 +12,8 @@ use warren_broker::membership::join::{Joined, join};
 use warren_broker::membership::reset_or_join::PendingResetOrJoin;
 use warren_raft::transport::{CallError, CallTarget};
 
-use crate::forget::{self, LastReplica};
+use crate::forget::LastReplica;
+use crate::peer_commands::FORGET_NODE;
 use crate::wire::Request;
 use crate::{Actor, App, Cause, Code, Error, Process, Progress, Result, Transition, peers};
 
@@ -126,11 +127,12 @@ fn restart_as(process: &dyn Process, next: &PendingResetOrJoin) -> Result<Expect
 /// Asks one peer after the other to remove this node. Returns that peer's warnings.
 async fn leave(process: &dyn Process, others: &[Peer], timeout: Duration) -> Result<Vec<String>> {
     let transport = process.transport()?;
+    let reset = (process.own().name, LastReplica::Delete);
     let mut why = String::new();
     for peer in others {
-        let request = Request { node: peer.name.clone(), ..forget::request(&process.own().name, LastReplica::Delete) };
+        let request = Request { node: peer.name.clone(), ..FORGET_NODE.request(&reset) };
         let target = CallTarget::Address(peer.address.clone());
-        match peers::call(&transport, target, forget::COMMAND, request, timeout, &Progress::default()).await {
+        match peers::call(&transport, target, FORGET_NODE.name, request, timeout, &Progress::default()).await {
             Ok(Some(reply)) => return Ok(serde_json::from_value(reply["warnings"].clone()).unwrap_or_default()),
             Ok(None) => why = format!("{}: malformed reply", peer.name),
             Err(CallError::Failed { code, message }) => match Error::from_wire(&code, message) {

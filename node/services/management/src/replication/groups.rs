@@ -12,12 +12,13 @@ use warren_raft::driver::{GroupStatus, StopReason};
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 
+use crate::peer_commands::{LOCAL_GROUPS, LOCAL_MEMBER};
 use crate::queues::{self, QueueCounts, Selector};
-use crate::wire::{LOCAL_GROUPS, LOCAL_MEMBER, Request};
+use crate::wire::Request;
 use crate::{Code, Error, Result, peers};
 
 /// The argument of [`LOCAL_GROUPS`] that names groups. Releases before 0.4 ignore it, and report all.
-const ONLY: &str = "groups";
+pub(crate) const ONLY: &str = "groups";
 
 /// The state of a group's member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -208,14 +209,14 @@ pub(crate) struct Replicas {
 impl Replicas {
     #[warren_env::boxed]
     pub async fn gather(broker: &Broker) -> Self {
-        Self::ask(broker, &peers::all(broker), Request::default()).await
+        Self::ask(broker, &peers::all(broker), None).await
     }
 
     /// The members of some groups, which may include the metadata store, on this node and the given ones.
     #[warren_env::boxed]
     pub async fn gather_some(broker: &Broker, nodes: &[NodeId], groups: &[GroupId]) -> Self {
         let numbers: Vec<u64> = groups.iter().map(|group| group.0).collect();
-        let mut all = Self::ask(broker, nodes, Request::default().with(ONLY, numbers)).await;
+        let mut all = Self::ask(broker, nodes, Some(numbers)).await;
         if groups.contains(&GroupId::METADATA) {
             let members = members(broker, GroupId::METADATA, &all.nodes).await;
             let replica = |member: MemberInfo| Some((NodeId::of_name(&member.node), Replica::of_metadata(member)?));
@@ -224,9 +225,9 @@ impl Replicas {
         all
     }
 
-    async fn ask(broker: &Broker, nodes: &[NodeId], request: Request) -> Self {
-        let mut replies = peers::ask::<Vec<Replica>>(broker, nodes, LOCAL_GROUPS, request.clone()).await;
-        replies.push((broker.me(), local_replicas(broker, &request)));
+    async fn ask(broker: &Broker, nodes: &[NodeId], only: Option<Vec<u64>>) -> Self {
+        let mut replies = peers::ask(broker, nodes, LOCAL_GROUPS, &only).await;
+        replies.push((broker.me(), local_replicas(broker, &LOCAL_GROUPS.request(&only))));
         let mut all = Replicas { nodes: Vec::new(), groups: HashMap::new() };
         for (node, replicas) in replies {
             all.nodes.push(node);
@@ -303,8 +304,7 @@ fn by_name(broker: &Broker, nodes: &[NodeId]) -> Vec<(String, NodeId)> {
 }
 
 async fn members(broker: &Broker, group: GroupId, nodes: &[NodeId]) -> Vec<MemberInfo> {
-    let request = Request::default().with("group", group.0);
-    let mut replies = peers::ask::<Vec<MemberInfo>>(broker, nodes, LOCAL_MEMBER, request).await;
+    let mut replies = peers::ask(broker, nodes, LOCAL_MEMBER, &group).await;
     replies.push((broker.me(), local_member(broker, group).into_iter().collect()));
     let member = |(name, node)| {
         let reported = replies.iter().find(|(from, _)| *from == node).and_then(|(_, members)| members.first().cloned());

@@ -11,9 +11,9 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 
 use crate::disk::readable;
+use crate::peer_commands::LOCAL_CHECKPOINT;
 use crate::progress::{CONCURRENT_QUEUES, concurrently};
 use crate::queues::{self, Selector};
-use crate::wire::{LOCAL_CHECKPOINT, Request};
 use crate::{Actor, Code, Error, Progress, Result, peers};
 
 /// Which of the selected queues grow.
@@ -216,8 +216,7 @@ pub fn snapshot_local(broker: &Broker, group: GroupId) -> Result<()> {
 async fn snapshot(broker: &Broker, queue: &QueueTarget) -> Result<()> {
     let nodes = queues::hosts(queue);
     let local = nodes.contains(&broker.me()) && snapshot_local(broker, queue.group).is_ok();
-    let request = Request::default().with("group", queue.group.0);
-    let reached = usize::from(local) + peers::ask::<()>(broker, &nodes, LOCAL_CHECKPOINT, request).await.len();
+    let reached = usize::from(local) + peers::ask(broker, &nodes, LOCAL_CHECKPOINT, &queue.group).await.len();
     if reached < nodes.len() {
         return Err(Error::new(Code::Unavailable, format!("{reached} of {} members were told", nodes.len())));
     }

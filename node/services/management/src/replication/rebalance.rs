@@ -11,9 +11,9 @@ use warren_broker::replicas::LedQueue;
 use warren_metastore::projections::QueueTarget;
 
 use crate::groups::{RaftState, Replicas};
+use crate::peer_commands::REBALANCE;
 use crate::progress::concurrently;
 use crate::queues::{self, Selector};
-use crate::wire::Request;
 use crate::{Actor, Code, Error, Progress, Result, peers};
 
 /// Queues whose replicas move at once: each move copies a whole queue.
@@ -45,13 +45,7 @@ pub async fn rebalance(
     actor.require_administrator()?;
     match broker.metadata().leader() {
         Some(leader) if leader == broker.me() => rebalance_here(broker, selector, progress).await,
-        Some(leader) => {
-            let request = Request::default()
-                .with("type", selector.kind.map_or("all", |kind| kind.name()))
-                .with("vhost-pattern", selector.vhosts.as_deref())
-                .with("queue-pattern", selector.names.as_deref());
-            peers::forward(broker, leader, "rebalance", request, timeout, progress).await
-        }
+        Some(leader) => peers::forward(broker, leader, REBALANCE, selector, timeout, progress).await,
         None => Err(Error::new(Code::Timeout, "the metadata store has no leader")),
     }
 }

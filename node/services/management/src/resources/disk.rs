@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::Mutex;
 use warren_broker::Broker;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
 
-use crate::stats::{Kind, Query, Row};
-use crate::wire::{LOCAL_STATS, Request};
+use crate::peer_commands::LOCAL_STATS;
+use crate::stats::{Kind, Query};
 use crate::{Code, Error, Result, peers};
 
 /// Queues and virtual hosts that are listed.
@@ -79,9 +79,9 @@ pub async fn of_node(broker: &Arc<Broker>, node: &str) -> Result<Usage> {
 /// The disks of those nodes that reply. Releases before 0.5 do not.
 #[warren_env::boxed]
 pub(crate) async fn of_nodes(broker: &Arc<Broker>, nodes: &[NodeId]) -> BTreeMap<NodeId, Usage> {
-    let request = Request::default().with("query", json!(Query::all(Kind::Disk)));
+    let query = Query::all(Kind::Disk);
     let own = async { if nodes.contains(&broker.me()) { local(broker).await } else { None } };
-    let (own, replies) = tokio::join!(own, peers::ask::<Vec<Row>>(broker, nodes, LOCAL_STATS, request));
+    let (own, replies) = tokio::join!(own, peers::ask(broker, nodes, LOCAL_STATS, &query));
 
     let mut found: BTreeMap<NodeId, Usage> = own.map(|usage| (broker.me(), usage)).into_iter().collect();
     for (node, mut rows) in replies {

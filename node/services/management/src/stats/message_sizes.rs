@@ -7,7 +7,7 @@ use serde::Serialize;
 use warren_broker::Broker;
 use warren_broker::stats::{Protocol, SIZE_BUCKETS};
 
-use crate::wire::{LOCAL_MESSAGE_SIZES, Request};
+use crate::peer_commands::LOCAL_MESSAGE_SIZES;
 use crate::{Listing, peers};
 
 /// Messages by body size: one count for each of [`SIZE_BUCKETS`], then the rest.
@@ -35,7 +35,7 @@ pub fn local(broker: &Broker) -> Histogram {
 #[warren_env::boxed]
 pub async fn list(broker: &Broker, timeout: Duration) -> Listing<Bucket> {
     let nodes = peers::all(broker);
-    let others = peers::gather::<Histogram>(broker, &nodes, LOCAL_MESSAGE_SIZES, Request::default(), timeout).await;
+    let others = peers::gather(broker, &nodes, LOCAL_MESSAGE_SIZES, &(), timeout).await;
     let mut counts = local(broker);
     for (_, theirs) in others.replies {
         counts.iter_mut().zip(theirs).for_each(|(sum, count)| *sum += count);

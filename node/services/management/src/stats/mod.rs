@@ -22,7 +22,8 @@ use warren_broker::Broker;
 use warren_broker::stats::{Meter, Metric, RatesMode, Subject};
 
 use crate::attention::{self, Thresholds};
-use crate::wire::{LOCAL_STATS, Request};
+use crate::peer_commands::LOCAL_STATS;
+use crate::wire::Request;
 use crate::{Code, Error, Process, Result, disk, message_groups, peers, unacknowledged};
 
 pub use coverage::Coverage;
@@ -196,9 +197,8 @@ pub async fn gather(process: &dyn Process, query: Query) -> Result<Report> {
     let broker = process.broker()?;
     let mut nodes = peers::all(broker);
     let query = Query { with_coverage: coverage::is_needed(&query), ..query };
-    let request = Request::default().with("query", serde_json::to_value(&query).map_err(Error::internal)?);
     let (mut replies, own) =
-        tokio::join!(peers::ask::<Vec<Row>>(broker, &nodes, LOCAL_STATS, request), local(process, query.clone()));
+        tokio::join!(peers::ask(broker, &nodes, LOCAL_STATS, &query), local(process, query.clone()));
     replies.push((broker.me(), own?));
     nodes.retain(|node| replies.iter().all(|(replied, _)| replied != node));
     let mut report = Report { rows: BTreeMap::new(), missing: peers::names(broker, &nodes) };
