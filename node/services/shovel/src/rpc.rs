@@ -6,10 +6,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use warren_broker::Broker;
-use warren_management::wire::{AREA, Reply, Request};
+use warren_cluster::peer_calls::Method;
+use warren_management::wire::{Reply, Request};
 use warren_management::{Error, Result};
 use warren_proto::ids::NodeId;
-use warren_raft::transport::CallTarget;
 
 use crate::Service;
 use crate::federation::moving::tally::Tallies;
@@ -19,6 +19,7 @@ use crate::placement::LeaseRequest;
 
 /// The admin command that [`serve`] handles.
 pub const COMMAND: &str = "local_shovels";
+const METHOD: Method<Request, Reply> = Method::json("admin/local_shovels");
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Statuses per reply, which keeps it below the transport's message limit.
 pub const PAGE: usize = 500;
@@ -40,6 +41,12 @@ pub enum Call {
     Tallies {
         from: JobId,
     },
+}
+
+impl Call {
+    fn request(&self) -> Option<Request> {
+        Some(Request::default().with("call", serde_json::to_string(self).ok()?))
+    }
 }
 
 /// Handles a call from another node.
@@ -71,11 +78,9 @@ pub async fn call<T: DeserializeOwned>(broker: &Broker, node: NodeId, call: Call
     if node == broker.me() {
         return serde_json::from_value(handle(broker, call).ok()?).ok();
     }
-    let payload = serde_json::to_vec(&Request::default().with("call", serde_json::to_string(&call).ok()?)).ok()?;
-    let method = format!("{AREA}{COMMAND}");
-    let mut replies =
-        broker.transport().call(CallTarget::Node(node), &method, bytes::Bytes::from(payload), TIMEOUT).await.ok()?;
-    let Reply::Ok(value) = serde_json::from_slice(&replies.next().await?.ok()?).ok()? else { return None };
+    let request = call.request()?;
+    let mut replies = METHOD.ask_stream(broker.transport(), node, &request, TIMEOUT).await.ok()?;
+    let Reply::Ok(value) = replies.next().await?.ok()? else { return None };
     // Dropping the call before its end would reset the stream.
     replies.next().await;
     serde_json::from_value(value).ok()
@@ -89,4 +94,24 @@ pub fn running_nodes(broker: &Broker) -> Vec<NodeId> {
         .map(|node| node.id)
         .filter(|id| *id == broker.me() || broker.queue_transport().is_up(*id))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_those_of_released_nodes() {
+        assert_eq!(METHOD.name(), format!("admin/{COMMAND}"));
+        let claim = Call::Claim { node: "a".to_owned(), claim: LeaseRequest::default() };
+        for (call, sent) in [
+            (claim, r#"{"claim":{"node":"a","claim":{"wants":[],"holds":[]}}}"#),
+            (Call::Statuses { from: 7 }, r#"{"statuses":{"from":7}}"#),
+            (Call::Restart(7), r#"{"restart":7}"#),
+            (Call::Polled(vec![7]), r#"{"polled":[7]}"#),
+            (Call::Tallies { from: 7 }, r#"{"tallies":{"from":7}}"#),
+        ] {
+            assert_eq!(call.request().unwrap().text("call"), Ok(sent));
+        }
+    }
 }

@@ -24,10 +24,10 @@ use prost::Message as _;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::Context;
 use warren_broker::{Broker, Publisher};
+use warren_cluster::peer_calls::{Codec, Method};
 use warren_management::{Actor, Code, Error as NodeError, Result};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::NodeId;
-use warren_raft::transport::CallTarget;
 
 use crate::format::page::Page;
 use crate::protocol::answers::{Alarm, Done};
@@ -36,6 +36,9 @@ use crate::{Error, METHOD, QueueName, Reply, Request};
 
 pub use take::Take;
 
+const REQUEST: Codec<Request> =
+    Codec { encode: |request| Ok(Request::encode(request)), decode: |payload| Ok(Request::decode(&payload)?) };
+const FORWARD: Method<Request, Bytes> = Method::new(METHOD, REQUEST, Codec::RAW);
 /// The timeout of a forwarded request. It is longer than the peer's own wait for its queue, so that the caller gets the
 /// peer's error.
 const PEER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -206,11 +209,8 @@ impl Node {
     }
 
     async fn forward(&self, node: NodeId, request: Request) -> Result<Reply> {
-        let payload = Request { node: None, forwarded: true, ..request }.encode();
-        let call = async {
-            self.broker.transport().call(CallTarget::Node(node), METHOD, payload, PEER_TIMEOUT).await?.one().await
-        };
-        Reply::decode(call.await)
+        let request = Request { node: None, forwarded: true, ..request };
+        Reply::decode(FORWARD.ask(self.broker.transport(), node, &request, PEER_TIMEOUT).await)
     }
 
     async fn leader(&self, queue: &QueueName) -> Result<NodeId> {
