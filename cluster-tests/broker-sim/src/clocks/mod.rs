@@ -203,14 +203,16 @@ pub async fn sessions_without_majority(world: &World) -> Attempt {
     const EXPIRY_SECONDS: u32 = 30;
     let mut site = Site::new(world);
     let visit = async |node, seconds| -> Attempt<bool> {
-        let device = mqtt::Connection::open_with(node, "meter", Some(seconds), None).await?;
+        let mut device = mqtt::Connection::open_with(node, "meter", Some(seconds), None).await?;
         let was_present = device.session_present;
+        device.subscribe("orders", Qos::One).await?;
         device.disconnect().await?;
         // The node stores the disconnection after the client has left.
         sleep(Duration::from_secs(1)).await;
         Ok(was_present)
     };
-    visit(0, EXPIRY_SECONDS).await?;
+    // The session's queue is on the node that survives, where its `x-expires` keeps running.
+    visit(2, EXPIRY_SECONDS).await?;
 
     // One node has a battery, which runs out in the second power cut.
     for runs_out in [false, true] {

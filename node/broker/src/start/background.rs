@@ -39,6 +39,8 @@ pub(super) fn follow_peers(broker: &Arc<Broker>) {
 
 /// Needed before the metadata is available: a node leads no queue until its peers have confirmed its time.
 pub(super) fn keep_time(broker: &Broker) {
+    broker.queue_transport().set_clock(Arc::clone(&broker.clock));
+
     let state = (Arc::clone(&broker.clock), broker.metadata.clone(), Arc::clone(&broker.flags));
     broker.tasks.spawn("cluster time", state, |(clock, metadata, flags)| clock.keep_in_step(metadata, flags));
     broker.tasks.spawn("clock file", Arc::clone(&broker.clock), ClusterClock::keep_saved);

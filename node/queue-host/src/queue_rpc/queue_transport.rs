@@ -18,6 +18,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
+use warren_cluster::clock::{ClusterClock, now_ms};
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
@@ -86,6 +87,7 @@ pub struct QueueTransport {
     pub(super) client_ids: Mutex<ClientIds>,
     evictions: Evictions,
     expiry_held_until: Mutex<Option<warren_env::time::Instant>>,
+    clock: OnceLock<Arc<ClusterClock>>,
     mailboxes: Arc<Mailboxes>,
     sessions: Arc<Sessions>,
     pub(crate) entries: OnceLock<Arc<dyn EntryReader>>,
@@ -115,6 +117,7 @@ impl QueueTransport {
             client_ids: Mutex::default(),
             evictions: Evictions::default(),
             expiry_held_until: Mutex::default(),
+            clock: OnceLock::new(),
             mailboxes: Arc::new(Mailboxes::new(sessions.budget().deliveries.clone())),
             sessions,
             entries: OnceLock::new(),
@@ -185,13 +188,21 @@ impl QueueTransport {
         *self.expiry_held_until.lock() = Some(warren_env::time::Instant::now() + ttl);
     }
 
+    /// Sets the clock that knows of the cluster's outages. Later calls have no effect.
+    pub fn set_clock(&self, clock: Arc<ClusterClock>) {
+        let _ = self.clock.set(clock);
+    }
+
     /// Whether a queue that has been unused for `idle_ms` has used up its `x-expires`. Time in which any node was
-    /// paused does not count, since a client there could not renew it.
+    /// paused does not count, since a client there could not renew it. Nor does time without a majority.
     pub(crate) fn has_expired(&self, idle_ms: u64, expires_ms: u64) -> bool {
         if self.expiry_held_until.lock().is_some_and(|until| warren_env::time::Instant::now() < until) {
             return false;
         }
-        self.has_timed_out(Duration::from_millis(idle_ms), Duration::from_millis(expires_ms))
+
+        let stopped_ms = self.clock.get().map_or(0, |clock| clock.stopped_ms_since(now_ms().saturating_sub(idle_ms)));
+        idle_ms.saturating_sub(stopped_ms) >= expires_ms
+            && self.has_timed_out(Duration::from_millis(idle_ms), Duration::from_millis(expires_ms))
     }
 
     /// Whether a wait that has lasted until now has reached `timeout`, without the time in which any node was paused.
