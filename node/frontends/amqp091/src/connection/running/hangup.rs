@@ -2,6 +2,9 @@
 //!
 //! The connection lives on until the publishes are routed. Acknowledgements behind them keep their place, since a worker
 //! acknowledges a job only after it has published the result. So the deliveries that they settle are not requeued.
+//!
+//! A queue's back-pressure ends with the input, so that no successor waits for an absent node. The acknowledgements then
+//! take effect, and the unconfirmed results wait within the bound that all closed channels share.
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
