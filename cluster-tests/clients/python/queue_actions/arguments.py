@@ -97,6 +97,18 @@ def test_a_new_limit_ttl_and_dead_letter_route_are_in_force_at_once(case: Case) 
         equal(drain(case, "dead"), [0, 1, 5])
 
 
+def test_a_stricter_limit_must_have_room_for_unacknowledged_messages(case: Case) -> None:
+    for queue in ["classic", "quorum"]:
+        declare(case, queue, {})
+        fill(case, queue, range(3))
+        for _ in range(3):
+            case.channel.basic_get(queue)
+
+        for limit in ["x-max-length", "x-max-length-bytes"]:
+            assert "needs --force" in api(case, "PATCH", f"{queue}/arguments", 400, **{limit: 2})["reason"]
+        api(case, "PATCH", f"{queue}/arguments", **{"x-max-length": 3})
+
+
 def test_a_declare_must_match_one_whole_set_and_consumers_stay(case: Case) -> None:
     old = {"x-message-ttl": 30000, "x-max-length": 1000}
     patch = {"x-message-ttl": 60000, "x-max-length": None}

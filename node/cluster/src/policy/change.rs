@@ -47,13 +47,17 @@ pub struct SettingChange {
     pub to: Option<Value>,
 }
 
-/// The messages that count towards a queue's length limits: the ready and the delayed ones.
-#[derive(Debug, Clone, Copy)]
+/// The messages in a queue.
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Backlog {
-    /// The number of these messages.
+    /// The number of those that count towards its length limits: the ready and the delayed ones.
     pub messages: u64,
     /// The size of their bodies.
     pub bytes: u64,
+    /// The number of those that consumers hold. They count once they are requeued.
+    pub unacked: u64,
+    /// The size of their bodies.
+    pub unacked_bytes: u64,
 }
 
 /// What new settings would remove from a queue.
@@ -65,6 +69,8 @@ pub enum Loss {
     Exactly(u64),
     /// This many messages of average size exceed the limit in bytes.
     About(u64),
+    /// A stricter limit has room for the waiting messages, but not for the unacknowledged ones as well.
+    IfRequeued,
     /// A limit gets stricter, and the backlog is not known.
     Unknown,
     /// A stream would delete the whole segments that are beyond its new retention.
@@ -136,16 +142,19 @@ impl EffectiveSettings {
         let tightens = |limit: fn(&Limits) -> Option<u64>| {
             limit(&new.limits).is_some_and(|new| limit(&self.limits).is_none_or(|old| new < old))
         };
-        if backlog.is_some_and(|backlog| backlog.messages == 0) {
+        if backlog.is_some_and(|backlog| backlog.messages + backlog.unacked == 0) {
             return Loss::Nothing;
         }
 
         // A restore can leave a queue above its limits. Any change of them, even a raise, then drops the excess.
         let is_enforced_anew = (self.limits.length, self.limits.bytes) != (new.limits.length, new.limits.bytes);
+        let is_shorter = tightens(|limits| limits.length) || tightens(|limits| limits.bytes);
         if let Some(excess) = backlog.filter(|_| is_enforced_anew).and_then(|backlog| new.limits.excess(backlog)) {
             excess
-        } else if backlog.is_none() && (tightens(|limits| limits.length) || tightens(|limits| limits.bytes)) {
+        } else if is_shorter && backlog.is_none() {
             Loss::Unknown
+        } else if is_shorter && backlog.is_some_and(|backlog| new.limits.excess(backlog.requeued()).is_some()) {
+            Loss::IfRequeued
         } else if tightens(|limits| limits.retained_bytes) || tightens(|limits| limits.retained_ms) {
             Loss::Segments
         } else if tightens(|limits| limits.expires_ms) {
@@ -156,8 +165,15 @@ impl EffectiveSettings {
     }
 }
 
+impl Backlog {
+    /// The backlog once all consumers have gone, as they do when a new release is deployed.
+    fn requeued(self) -> Self {
+        Backlog { messages: self.messages + self.unacked, bytes: self.bytes + self.unacked_bytes, ..Backlog::default() }
+    }
+}
+
 impl Limits {
-    fn excess(&self, Backlog { messages, bytes }: Backlog) -> Option<Loss> {
+    fn excess(&self, Backlog { messages, bytes, .. }: Backlog) -> Option<Loss> {
         let by_length = self.length.map_or(0, |limit| messages.saturating_sub(limit));
         match self.bytes.filter(|limit| bytes > *limit) {
             Some(limit) => {
@@ -206,7 +222,7 @@ mod tests {
 
     use super::*;
 
-    const BACKLOG: Option<Backlog> = Some(Backlog { messages: 100, bytes: 1000 });
+    const BACKLOG: Option<Backlog> = Some(Backlog { messages: 100, bytes: 1000, unacked: 0, unacked_bytes: 0 });
 
     fn settings(kind: QueueKind, arguments: Value, policy: Value) -> EffectiveSettings {
         let arguments = field_json::table(&arguments).unwrap().to_bytes()[..].into();

@@ -12,8 +12,14 @@ use crate::stats::{self, Kind, Query, Row};
 use crate::{Process, Result};
 
 /// The fields of a queue's row from which its backlog follows.
-const COUNTS: [&str; 5] =
-    ["messages_ready", "messages_delayed", "message_bytes", "message_bytes_unacknowledged", "message_bytes_dlx"];
+const COUNTS: [&str; 6] = [
+    "messages_ready",
+    "messages_delayed",
+    "messages_unacknowledged",
+    "message_bytes",
+    "message_bytes_unacknowledged",
+    "message_bytes_dlx",
+];
 
 /// What new settings would do to one queue.
 #[derive(Debug, Serialize)]
@@ -39,6 +45,7 @@ impl Impact {
             Loss::Nothing => (Some(0), None),
             Loss::Exactly(count) => (Some(count), Some(removal(count.to_string()))),
             Loss::About(count) => (Some(count), Some(removal(format!("about {count}")))),
+            Loss::IfRequeued => (Some(0), Some("Would exceed the new limit if its consumers left.".to_owned())),
             Loss::Unknown => (None, Some("Did not answer, and may be above the new limit.".to_owned())),
             Loss::Segments => (None, Some("Would delete any segments beyond the new retention.".to_owned())),
             Loss::QueueIfUnused => (Some(0), Some("Would be deleted with its messages if left unused.".to_owned())),
@@ -60,10 +67,12 @@ pub async fn backlogs(process: &dyn Process, queues: Vec<GroupId>) -> Result<Has
 }
 
 fn backlog(row: &Row) -> Option<Backlog> {
-    let [ready, delayed, bytes, held_bytes, dead_bytes] =
+    let [ready, delayed, held, bytes, held_bytes, dead_bytes] =
         COUNTS.map(|name| row.fields.get(name).and_then(Value::as_u64));
     Some(Backlog {
         messages: ready? + delayed.unwrap_or(0),
         bytes: bytes?.saturating_sub(held_bytes? + dead_bytes.unwrap_or(0)),
+        unacked: held.unwrap_or(0),
+        unacked_bytes: held_bytes?,
     })
 }

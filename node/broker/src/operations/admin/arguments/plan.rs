@@ -222,7 +222,7 @@ mod tests {
             (json!({"x-max-length": 9}), Some(Risk::Eviction)),
             (json!({"x-atomic-commit": null}), Some(Risk::PlainCommits)),
         ] {
-            let backlog = Some(Backlog { messages: 10, bytes: 10 });
+            let backlog = Some(Backlog { messages: 10, bytes: 10, ..Backlog::default() });
             assert_eq!(plan(&stored, patch.clone()).unwrap().risk(backlog), risk, "{patch}");
         }
         assert_eq!(plan(&stored, json!({"x-max-length": 10})).unwrap().risk(None), Some(Risk::Eviction));
