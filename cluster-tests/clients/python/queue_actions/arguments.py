@@ -109,6 +109,21 @@ def test_a_stricter_limit_must_have_room_for_unacknowledged_messages(case: Case)
         api(case, "PATCH", f"{queue}/arguments", **{"x-max-length": 3})
 
 
+def test_waiting_dead_letters_keep_their_guarantee_unless_forced(case: Case) -> None:
+    at_least_once = {"x-dead-letter-exchange": "nowhere", "x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
+    declare(case, "quorum", {"x-message-ttl": 1, **at_least_once})
+    fill(case, "quorum", range(3))
+    becomes(lambda: case.queues("messages_dlx")["quorum"], 3)
+    for name in at_least_once:
+        assert "may drop waiting dead letters" in api(case, "PATCH", "quorum/arguments", 400, **dict.fromkeys([name]))["reason"]
+    assert "Would drop the waiting dead letters" in change(case, "quorum", {"x-overflow": None}, "--dry-run")
+
+    case.queue("dead", queue_type="classic")
+    change(case, "quorum", {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+    becomes(lambda: (case.depth("dead"), case.queues("messages_dlx")["quorum"]), (3, 0))
+    change(case, "quorum", {"x-overflow": None})
+
+
 def test_a_declare_must_match_one_whole_set_and_consumers_stay(case: Case) -> None:
     old = {"x-message-ttl": 30000, "x-max-length": 1000}
     patch = {"x-message-ttl": 60000, "x-max-length": None}

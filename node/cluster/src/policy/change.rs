@@ -23,6 +23,7 @@ pub struct EffectiveSettings {
     /// By policy key, or by argument for a setting that has no key. Defaults are absent.
     values: BTreeMap<&'static str, Value>,
     limits: Limits,
+    is_at_least_once: bool,
 }
 
 /// The limits that remove messages which are already in a queue. A TTL is not among them, since a message's expiry is
@@ -58,6 +59,8 @@ pub struct Backlog {
     pub unacked: u64,
     /// The size of their bodies.
     pub unacked_bytes: u64,
+    /// The number of at-least-once dead letters that no target has accepted yet.
+    pub dead_letters: u64,
 }
 
 /// What new settings would remove from a queue.
@@ -117,7 +120,8 @@ impl EffectiveSettings {
             }
             QueueKind::MqttQos0 => Limits::default(),
         };
-        EffectiveSettings { values: values.collect(), limits }
+        let is_at_least_once = queue.kind == QueueKind::Quorum && config.at_least_once();
+        EffectiveSettings { values: values.collect(), limits, is_at_least_once }
     }
 
     /// The value of the setting with this policy key, if an argument or a policy sets it.
@@ -135,6 +139,12 @@ impl EffectiveSettings {
         let keys: BTreeSet<&'static str> = self.values.keys().chain(new.values.keys()).copied().collect();
         let change = |key| SettingChange { key, from: self.values.get(key).cloned(), to: new.values.get(key).cloned() };
         keys.into_iter().map(change).filter(|change| change.from != change.to).collect()
+    }
+
+    /// Whether a change to `new` ends at-least-once dead-lettering while dead letters may be waiting. The queue then
+    /// drops those that have no route or whose target is full.
+    pub fn endangers_dead_letters(&self, new: &Self, backlog: Option<Backlog>) -> bool {
+        self.is_at_least_once && !new.is_at_least_once && backlog.is_none_or(|backlog| backlog.dead_letters > 0)
     }
 
     /// What a change to `new` would remove from a queue with this backlog, which is `None` if it is not known.
@@ -222,7 +232,8 @@ mod tests {
 
     use super::*;
 
-    const BACKLOG: Option<Backlog> = Some(Backlog { messages: 100, bytes: 1000, unacked: 0, unacked_bytes: 0 });
+    const BACKLOG: Option<Backlog> =
+        Some(Backlog { messages: 100, bytes: 1000, unacked: 0, unacked_bytes: 0, dead_letters: 0 });
 
     fn settings(kind: QueueKind, arguments: Value, policy: Value) -> EffectiveSettings {
         let arguments = field_json::table(&arguments).unwrap().to_bytes()[..].into();

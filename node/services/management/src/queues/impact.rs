@@ -12,10 +12,11 @@ use crate::stats::{self, Kind, Query, Row};
 use crate::{Process, Result};
 
 /// The fields of a queue's row from which its backlog follows.
-const COUNTS: [&str; 6] = [
+const COUNTS: [&str; 7] = [
     "messages_ready",
     "messages_delayed",
     "messages_unacknowledged",
+    "messages_dlx",
     "message_bytes",
     "message_bytes_unacknowledged",
     "message_bytes_dlx",
@@ -28,7 +29,7 @@ pub struct Impact {
     pub changes: Vec<SettingChange>,
     /// The waiting messages that would be dropped or dead-lettered at once; `None` if their number is not known.
     pub dropped: Option<u64>,
-    /// Says in a sentence which messages are at risk, if any are.
+    /// Says which messages are at risk, if any are.
     pub warning: Option<String>,
 }
 
@@ -50,6 +51,12 @@ impl Impact {
             Loss::Segments => (None, Some("Would delete any segments beyond the new retention.".to_owned())),
             Loss::QueueIfUnused => (Some(0), Some("Would be deleted with its messages if left unused.".to_owned())),
         };
+
+        if old.endangers_dead_letters(new, backlog) {
+            let letters = "Would drop the waiting dead letters that no target accepts.";
+            let warning = warning.map_or_else(|| letters.to_owned(), |other| format!("{other} {letters}"));
+            return Impact { changes: old.changes_to(new), dropped: None, warning: Some(warning) };
+        }
         Impact { changes: old.changes_to(new), dropped, warning }
     }
 }
@@ -67,12 +74,13 @@ pub async fn backlogs(process: &dyn Process, queues: Vec<GroupId>) -> Result<Has
 }
 
 fn backlog(row: &Row) -> Option<Backlog> {
-    let [ready, delayed, held, bytes, held_bytes, dead_bytes] =
+    let [ready, delayed, held, dead, bytes, held_bytes, dead_bytes] =
         COUNTS.map(|name| row.fields.get(name).and_then(Value::as_u64));
     Some(Backlog {
         messages: ready? + delayed.unwrap_or(0),
         bytes: bytes?.saturating_sub(held_bytes? + dead_bytes.unwrap_or(0)),
         unacked: held.unwrap_or(0),
         unacked_bytes: held_bytes?,
+        dead_letters: dead.unwrap_or(0),
     })
 }

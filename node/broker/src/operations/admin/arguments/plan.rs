@@ -45,6 +45,8 @@ pub enum Refusal {
 pub enum Risk {
     #[error("may remove waiting messages")]
     Eviction,
+    #[error("may drop waiting dead letters")]
+    DeadLetters,
     #[error("adds or lowers 'x-expires'")]
     Expiry,
     #[error("switches off 'x-atomic-commit'")]
@@ -126,6 +128,8 @@ impl Plan {
 
         if !matches!(self.old.loss_under(&self.new, backlog), Loss::Nothing | Loss::QueueIfUnused) {
             Some(Risk::Eviction)
+        } else if self.old.endangers_dead_letters(&self.new, backlog) {
+            Some(Risk::DeadLetters)
         } else if expires_sooner {
             Some(Risk::Expiry)
         } else {
