@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from proton import Delivery, Described, Message, symbol, timestamp, ulong
+from proton import Delivery, Described, Message, int32, symbol, timestamp, ulong
 
 from amqp10.case import Case, becomes, both_types, equal
 from amqp10.raw import SETTLED, Pair, make
@@ -199,12 +199,12 @@ def test_a_stalled_receiver_of_a_classic_queue_keeps_its_link(case: Case, mirror
     if mirrored:
         case.ctl("set_policy", "-p", case.vhost, name, name, '{"ha-mode": "all"}')
     arguments = {"x-queue-type": "classic", "x-consumer-timeout": 300, "x-single-active-consumer": single}
-    case.channel.queue_declare(name, durable=True, auto_delete=not single, arguments=arguments)
+    case.channel.queue_declare(name, durable=True, auto_delete=True, arguments=arguments)
     for body in "01":
         case.channel.basic_publish("", name, body)
 
     raw = case.raw()
-    link = raw.receiver(f"/queues/{name}", 10)
+    link = raw.receiver(f"/queues/{name}", 10, properties={symbol("rabbitmq:priority"): int32(5)})
     equal(raw.bodies(link, 2), [0, 1])
     equal(raw.expect("disposition", role=False, first=0).state.kind, "released")
     becomes(lambda: case.depth(name), 2)

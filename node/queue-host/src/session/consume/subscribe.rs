@@ -206,12 +206,15 @@ impl Consuming {
     /// Reattaches a consumer that its queue has forgotten: the queue restarted, or considered the session lost.
     pub(super) fn reattach(&mut self, driver: &mut Driver, number: u32) {
         let consumer = &self.consumers[number as usize];
-        // A stalled consumer stays away until it resumes, or it could become the single active one and block the others.
-        if consumer.credit.as_ref().is_some_and(|credit| credit.is_paused() && credit.is_single_active()) {
-            return;
+        let Some(mut attach) = consumer.attach.clone().filter(|_| !consumer.cancelling) else { return };
+
+        // A stalled consumer must not become the single active one ahead of any other.
+        if consumer.credit.as_ref().is_some_and(|credit| credit.is_paused() && credit.is_single_active())
+            && let QueueRequest::Attach { priority, .. } = &mut *attach
+        {
+            *priority = i32::MIN;
         }
 
-        let Some(attach) = consumer.attach.clone().filter(|_| !consumer.cancelling) else { return };
         let Some(correlation) = driver.command(consumer.group, *attach) else { return };
         let number = self.replace_consumer(driver, number);
         self.consumers[number as usize].attaching = Some(correlation);

@@ -26,6 +26,9 @@ pub(super) const UNREACHED_TIMEOUT_MS: u64 = 10 * 365 * 24 * 3_600_000;
 const MIN_PAUSE: Duration = Duration::from_secs(60);
 /// Matching the policies at every tick would be costly on a node with many slow consumers.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a paused consumer gives up its turn as the single active one. It stays attached, so that its queue is not
+/// deleted as unused, and cannot tell when another consumer starts to wait behind it.
+const YIELD_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, Default)]
 enum State {
@@ -34,8 +37,8 @@ enum State {
     Working,
     /// The client has held deliveries since this time, and has settled none.
     Silent(Instant),
-    /// The consumer stalled at this time.
-    Paused(Instant),
+    /// The consumer stalled at `since`, and last gave up its turn at `yielded`.
+    Paused { since: Instant, yielded: Instant },
     /// The client has acted during its pause, which the next tick ends.
     Resuming,
 }
@@ -43,6 +46,7 @@ enum State {
 #[derive(Debug, PartialEq, Eq)]
 enum Action {
     Pause,
+    Yield,
     Resume,
 }
 
@@ -57,7 +61,7 @@ pub(in crate::session) struct StallTimer {
 
 impl StallTimer {
     pub fn is_paused(&self) -> bool {
-        matches!(self.state, State::Paused(_) | State::Resuming)
+        matches!(self.state, State::Paused { .. } | State::Resuming)
     }
 
     pub fn settled(&mut self) {
@@ -88,14 +92,19 @@ impl StallTimer {
         let (state, action) = match self.state {
             State::Working | State::Silent(_) if unsettled == 0 => (State::Working, None),
             State::Working => (State::Silent(now), None),
-            State::Silent(since) if now - since >= self.timeout => (State::Paused(now), Some(Action::Pause)),
+            State::Silent(since) if now - since >= self.timeout => {
+                (State::Paused { since: now, yielded: now }, Some(Action::Pause))
+            }
             // A client with credit left may be well: it may have forgotten one delivery, or wait to fill a batch. It
             // would then never act again without another message.
-            State::Paused(since) if credit > 0 && now - since >= self.timeout.max(MIN_PAUSE) => {
+            State::Paused { since, .. } if credit > 0 && now - since >= self.timeout.max(MIN_PAUSE) => {
                 (State::Working, Some(Action::Resume))
             }
+            State::Paused { since, yielded } if now - yielded >= YIELD_INTERVAL => {
+                (State::Paused { since, yielded: now }, Some(Action::Yield))
+            }
             State::Resuming => (State::Working, Some(Action::Resume)),
-            State::Silent(_) | State::Paused(_) => return None,
+            State::Silent(_) | State::Paused { .. } => return None,
         };
         self.state = state;
         action
@@ -118,15 +127,20 @@ impl Consuming {
         }
 
         for (number, action) in due {
+            let consumer = &self.consumers[number as usize];
+            let takes_turns = consumer.credit.as_ref().is_some_and(|credit| credit.is_single_active());
             match action {
                 Action::Pause => self.pause_stalled(driver, number, out),
-                Action::Resume => self.resume_stalled(driver, number),
+                // Wait for the last attach, or commands would pile up for a queue that is unavailable.
+                Action::Yield if takes_turns && consumer.attaching.is_none() => self.rejoin(driver, number, out),
+                Action::Yield => {}
+                // The new attach restores the consumer's own priority.
+                Action::Resume if takes_turns => self.rejoin(driver, number, out),
+                Action::Resume => self.credit_due.push(number),
             }
         }
     }
 
-    /// Replaces the consumer at its queue with one that has no credit. Removing the old consumer also requeues the
-    /// deliveries that have not reached the session, and leaves late settlements without effect.
     fn pause_stalled(&mut self, driver: &mut Driver, number: u32, out: &mut Vec<Output>) {
         let mut delivery_tags = Vec::new();
         self.unacked.retain(|tag, delivery| {
@@ -134,8 +148,14 @@ impl Consuming {
             true
         });
         let tag = self.consumers[number as usize].tag.clone();
-        out.push(Output::Credit { tag: tag.clone(), event: CreditEvent::Released { delivery_tags } });
+        out.push(Output::Credit { tag, event: CreditEvent::Released { delivery_tags } });
+        self.rejoin(driver, number, out);
+    }
 
+    /// Replaces the consumer at its queue with one that has no credit. Removing the old consumer also requeues the
+    /// deliveries that have not reached the session, and leaves late settlements without effect.
+    fn rejoin(&mut self, driver: &mut Driver, number: u32, out: &mut Vec<Output>) {
+        let tag = self.consumers[number as usize].tag.clone();
         let new_tag = self.unique_tag(&tag);
         let number = self.replace_consumer(driver, number);
         let consumer = &mut self.consumers[number as usize];
@@ -152,14 +172,6 @@ impl Consuming {
         // Attach first, or an auto-delete queue would go with its last consumer.
         self.reattach(driver, number);
         driver.command(group, QueueRequest::Remove { tag: old_tag });
-    }
-
-    fn resume_stalled(&mut self, driver: &mut Driver, number: u32) {
-        if self.consumers[number as usize].credit.as_ref().is_some_and(|credit| credit.is_single_active()) {
-            self.reattach(driver, number);
-        } else {
-            self.credit_due.push(number);
-        }
     }
 }
 
@@ -205,7 +217,8 @@ mod tests {
     #[test]
     fn a_silent_client_is_tried_again_only_if_it_has_credit() {
         let (mut timer, now) = paused();
-        assert_eq!(timer.tick(now + TIMEOUT, 0, 1), None);
+        assert_eq!(timer.tick(now + TIMEOUT, 0, 1), Some(Action::Yield));
+        assert_eq!(timer.tick(now + MIN_PAUSE, 0, 0), Some(Action::Yield));
         assert_eq!(timer.tick(now + MIN_PAUSE, 0, 0), None);
         assert_eq!(timer.tick(now + MIN_PAUSE, 0, 1), Some(Action::Resume));
     }
