@@ -108,7 +108,7 @@ pub fn create_for(
         let backup = Backup { link, writer, options, progress, scans: OpenScans::new(link, progress) };
         backup.write(&mut manifest).inspect_err(|error| {
             // The deletion has a progress of its own, because a cancelled backup cleans up too.
-            if error.is_store_down() || stored::delete(store, &Progress::default()).is_err() {
+            if error.is_store_unreachable() || stored::delete(store, &Progress::default()).is_err() {
                 progress.notify(format!("an incomplete backup remains in {}", store.address().display()));
             }
         })

@@ -157,6 +157,16 @@ impl Error {
         }
     }
 
+    /// Whether the bucket gave no answer. One that answers a write with a server error may just be full, and then only
+    /// deletions can mend it.
+    pub(crate) fn is_store_unreachable(&self) -> bool {
+        match self {
+            Error::Bucket { cause: S3Error::Refused { .. }, .. } => false,
+            Error::Queue { cause, .. } => cause.is_store_unreachable(),
+            _ => self.is_store_down(),
+        }
+    }
+
     pub(crate) fn of(self, queue: &QueueName) -> Self {
         Error::Queue { queue: queue.clone(), cause: Box::new(self) }
     }

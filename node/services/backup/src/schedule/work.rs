@@ -68,7 +68,9 @@ impl Work {
 
         let store = destination.folder(&self.schedule.name);
         let backup = match self.back_up(link, &store) {
-            Err(error) if error.is_store_down() || self.progress.check_cancelled().is_err() => return Err(error),
+            Err(error) if error.is_store_unreachable() || self.progress.check_cancelled().is_err() => {
+                return Err(error);
+            }
             backup => backup,
         };
 

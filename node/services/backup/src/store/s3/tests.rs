@@ -5,6 +5,10 @@ use std::net::TcpListener;
 use std::sync::mpsc;
 
 use super::*;
+use crate::create::create;
+use crate::protocol::Operation;
+use crate::protocol::answers::{CatalogPart, Done, Drains, Moves, Survey};
+use crate::{CreateOptions, Link, Progress, Reply, Request};
 
 struct Server {
     /// Both of its endpoints are this server.
@@ -98,6 +102,33 @@ fn an_error_names_its_cause_and_never_the_signature() {
             "{text}"
         );
         assert_eq!(server.requests().len(), attempts, "{text}");
+    }
+}
+
+struct EmptyCluster;
+
+impl Link for EmptyCluster {
+    fn call(&self, request: Request) -> Result<Reply, warren_management::Error> {
+        Ok(match request.operation {
+            Operation::Survey => Reply::new(Survey { has_warren_0_4: true, ..Survey::default() }),
+            Operation::Catalog | Operation::Queues => Reply::new(CatalogPart::default()),
+            Operation::Moves => Reply::new(Moves::default()),
+            Operation::Drains => Reply::new(Drains::default()),
+            _ => Reply::new(Done {}),
+        })
+    }
+}
+
+#[test]
+fn a_failed_backup_is_deleted_from_a_full_store_but_not_from_a_silent_one() {
+    // The first is the answer of a full SeaweedFS.
+    for (failure, is_deleted) in [(error(500, "InternalError"), true), (String::new(), false)] {
+        let successes = |count: usize| vec![listing("", None); count];
+        let server = Server::start([successes(2), vec![failure; 8], successes(6)].concat());
+        create(&EmptyCluster, &server.store(), &CreateOptions::default(), &Progress::default()).unwrap_err();
+
+        let last = server.requests().pop().unwrap();
+        assert_eq!(last.starts_with("DELETE /bucket/a%20b/run.json?"), is_deleted, "{last}");
     }
 }
 
