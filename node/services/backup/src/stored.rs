@@ -13,7 +13,7 @@ use crate::{Progress, Result};
 pub enum State {
     /// It is being written or deleted, or was abandoned.
     Incomplete,
-    /// It is whole, and no schedule has verified it.
+    /// It was written to its end, but has not passed a schedule's verification.
     Complete,
     /// It may lack messages.
     Warnings,
