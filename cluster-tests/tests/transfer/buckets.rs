@@ -93,7 +93,7 @@ fn the_commands_and_the_schedule_keep_backups_in_a_bucket() {
     begin_interval(&mut site);
     store.pass(&site, "schedule:reported");
     begin_interval(&mut site);
-    store.pass(&site, "schedule:pruned,addresses:results_reach");
+    store.pass(&site, "schedule:pruned,addresses:results_reach,addresses:just_acknowledged");
 }
 
 #[test]

@@ -53,6 +53,23 @@ def test_the_commands_take_addresses(site: Site, bucket: Bucket, monkeypatch: py
         site.run("backup", "verify", copy, status=REFUSED, says="corrupt")
 
 
+def test_a_backup_lacks_a_message_that_was_just_acknowledged(site: Site) -> None:
+    for kind in ["classic", "quorum"]:
+        queue = site.declare(f"settled-{kind}", kind)
+        site.publish(queue, ["done", "held"])
+        with site.connect() as worker:
+            deliveries = worker.consume(queue, inactivity_timeout=WAIT)
+            done, _ = (next(deliveries)[0] for _ in range(2))
+            worker.basic_ack(done.delivery_tag)
+            # The reply shows that the node has read the acknowledgement. It asks nothing of the queue.
+            worker.exchange_declare("amq.fanout", passive=True)
+            site.run("backup", "create", site.files / queue)
+
+        saved = json.loads((site.files / queue / "manifest.json").read_text())["queues"]
+        assert [entry["messages"] for entry in saved if entry["name"] == queue] == [1]
+        site.channel.queue_delete(queue)
+
+
 @pytest.mark.usefixtures("bucket")
 def test_waiting_results_are_saved(site: Site) -> None:
     site.declare("roomy", "quorum")
