@@ -163,6 +163,7 @@ def test_a_refusal_gives_its_reason_and_changes_nothing(case: Case) -> None:
         ("x-expires", 60000, "the policy 'keep' protects"),
     ]:
         assert reason in api(case, "PATCH", "classic/arguments?force=true", 400, **{"x-message-ttl": 1, name: value})["reason"]
+    assert "'dry-run'" in api(case, "PATCH", "classic/arguments?dry-run=true", 400, **{"x-message-ttl": 1})["reason"]
     equal((listed(case, "classic"), api(case, "GET", "classic")["former_arguments"]), ({}, []))
     ctl(case, "clear_policy", "keep")
 

@@ -120,6 +120,14 @@ impl Call {
         if given.is_empty() { Ok(true) } else { choice(name, &given, &[("true", true), ("false", false)]) }
     }
 
+    /// Refuses other query parameters than these, for a route on which a misspelt `dry_run` would do harm.
+    pub(crate) fn allow_only(&self, known: &[&str]) -> Result<()> {
+        match self.query.iter().find(|(name, _)| !name.is_empty() && !known.contains(&name.as_str())) {
+            Some((name, _)) => Err(ApiError::bad_request(format!("unknown query parameter '{name}'"))),
+            None => Ok(()),
+        }
+    }
+
     /// A request header.
     pub fn header(&self, name: &str) -> Option<&str> {
         std::str::from_utf8(self.head.headers.get(name)?.as_bytes()).ok()

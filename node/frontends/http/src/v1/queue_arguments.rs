@@ -20,6 +20,7 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn set(call: Call) -> Result {
+    call.allow_only(&["dry_run", "force"])?;
     let queue = existing(&call).await?;
     let patch = field_json::table(&Value::Object(call.json()?.0)).map_err(ApiError::bad_request)?;
     let mode = Mode::of(call.flag("dry_run")?, call.flag("force")?);
