@@ -81,6 +81,12 @@ fn a_standby_and_its_primary_swap_roles_amid_faults() {
     passes("sweep --from 7 --count 2 --jobs 1 --standby switches");
 }
 
+/// In this run, both sites write the same index of a queue in the same millisecond.
+#[test]
+fn a_former_primary_reuses_no_entry_that_it_wrote_after_the_promotion() {
+    passes("run 1798946407246 --standby switches");
+}
+
 #[test]
 fn a_standby_keeps_dead_letters_until_its_copy_of_their_target_has_them() {
     for story in ["1 --standby target-behind", "2 --standby long-outage"] {

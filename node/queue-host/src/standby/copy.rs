@@ -370,10 +370,10 @@ impl CopyLog {
         let transfer = self.state.transfer.as_ref().map(|transfer| TransferStatus {
             id: transfer.id,
             received: transfer.state.len() as u64,
-            probes: Vec::new(),
             missing: transfer.missing.iter().rev().take(MAX_SPANS).copied().collect(),
             missing_count: transfer.missing.iter().map(|span| span.last - span.first + 1).sum(),
             extent: machine.extent(),
+            ..TransferStatus::default()
         });
         let fallback_ms = self.state.fallback.as_ref().map(|fallback| fallback.until_ms);
         let keeps_ms = fallback_ms.or(self.kept.oldest_ms());

@@ -36,6 +36,7 @@ mod copier;
 mod copy;
 mod drains;
 mod feed;
+mod fingerprint;
 mod index_map;
 mod kept;
 mod member;

@@ -8,9 +8,11 @@ use prost::Message;
 use tokio::sync::oneshot;
 use warren_cluster::clock::now_ms;
 use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::peer::{StreamCursor, StreamSegment};
 use warren_raft::machine::Role;
 
 use super::calls::APPEND_STEPS;
+use super::fingerprint::{Fingerprint, chunk_checksum};
 use super::index_map::Location;
 use super::member::AppendRecords;
 use super::wire::{Action, Position, Record, Round, Status, Statuses, Step};
@@ -150,8 +152,14 @@ impl QueueHosts {
         let mut copies = Vec::new();
         for (group, (mut status, probes)) in self.quorum.inspect(&settled, copy_status).await {
             if let Some(transfer) = status.transfer.as_mut().filter(|_| !probes.is_empty()) {
-                transfer.probes = self.read_probes(group, probes).await;
+                (transfer.probes, transfer.fingerprints) = self.read_probes(group, probes).await.into_iter().unzip();
             }
+            if let Some(transfer) = &mut status.transfer
+                && let Some(extent) = transfer.extent.filter(|extent| extent.first_offset < extent.next_offset)
+            {
+                transfer.chunk_checksum = self.read_last_checksum(group, extent).await;
+            }
+
             let version = self.quorum.status(group).map_or(0, |member| u32::from(member.version.0));
             copies.push(Status { group: group.0, version, ..status });
         }
@@ -182,13 +190,24 @@ impl QueueHosts {
         Some(outcome)
     }
 
-    async fn read_probes(self: &Arc<Self>, group: GroupId, probes: Vec<(u64, Location)>) -> Vec<Position> {
+    async fn read_probes(
+        self: &Arc<Self>,
+        group: GroupId,
+        probes: Vec<(u64, Location)>,
+    ) -> Vec<(Position, Fingerprint)> {
         let hosts = Arc::clone(self);
         // Give an unreadable entry the mark 0, which matches no entry of the primary.
-        let read = move |(index, location): (u64, Location)| {
-            hosts.read_entry(group, index, location).map_or(Position { index, mark: 0 }, |(position, _)| position)
+        let read = move |(index, location): (u64, Location)| match hosts.read_entry(group, index, location) {
+            Some((position, entry)) => (position, Fingerprint::of(&entry)),
+            None => (Position { index, mark: 0 }, Fingerprint::default()),
         };
         warren_env::blocking::spawn(move || probes.into_iter().map(read).collect::<Vec<_>>()).await.unwrap_or_default()
+    }
+
+    async fn read_last_checksum(&self, group: GroupId, extent: StreamSegment) -> Option<u32> {
+        let cursor = StreamCursor { offset: extent.last_chunk, ..Default::default() };
+        let read = self.streams.read_chunks(group, cursor, 0).await?;
+        read.chunks.first().filter(|chunk| chunk.first_offset() == extent.last_chunk).map(chunk_checksum)
     }
 }
 

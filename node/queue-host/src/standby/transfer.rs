@@ -11,6 +11,7 @@ use warren_stream_store::READ_BYTES;
 
 use super::content::Image;
 use super::feed::{Allowance, data_of};
+use super::fingerprint::chunk_checksum;
 use super::index_map::Location;
 use super::wire::{Action, ChunkRun, Head, Position, StatePart, Step, TransferStatus};
 use crate::queue::hosts::QueueHosts;
@@ -77,7 +78,7 @@ impl Offer {
         }
 
         let mut instalment = match status.extent {
-            Some(extent) => self.chunks(hosts, extent, allowance).await?,
+            Some(extent) => self.chunks(hosts, extent, status.chunk_checksum, allowance).await?,
             None => {
                 let offer = Arc::clone(self);
                 let hosts = Arc::clone(hosts);
@@ -113,7 +114,11 @@ impl Offer {
 
         // Find the newest probe that matches this log. If that is not the first probe, some of the copy's entries are
         // wrong and its list of missing ones is incomplete, so send no bodies in this round.
-        let shared = status.probes.iter().find(|probe| read(probe.index).is_some_and(|(own, _)| own == **probe));
+        let shared = status.probes.iter().enumerate().find_map(|(at, probe)| {
+            let (own, entry) = read(probe.index)?;
+            let has_same_content = status.fingerprints.get(at).is_none_or(|fingerprint| fingerprint.matches(&entry));
+            (own == *probe && has_same_content).then_some(probe)
+        });
         let is_verified = shared == status.probes.first();
         if !status.probes.is_empty() {
             steps.push(self.step(Action::Reuse(shared.map_or(0, |probe| probe.index))));
@@ -133,8 +138,14 @@ impl Offer {
         Some(Instalment { steps, lacks_from, is_last: is_verified && left == 0 })
     }
 
-    async fn chunks(&self, hosts: &QueueHosts, extent: StreamSegment, mut allowance: Allowance) -> Option<Instalment> {
-        if !self.continues(hosts, extent).await? {
+    async fn chunks(
+        &self,
+        hosts: &QueueHosts,
+        extent: StreamSegment,
+        checksum: Option<u32>,
+        mut allowance: Allowance,
+    ) -> Option<Instalment> {
+        if !self.continues(hosts, extent, checksum).await? {
             let steps = vec![self.step(Action::Clear(extent))];
             return Some(Instalment { steps, lacks_from: Some(0), is_last: false });
         }
@@ -166,7 +177,7 @@ impl Offer {
 
     /// Whether the offered stream continues the history of a copy with this extent. `None` if the chunk to compare
     /// cannot be read.
-    async fn continues(&self, hosts: &QueueHosts, extent: StreamSegment) -> Option<bool> {
+    async fn continues(&self, hosts: &QueueHosts, extent: StreamSegment, checksum: Option<u32>) -> Option<bool> {
         let offered = StreamSegment::spanning(&self.image.segments);
         if extent.next_offset <= offered.first_offset {
             return Some(true);
@@ -179,6 +190,9 @@ impl Offer {
         let cursor = StreamCursor { offset: extent.last_chunk, ..Default::default() };
         let read = hosts.streams.read_chunks(self.group, cursor, 0).await?;
         let last = (extent.last_chunk, extent.next_offset, extent.last_timestamp_ms);
-        Some(read.chunks.first().is_some_and(|own| (own.first_offset(), own.next_offset(), own.timestamp_ms()) == last))
+        Some(read.chunks.first().is_some_and(|own| {
+            (own.first_offset(), own.next_offset(), own.timestamp_ms()) == last
+                && checksum.is_none_or(|checksum| checksum == chunk_checksum(own))
+        }))
     }
 }

@@ -7,13 +7,15 @@ use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::MachineVersion;
 use warren_proto::peer::StreamSegment;
 
+use super::fingerprint::Fingerprint;
+
 /// The first byte of a [`Record`], and of the snapshot of a group that has applied one. No command or state of a
 /// machine begins with this byte.
 pub(super) const TAG: u8 = 0xfe;
 /// The approximate size of a step without its data.
 pub(super) const STEP_BYTES: usize = 160;
 
-/// An entry in a queue's history. Two histories that share a position are equal up to it.
+/// An entry in a queue's history. Two histories that share a position and its [`Fingerprint`] are equal up to it.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct Position {
     /// The entry's index in the machine's numbering.
@@ -265,6 +267,12 @@ pub(super) struct TransferStatus {
     /// What a stream holds.
     #[prost(message, optional, tag = "6")]
     pub extent: Option<StreamSegment>,
+    /// One for each probe. Nodes before 0.8 neither send nor read this field and the next.
+    #[prost(message, repeated, tag = "7")]
+    pub fingerprints: Vec<Fingerprint>,
+    /// The checksum of the last chunk of `extent`.
+    #[prost(fixed32, optional, tag = "8")]
+    pub chunk_checksum: Option<u32>,
 }
 
 /// The request to the primary.
