@@ -63,7 +63,7 @@ impl Drop for TemporaryQueue {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
             let deleting = in_line_of(Some(Arc::clone(&record.vhost)), broker.topology().delete_queue(&record));
-if let Err(error) = deleting.await {
+            if let Err(error) = deleting.await {
                 tracing::warn!(queue = &*record.name, vhost = &*record.vhost, %error, "failed to delete temporary queue");
             }
         });
