@@ -28,6 +28,10 @@ pub struct JobOwnership {
     exposed: usize,
 }
 
+fn timeout_of(error: &WriteError) -> JobError {
+    if matches!(error, WriteError::Slow) { JobError::SlowMetadata } else { JobError::NoMajority }
+}
+
 impl JobOwnership {
     /// Takes the queue from any earlier job. `None` for a dry run, which takes nothing, and for a queue without
     /// replicas, whose jobs are all in one node's registry.
@@ -37,12 +41,12 @@ impl JobOwnership {
         }
 
         let metadata = broker.metadata().clone();
-        metadata.fence(FENCE_TIMEOUT).await.map_err(|_| JobError::NoMajority)?;
+        metadata.fence(FENCE_TIMEOUT).await.map_err(|error| timeout_of(&error))?;
         let write = LatestJob::replace(&metadata.tree(), &job.vhost, &job.queue, &job.id);
         match metadata.write(write).await {
             Ok(_) => Ok(Some(JobOwnership { metadata, queue: Arc::clone(queue), id: job.id.clone(), exposed: 0 })),
             Err(WriteError::Refused(_) | WriteError::Standby) => Err(JobError::ClaimRefused),
-            Err(WriteError::Timeout | WriteError::Slow | WriteError::NoQuorum) => Err(JobError::NoMajority),
+            Err(error) => Err(timeout_of(&error)),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Why a job does not start, fails, or leaves a message behind.
 
 use warren_broker::BrokerError;
+use warren_broker::metadata::WriteError;
 use warren_broker::queue::cursor::CursorError;
 use warren_management::{Code, Error};
 use warren_metastore::records::Invalid;
@@ -35,6 +36,8 @@ pub enum JobError {
     CutOff { copies: usize },
     #[error("a job on a replicated queue needs a majority of the cluster's nodes")]
     NoMajority,
+    #[error("{}", WriteError::Slow)]
+    SlowMetadata,
     #[error("the queue has just got another job, or is no longer available")]
     ClaimRefused,
     #[error(transparent)]
@@ -101,9 +104,11 @@ impl From<JobError> for Error {
             | JobError::ClaimRefused => Code::Unavailable,
             JobError::Revoked { .. } | JobError::Expired { .. } => Code::AccessRefused,
             JobError::Unknown => Code::NotFound,
-            JobError::NoLeader | JobError::NoMajority | JobError::Unresponsive { .. } | JobError::Cursor(_) => {
-                Code::Timeout
-            }
+            JobError::NoLeader
+            | JobError::NoMajority
+            | JobError::SlowMetadata
+            | JobError::Unresponsive { .. }
+            | JobError::Cursor(_) => Code::Timeout,
         };
         Error::new(code, error.to_string())
     }
