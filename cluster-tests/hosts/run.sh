@@ -22,7 +22,7 @@ mkdir "$job"
 strip -o "$work/warren" "$1"
 export PYTHONPATH=$here:$here/../containers PYTHONDONTWRITEBYTECODE=1 WARREN_IMAGE=localhost/warren-test-hosts
 in_guest=() failed=() skipped=()
-previous_release=b83c5860
+previous_release=7eb3187f
 # The step docker may point BASE at an image that exists only in its own storage.
 given_base=${BASE:-}
 
