@@ -322,9 +322,9 @@ fn install_script(commands: &str, link: &Path) {
     install(&script, link);
 }
 
-/// Installs a release whose check reports `version`. Like release 0.6, it reports no machine version.
+/// Installs a release whose check reports `version`.
 fn install_version(version: &str, link: &Path) {
-    let edits = format!(r#"s/"version":"[^"]*"/"version":"{version}"/; s/"machine_version"/"unread"/"#);
+    let edits = format!(r#"s/"version":"[^"]*"/"version":"{version}"/"#);
     install_script(&format!("'{}' \"$@\" | sed '{edits}'", warren_binary().display()), link);
 }
 
@@ -336,16 +336,17 @@ fn a_release_that_cannot_take_over_restarts_no_node() {
     install(&warren_binary(), &installed);
     cluster[1].set_binary(&installed);
     for index in 0..3 {
-        cluster[index].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.7.0");
+        cluster[index].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.8.0");
     }
     cluster.start_all();
 
-    install_version("0.99.0", &installed);
-    assert_fails(&cluster[0], &[], 69, "only adjacent minor versions");
-    install_version("0.6.0", &installed);
-    cluster[0].ctl_ok(&["rolling_restart", "--dry-run"]);
+    for version in ["0.6.0", "0.99.0"] {
+        install_version(version, &installed);
+        assert_fails(&cluster[0], &[], 69, "only adjacent minor versions");
+    }
+    install_version("0.7.0", &installed);
 
-    // A queue of the new machine version rules the downgrade out, and so does the flag.
+    // Both releases have the same machine version, so only the flag rules the downgrade out.
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "new").await.unwrap();
@@ -354,9 +355,9 @@ fn a_release_that_cannot_take_over_restarts_no_node() {
         let replicas = cluster[0].ctl_rows(&["versions"])?;
         (replicas.iter().filter(|replica| replica["effective"] == 8).count() == 3).then_some(())
     });
-    assert_fails(&cluster[0], &[], 69, "machine version 8, and it would offer only 7");
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.7.0"]);
-    assert_fails(&cluster[0], &[], 69, "release 0.6.0 cannot start, because warren_0.7.0 is enabled");
+    cluster[0].ctl_ok(&["rolling_restart", "--dry-run"]);
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.8.0"]);
+    assert_fails(&cluster[0], &[], 69, "release 0.7.0 cannot start, because warren_0.8.0 is enabled");
 
     // A limit that is set too late has the effect of an old release.
     install(&warren_binary(), &installed);
