@@ -106,6 +106,37 @@ fn a_reply_waits_for_a_leader_that_applies_after_its_followers() {
 }
 
 #[test]
+fn a_new_leader_that_is_behind_does_not_bring_back_a_cleared_limit() {
+    let cluster = Setup::new().tested().line("metadata_store.visibility_wait = 0").start(3);
+    runtime().block_on(async {
+        let followers = followers(&cluster).await;
+        let (quick, slow) = (&cluster[followers[0]], &cluster[followers[1]]);
+        quick.ctl_ok(&["set_policy", "--apply-to", "queues", "short", "^jobs$", r#"{"max-length": 1}"#]);
+        let (_connection, channel) = amqp::confirm_channel(quick).await.unwrap();
+        amqp::declare_quorum(&channel, "jobs").await.unwrap();
+        let (_other, far) = amqp::confirm_channel(slow).await.unwrap();
+        declare(&far, "jobs", true).await.unwrap();
+
+        let mut failpoints = service(slow).await;
+        let action = |action: &str| FailpointRequest { name: "meta.apply".to_owned(), action: action.to_owned() };
+        failpoints.failpoint(action("pause")).await.unwrap();
+        quick.ctl_ok(&["clear_policy", "short"]);
+        let fill = async {
+            while amqp::ready(&channel, "jobs").await.unwrap() < 20 {
+                assert_eq!(amqp::publish(&channel, "jobs", b"job", SOON).await.unwrap(), Some(true));
+            }
+        };
+        tokio::time::timeout(SOON, fill).await.expect("the limit is lifted");
+
+        // The node that is behind still takes publishes.
+        quick.ctl_ok(&["transfer_leadership", "jobs", slow.name()]);
+        assert_eq!(amqp::publish(&far, "jobs", b"job", SOON).await.unwrap(), Some(true));
+        failpoints.failpoint(action("")).await.unwrap();
+        assert_eq!(amqp::ready(&far, "jobs").await.unwrap(), 21);
+    });
+}
+
+#[test]
 fn every_protocol_waits_for_the_routes_of_a_node_that_is_behind() {
     let mut cluster = Setup::new().tested().http().shovels().lay_out(3);
     let claim = PortBlock::new();

@@ -6,7 +6,8 @@
 //! unreachable. A publish that arrives afterwards waits at a [`RouteBarrier`] until that revision is applied here.
 //!
 //! Only queues and their arguments, exchanges, bindings and the policies of exchanges count, so neither a leader that
-//! moves nor a queue's policy holds up a publish.
+//! moves nor a queue's policy holds up a publish. Marks carry the last change of any policy apart from the routes, for
+//! new leaders of queues to wait for.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -26,6 +27,8 @@ use super::Metadata;
 /// Virtual hosts share this many slots by hash, which bounds the size of an announcement. Virtual hosts in one slot
 /// wait for each other's changes. The number and the hash are part of the peer protocol.
 const SLOTS: usize = 64;
+/// One more slot has the policies of all virtual hosts. It travels only in marks, and no publish waits for it.
+const POLICY_SLOT: usize = SLOTS;
 /// Interval at which a node that is behind checks that it can still catch up.
 const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// So many checks in a row must miss the majority before barriers open, because a node that returns hears its peers one
@@ -46,12 +49,13 @@ fn can_reroute(policy: &Policy) -> bool {
     matches!(policy.apply_to, ApplyTo::All | ApplyTo::Exchanges)
 }
 
-/// The metadata revision of the latest routing change, for each [`slot`] (a hash bucket of virtual hosts).
-struct Revisions([AtomicU64; SLOTS]);
+/// The metadata revision of the latest routing change, for each [`slot`] (a hash bucket of virtual hosts), and that of
+/// the [policies](POLICY_SLOT).
+struct Revisions([AtomicU64; SLOTS + 1]);
 
 impl Default for Revisions {
     fn default() -> Self {
-        Revisions([const { AtomicU64::new(0) }; SLOTS])
+        Revisions([const { AtomicU64::new(0) }; SLOTS + 1])
     }
 }
 
@@ -63,6 +67,10 @@ impl Revisions {
 
     fn newest(&self) -> Reference {
         (0..SLOTS).map(|slot| self.get(slot)).max().unwrap_or_default()
+    }
+
+    fn newest_with_policies(&self) -> Reference {
+        self.newest().max(self.get(POLICY_SLOT))
     }
 
     fn lower_to(&self, limit: Reference) {
@@ -116,7 +124,15 @@ impl Lag {
     }
 
     pub fn note_routes_changed(&self, vhost: &str, revision: Reference) {
-        self.changed.0[slot(vhost)].store(revision.0, SeqCst);
+        self.note_slot_changed(slot(vhost), revision);
+    }
+
+    pub fn note_policies_changed(&self, revision: Reference) {
+        self.note_slot_changed(POLICY_SLOT, revision);
+    }
+
+    fn note_slot_changed(&self, slot: usize, revision: Reference) {
+        self.changed.0[slot].store(revision.0, SeqCst);
         self.version.fetch_add(1, SeqCst);
     }
 
@@ -163,7 +179,7 @@ impl Lag {
     /// Encodes the revisions that have grown beyond `sent`. A stream's first mark is sent even if it is empty.
     pub fn next_mark(&self, sent: &mut SentMarks) -> Option<Bytes> {
         let is_first = sent.revisions.is_empty();
-        sent.revisions.resize(SLOTS, 0);
+        sent.revisions.resize(SLOTS + 1, 0);
         // The version is read before the slots, so that an update in between leads to another comparison.
         sent.version = self.version.load(SeqCst);
 
@@ -192,7 +208,7 @@ impl Lag {
         }
 
         let mut newest = 0;
-        for (slot, revision) in revisions.filter(|(slot, _)| *slot < SLOTS) {
+        for (slot, revision) in revisions.filter(|(slot, _)| *slot <= POLICY_SLOT) {
             let revision = u64::from_be_bytes(revision);
             self.announced.0[slot].fetch_max(revision, SeqCst);
             newest = newest.max(revision);
@@ -322,10 +338,12 @@ impl Metadata {
         barrier
     }
 
-    /// The newest revision up to `limit` that was announced for `vhost`, if this node has yet to apply it.
+    /// The newest revision up to `limit` that was announced for `vhost` or for a policy, if this node has yet to apply
+    /// it.
     pub fn missing_revision(&self, vhost: &str, limit: Reference) -> Option<Reference> {
         let lag = &self.shared.lag;
-        Some(lag.announced.get(slot(vhost)).min(limit)).filter(|revision| lag.lacks(*revision))
+        let announced = lag.announced.get(slot(vhost)).max(lag.announced.get(POLICY_SLOT));
+        Some(announced.min(limit)).filter(|revision| lag.lacks(*revision))
     }
 
     /// Waits until this node has the routes of `vhost` that were announced to it, for as long as a write may take.
@@ -341,8 +359,8 @@ impl Metadata {
         let lag = &self.shared.lag;
         loop {
             lag.heard.notified().await;
-            while lag.announced.newest() > lag.applied() {
-                self.watch_revision(lag.announced.newest()).await;
+            while lag.announced.newest_with_policies() > lag.applied() {
+                self.watch_revision(lag.announced.newest_with_policies()).await;
             }
         }
     }

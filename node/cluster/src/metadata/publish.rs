@@ -120,6 +120,9 @@ impl Shared {
         for change in binding_changes(changes) {
             self.lag.note_routes_changed(&change.of.vhost, revision);
         }
+        if policies && self.has_warren_0_8() {
+            self.lag.note_policies_changed(revision);
+        }
         self.lag.set_applied(revision);
 
         if policies {

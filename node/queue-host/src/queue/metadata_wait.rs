@@ -1,4 +1,4 @@
-//! Keeps a new leader from undoing a change of arguments that its node has not applied yet.
+//! Keeps a new leader from undoing a change of arguments or policies that its node has not applied yet.
 //!
 //! A member can have its queue's whole log and still be behind in the metadata. If it then led, it would bring back a
 //! former length limit or retention, and drop the messages beyond it.
