@@ -228,6 +228,13 @@ impl Lag {
         revision > self.applied() && revision.0 > self.waived.load(SeqCst)
     }
 
+    /// Ignores the waiver for publishes. A queue can have a majority where the metadata has none, and its leader would
+    /// then bring back former settings.
+    fn missing_revision(&self, vhost: &str, limit: Reference) -> Option<Reference> {
+        let announced = self.announced.get(slot(vhost)).max(self.announced.get(POLICY_SLOT));
+        Some(announced.min(limit)).filter(|revision| *revision > self.applied())
+    }
+
     pub fn is_behind(&self) -> bool {
         self.lacks(self.announced.newest())
     }
@@ -341,9 +348,7 @@ impl Metadata {
     /// The newest revision up to `limit` that was announced for `vhost` or for a policy, if this node has yet to apply
     /// it.
     pub fn missing_revision(&self, vhost: &str, limit: Reference) -> Option<Reference> {
-        let lag = &self.shared.lag;
-        let announced = lag.announced.get(slot(vhost)).max(lag.announced.get(POLICY_SLOT));
-        Some(announced.min(limit)).filter(|revision| lag.lacks(*revision))
+        self.shared.lag.missing_revision(vhost, limit)
     }
 
     /// Waits until this node has the routes of `vhost` that were announced to it, for as long as a write may take.
@@ -464,6 +469,17 @@ mod tests {
         announce(&lag, "/", 6);
         assert!(armed(&lag, "/").is_closed());
         assert!(barrier.pass().now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_waived_revision_stays_missing_for_leaders_until_it_is_applied() {
+        let lag = Lag::default();
+        announce(&lag, "/", 5);
+        lag.waive(Reference(5));
+        assert_eq!(lag.missing_revision("/", Reference(9)), Some(Reference(5)));
+
+        lag.set_applied(Reference(5));
+        assert_eq!(lag.missing_revision("/", Reference(9)), None);
     }
 
     #[test]
