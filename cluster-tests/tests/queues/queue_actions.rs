@@ -68,3 +68,11 @@ fn what_an_older_node_would_ignore_waits_for_the_feature_flag() {
     cluster.start_all();
     pass(&cluster, &PortBlock::new(), &[0], "old_version");
 }
+
+#[test]
+fn arguments_do_not_change_in_the_legacy_store() {
+    let mut cluster = Setup::new().http().lay_out(1);
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-khepri_db");
+    cluster.start_all();
+    pass(&cluster, &PortBlock::new(), &[0], "legacy_store");
+}

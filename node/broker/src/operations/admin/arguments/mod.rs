@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use warren_cluster::events::{Attributed, Requester};
+use warren_cluster::feature_flags::FlagRequired;
+use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
 use warren_cluster::field_json::encoded;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::{Backlog, warn_of_fallback};
@@ -124,13 +126,25 @@ impl Broker {
         for permission in [Permission::Configure, Permission::Read] {
             self.topology.authorised_queue(actor, permission, &queue.vhost, &queue.name)?;
         }
-        self.flags.require_warren_0_8("changing a queue's arguments").map_err(BrokerError::from)?;
+        self.check_flags_for_arguments().map_err(BrokerError::from)?;
         self.check_not_standby(&queue.vhost)?;
 
         // An outdated record could make a real change look like a repeated one.
         self.metadata.fence(FENCE_TIMEOUT).await?;
         let missing = || AdminError::NoSuchQueue { vhost: queue.vhost.to_string(), name: queue.name.to_string() };
         self.metadata.queue_of_group(queue.group).ok_or_else(missing)
+    }
+
+    fn check_flags_for_arguments(&self) -> Result<(), FlagRequired> {
+        let feature = "changing a queue's arguments";
+        self.flags.require_warren_0_8(feature)?;
+
+        // The legacy store does not tell a new leader that it is behind, and can forget a change after a partition.
+        // Either would bring back a former limit, which drops messages.
+        if self.metadata.is_legacy() {
+            return Err(FlagRequired { feature: feature.to_owned(), flag: KHEPRI_DB });
+        }
+        Ok(())
     }
 
     /// Refuses what the declare of a new queue would refuse, and new values that it would only warn of.
