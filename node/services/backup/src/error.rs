@@ -47,6 +47,8 @@ pub enum Error {
     DiskFull { path: PathBuf },
     #[error("node {node} is close to its disk alarm, and a backup keeps consumed messages on disk: free some space")]
     NearDiskAlarm { node: String },
+    #[error("the backup made no progress for {minutes} minutes: check that its destination responds")]
+    Stalled { minutes: u64 },
     #[error("{first} (warning 1 of {count})")]
     Warnings { first: String, count: usize },
     #[error("{0}; --skip-unavailable backs up what can be read")]

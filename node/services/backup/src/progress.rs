@@ -1,7 +1,7 @@
 //! How far a tool is, for whoever watches it from another thread. It also paces and cancels the tool.
 
 use std::num::NonZeroU32;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -51,6 +51,7 @@ pub struct Progress {
     /// The rate limit in megabytes per second, and the earliest time at which it allows the next page.
     pace: Mutex<Option<(NonZeroU32, Instant)>>,
     cancelled: AtomicBool,
+    steps: AtomicU64,
 }
 
 impl Progress {
@@ -71,7 +72,18 @@ impl Progress {
         *status = Status { phase, queues, warnings, more_warnings, notices, balance, ..Status::default() };
     }
 
+    /// A count that grows for as long as the tool is not stuck.
+    pub(crate) fn steps(&self) -> u64 {
+        self.steps.load(Ordering::Relaxed)
+    }
+
+    /// Counts a step that moves no message, and fails if the tool is cancelled.
+    pub(crate) fn step(&self) -> Result<()> {
+        self.add(0, 0)
+    }
+
     pub(crate) fn update(&self, change: impl FnOnce(&mut Status)) {
+        self.steps.fetch_add(1, Ordering::Relaxed);
         change(&mut self.status.lock());
     }
 

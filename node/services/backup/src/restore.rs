@@ -291,7 +291,7 @@ impl Restore<'_> {
     /// Records a queue's failure so that the other queues can still be filled. Returns the error if the restore was
     /// cancelled, or its node or its store is gone.
     fn go_on_after(&self, error: Error) -> Result<()> {
-        if error.is_store_down() || self.progress.add(0, 0).is_err() || self.link.survey().is_err() {
+        if error.is_store_down() || self.progress.step().is_err() || self.link.survey().is_err() {
             return Err(error);
         }
         match &mut *self.failure.lock() {

@@ -63,7 +63,7 @@ pub fn delete(backup: &dyn Store, progress: &Progress) -> Result<()> {
     backup.delete(CHECKSUM)?;
     backup.list(&mut |mut listing| {
         listing.objects.retain(|name| manifest::has_pages(name));
-        in_parallel(&listing.objects, |name| progress.check_cancelled().and_then(|()| backup.delete(name)))
+        in_parallel(&listing.objects, |name| progress.step().and_then(|()| backup.delete(name)))
     })?;
     [VERIFIED, MANIFEST, DEFINITIONS, RUN].into_iter().try_for_each(|name| backup.delete(name))
 }

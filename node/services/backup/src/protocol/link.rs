@@ -138,7 +138,7 @@ impl dyn Link + '_ {
             if !blocked {
                 return Ok(reply.answer()?);
             }
-            progress.add(0, 0)?;
+            progress.step()?;
             std::thread::sleep(PAUSE);
         }
     }

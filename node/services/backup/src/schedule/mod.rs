@@ -27,7 +27,10 @@ use crate::{Address, Error, Node, Progress};
 
 /// Interval between looks at the record, and during a run at the nodes' disks.
 const TICK: Duration = Duration::from_secs(1);
-/// How long a stopping node waits for its run to close its scans. The run may be stuck in a request to its store.
+/// A run fails if it makes no progress for this long, since a call to a network file system can block for ever. The
+/// largest message takes almost nine minutes at the lowest `backup.rate`.
+const STALL_MINUTES: u64 = 10;
+/// How long a node waits for a cancelled run to close its scans. The run may be stuck in a request to its store.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it waits in all. A claim that is not released by then expires.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
@@ -111,6 +114,11 @@ impl Scheduler {
         };
         let ended = tokio::select! {
             outcome = guarded => Some(outcome),
+            error = await_stall(&progress) => {
+                // The thread is left behind. It closes its scans now, and ends if its call ever returns.
+                progress.cancel();
+                Some(Outcome { backup: Err(error), pruning: Ok(()) })
+            }
             () = claim.renew_until_lost() => None,
             () = self.stopped() => None,
         };
@@ -139,7 +147,38 @@ impl Scheduler {
     }
 }
 
+async fn await_stall(progress: &Progress) -> Error {
+    // Minutes are counted in place of time, which also passes while the process is paused.
+    let mut idle_minutes = 0;
+    while idle_minutes < STALL_MINUTES {
+        let steps = progress.steps();
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        idle_minutes = if progress.steps() == steps { idle_minutes + 1 } else { 0 };
+    }
+    Error::Stalled { minutes: STALL_MINUTES }
+}
+
 /// The node as the schedule uses it. It imports no messages, so their size does not matter.
 fn operator(broker: Arc<Broker>) -> Node {
     Node { broker, actor: Actor::Operator, max_message_size: 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_run_goes_on_and_a_stuck_one_fails() {
+        let progress = Progress::default();
+        let mut stall = std::pin::pin!(await_stall(&progress));
+        let minutes = |count: u64| Duration::from_secs(60 * count);
+        for _ in 0..3 {
+            assert!(timeout(minutes(STALL_MINUTES - 1), &mut stall).await.is_err());
+            progress.step().unwrap();
+        }
+
+        assert!(matches!(timeout(minutes(STALL_MINUTES + 2), stall).await, Ok(Error::Stalled { .. })));
+    }
 }

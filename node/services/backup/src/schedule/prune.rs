@@ -35,7 +35,7 @@ impl Retention<'_> {
         let mut newer = Newer::default();
         let mut outcome = Ok(());
         for name in stored::folders(destination)?.iter().rev() {
-            progress.check_cancelled()?;
+            progress.step()?;
             match self.prune_one(name, &*destination.folder(name), &mut newer, progress) {
                 Err(error) if error.is_store_down() => return Err(error),
                 pruned => outcome = outcome.and(pruned),
