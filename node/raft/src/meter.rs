@@ -52,6 +52,11 @@ impl Charge {
         self.bytes
     }
 
+    /// The meter that it counts against.
+    pub fn meter(&self) -> &Meter {
+        &self.meter
+    }
+
     /// Whether its meter's limit is reached.
     pub fn is_spent(&self) -> bool {
         self.meter.is_spent()

@@ -87,7 +87,7 @@ impl Session {
             // The caller need not wait for queues whose node is gone, although the session goes on trying them.
             let awaits_only_gone_nodes = !self.publishing.has_unplaced()
                 && self.driver.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost());
-            if awaits_only_gone_nodes && (!self.must_slow_caller() || closed_at.elapsed() >= SLOWED_CLOSE) {
+            if awaits_only_gone_nodes && (!self.must_slow_caller(&linger) || closed_at.elapsed() >= SLOWED_CLOSE) {
                 linger.release_caller();
             }
 
@@ -142,9 +142,8 @@ impl Session {
 
     /// Whether the session has parked publishes in an account that is half spent. A client that waits for its close
     /// then slows down, and seldom reaches the bound at which publishes are dropped.
-    fn must_slow_caller(&self) -> bool {
-        let account = &self.driver.router.sessions().budget().closed_channels;
-        account.used() >= account.limit() / 2
+    fn must_slow_caller(&self, linger: &Linger) -> bool {
+        linger.is_half_spent()
             && self.driver.streams.values().any(|stream| stream.is_parked() && !stream.is_decoupled())
     }
 

@@ -43,14 +43,21 @@ impl Linger {
         self.parked.set(if bytes > 0 { bytes + SESSION_BYTES } else { 0 });
     }
 
-    /// Lets a stream's publishes wait for an absent node. Returns false if the node's account is spent.
+    /// Lets a stream's publishes wait for an absent node. Returns false if the node's account has no room for them.
     pub fn park(&mut self, stream: &mut OrderedStream) -> bool {
-        if self.parked.is_spent() {
+        // Nothing slows the publishers of a QoS 0 queue, so their copies would take the room of all others.
+        if self.parked.is_spent() || (stream.is_decoupled() && self.is_half_spent()) {
             return false;
         }
         stream.park();
         self.parked.set(self.parked.bytes().max(SESSION_BYTES) + stream.pending().memory());
         true
+    }
+
+    /// Whether the node's ended sessions together have used half of their account.
+    pub fn is_half_spent(&self) -> bool {
+        let account = self.parked.meter();
+        account.used() >= account.limit() / 2
     }
 
     /// When the session gives up what is still pending.
@@ -96,8 +103,28 @@ impl Linger {
 #[cfg(test)]
 mod tests {
 
+    use warren_metastore::records::QueueKind;
+
     use super::*;
-    use crate::session::fixtures::{SESSION, stream};
+    use crate::session::fixtures::{GROUP, SESSION, named_target, stream};
+    use crate::session::ordered::Limit;
+
+    #[test]
+    fn copies_for_a_qos0_queue_leave_half_of_the_account_to_others() {
+        let account = Meter::new(4 * SESSION_BYTES);
+        let mut sessions = Vec::new();
+        let mut park = |queue: &str| {
+            let mut stream = OrderedStream::new(named_target(queue, QueueKind::Classic, GROUP), SESSION, Limit::Absent);
+            stream.decouple(&mut Default::default());
+            let mut linger = Linger::new(Instant::now(), oneshot::channel().0, &account);
+            let is_parked = linger.park(&mut stream);
+            sessions.push(linger);
+            is_parked
+        };
+
+        assert_eq!(["mqtt-subscription-aqos0"; 3].map(&mut park), [true, true, false]);
+        assert_eq!(["orders"; 3].map(&mut park), [true, true, false]);
+    }
 
     #[test]
     fn a_queue_hears_of_the_end_of_both_identities() {

@@ -66,7 +66,7 @@ impl OrderedStream {
         }
     }
 
-    pub(super) fn decouple(&mut self, events: &mut Events) {
+    pub(in crate::session) fn decouple(&mut self, events: &mut Events) {
         if self.coupling != Coupling::Required && has_only_qos0_subscribers(&self.target) {
             self.coupling = Coupling::Decoupled;
             events.extend(self.buffer.release_publishers().map(|number| Event::Confirmed(number..number + 1)));
