@@ -84,6 +84,16 @@ def test_a_queue_that_jms_creates_is_durable(amqp: Case) -> None:
     assert dict(map(str.split, listed.splitlines())) == {"existing": "false", "read": "true", "written": "true"}
 
 
+def test_a_queue_that_jms_creates_has_the_default_type_unless_that_is_a_stream(amqp: Case) -> None:
+    raw = amqp.raw()
+    for default in ["quorum", "stream"]:
+        amqp.ctl("update_vhost_metadata", amqp.vhost, "--default-queue-type", default)
+        raw.receiver(None, source=make("source", address=default, capabilities=symbol("queue")))
+
+    listed = amqp.ctl("list_queues", "-s", "-p", amqp.vhost, "name", "type")
+    assert dict(map(str.split, listed.splitlines())) == {"quorum": "quorum", "stream": "classic"}
+
+
 def test_what_cannot_be_done_is_refused(amqp):
     raw, queue, stream = amqp.raw(), amqp.queue(), amqp.queue("s", queue_type="stream")
     selector = {symbol("jms-selector"): Described(ulong(0x468C00000004), "a = 1")}

@@ -21,6 +21,11 @@ impl Topology {
     pub(crate) fn rules(&self) -> TopologyRules<'_> {
         TopologyRules { config: &self.config, metadata: &self.metadata, flags: &self.flags }
     }
+
+    /// The type that a queue gets if it is declared without one.
+    pub fn default_kind(&self, vhost: &str, spec: &QueueSpec) -> QueueKind {
+        self.rules().default_kind(vhost, spec)
+    }
 }
 
 impl TopologyRules<'_> {

@@ -3,10 +3,10 @@
 use warren_broker::error::no_queue;
 use warren_broker::feature_flags::Feature;
 use warren_broker::operations::{BindingSpec, QueueSpec};
-use warren_metastore::records::DestinationKind;
+use warren_metastore::records::{DestinationKind, QueueKind};
 use warren_proto::amqp10::address::{Address, MAX_NAME};
 use warren_proto::amqp10::{Source, Target, Value};
-use warren_proto::table::FieldTable;
+use warren_proto::table::{FieldTable, FieldValue};
 
 use super::{
     Destination, TOPIC_EXCHANGE, TemporaryQueue, Terminus, bad_address, from_queue, jms, to_exchange, to_queue,
@@ -118,16 +118,26 @@ async fn declare_if_missing(
     if exists() {
         return Ok(());
     }
-    let spec = QueueSpec {
+
+    let mut spec = QueueSpec {
         name: name.to_owned(),
         passive: false,
-        // JMS clients never ask for a durable terminus, but expect a queue to keep its persistent messages.
-        durable: durable.unwrap_or(0) > 0 || jms::is_queue(capabilities),
+        durable: durable.unwrap_or(0) > 0,
         exclusive: false,
         auto_delete: false,
         nowait: false,
         arguments: FieldTable::new(),
     };
+
+    // JMS clients never ask for a durable terminus, but expect a queue to keep its persistent messages.
+    if !spec.durable && jms::is_queue(capabilities) {
+        spec.durable = true;
+        // A stream would give each message to every consumer.
+        if cx.broker.topology().default_kind(&cx.caller.vhost, &spec) == QueueKind::Stream {
+            spec.arguments.set("x-queue-type", FieldValue::text(QueueKind::Classic.name()));
+        }
+    }
+
     match cx.broker.topology().queue_declare(&cx.caller, spec).await {
         Err(error) if !exists() => Err(cx.fault(error)),
         _ => Ok(()),
