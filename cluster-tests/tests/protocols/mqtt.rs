@@ -112,7 +112,9 @@ fn settings_take_effect() {
         format!("mqtt.listeners.ssl.1 = 127.0.0.1:{tcp}\nweb_mqtt.ssl.listener = 127.0.0.1:{web}\n"),
         std::fs::read_to_string(warren_cluster_tests::clients_directory().join("python/mqtt/settings.conf")).unwrap(),
     ];
-    Nodes::start(1, &lines.concat()).pass("settings", &json!({"pki": pki.path(""), "mqtt": tcp, "web": web}));
+    let nodes = Nodes::start(1, &lines.concat());
+    nodes.pass("settings", &json!({"pki": pki.path(""), "mqtt": tcp, "web": web}));
+    assert!(nodes.cluster[0].log().lines().any(|line| line.contains("MQTT request refused") && line.contains("guest")));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use warren_broker::clock::now_ms;
 use warren_broker::{Attributes, PublishOptions, QueuedMessage, Route};
+use warren_connection::log_client;
 use warren_proto::message::{Message, MqttAttributes, MqttEnvelope};
 use warren_proto::mqtt::properties::id;
 use warren_proto::mqtt::{Properties, Publish, Qos, Reason, Version, Violation, topic};
@@ -121,7 +122,9 @@ impl Connection {
         if fault.reason != Reason::NOT_AUTHORIZED || self.mqtt.settings.disconnect_on_unauthorized {
             return Err(fault);
         }
-        tracing::debug!(client_id = &*self.client_id, reason = fault.text, "MQTT request refused");
+
+        let client = &self.registration.shared.connection().info;
+        log_client!(error, client, client_id = &*self.client_id, reason = fault.text, "MQTT request refused");
         Ok(fault.reason)
     }
 
