@@ -4,6 +4,8 @@
 //! any node that is in service. If all nodes are starting, they come to an [`Agreement`]. The node leads no queue
 //! before one of the two has happened. Nodes in service follow the median, which takes care of drift and of a virtual
 //! machine that was paused.
+//!
+//! Nodes that start together never begin before the last time that one of them has saved.
 
 use std::ops::Range;
 

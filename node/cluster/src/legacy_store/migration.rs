@@ -3,6 +3,10 @@
 //! The coordinator stages one version of the tables, then what has changed since, until little is left. It freezes all
 //! nodes durably, stages the rest and proposes the switch. A frozen node thaws only when it reads the attempt's abort
 //! in the Raft log, so no write is acknowledged by the legacy store that the switch could miss.
+//!
+//! The freeze begins after a catch-up pass of at most 500 rows. After 20 passes it begins with up to 20,000 rows left,
+//! and a larger backlog aborts the attempt. The Raft group manages the cluster's membership under the legacy store too,
+//! so there are no separate groups to merge.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

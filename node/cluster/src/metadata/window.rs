@@ -4,6 +4,8 @@
 //! bound, a burst such as a mass disconnect fills that mailbox and the log with copies, and heartbeats are lost.
 //!
 //! The clients of each virtual host wait in a *line* of their own. Operators and the cluster itself share one more.
+//!
+//! Up to 512 writes are in flight: 64 that found a free place at once, and 448 from the lines.
 
 use std::sync::Arc;
 

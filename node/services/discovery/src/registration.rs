@@ -1,5 +1,8 @@
 //! Keeps a node's records in the registry, and tells a blank node (one without a cluster) which peers to contact and
 //! whether it may form the cluster.
+//!
+//! A blank node creates the founder key only after the key has been absent for ten seconds. If the registry has lost
+//! its data, that wait gives the members of a running cluster time to restore the key.
 
 use std::sync::Arc;
 use std::time::Duration;

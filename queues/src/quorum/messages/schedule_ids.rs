@@ -1,4 +1,6 @@
 //! Finds a delayed message by the id that its publisher gave it.
+//!
+//! The ids are indexed, so replacing or cancelling a message never scans the backlog.
 
 #![allow(clippy::disallowed_types, reason = "the map is never listed, and clients choose its keys, so it needs a seed")]
 

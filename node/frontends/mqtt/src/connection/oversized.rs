@@ -2,7 +2,7 @@
 //!
 //! Members declare their limits as consumer arguments, so the queue can tell whether anyone could take a message. While
 //! those members are busy, the queue redelivers a requeued message to this client at once. So oversized messages are
-//! requeued only once a tick.
+//! requeued only once a tick, which is every 100 ms.
 
 use std::sync::Arc;
 use std::time::Duration;

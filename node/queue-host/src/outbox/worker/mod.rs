@@ -1,4 +1,6 @@
 //! The task that drains one outbox.
+//!
+//! If the task fails, the queue's leader keeps running and starts another.
 
 mod handle;
 mod routing;

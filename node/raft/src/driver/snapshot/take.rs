@@ -1,4 +1,8 @@
 //! Snapshots of the local state: when one is worth taking, and what follows once it is durable.
+//!
+//! With the default settings, a snapshot is due when it would free 2 to 10 MiB of the log, or less on a node with many
+//! groups. It is also due after 128 MiB of new entries even if it frees nothing, because a restart would replay them.
+//! Both thresholds grow with the cost of a snapshot, so a group with a large state takes snapshots less often.
 
 use std::sync::Arc;
 
