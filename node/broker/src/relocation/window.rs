@@ -4,8 +4,8 @@
 //! saturated, more moves only delay their clients and heartbeats. So the window grows while moves end quickly, and
 //! shrinks while they are slow or fail.
 //!
-//! The window holds 16 to 128 moves. At most four of the running moves are larger than 256 KiB, and together they copy
-//! at most 32 MiB. A replica above that size moves alone.
+//! The window holds 16 to 128 moves. At most four of the running moves are larger than 256 KiB. All running moves
+//! together copy at most 32 MiB. A replica above that size moves alone.
 
 use std::time::Duration;
 

@@ -10,7 +10,7 @@
 //!
 //! While [`Flows::unsaved`] is set, nothing may reach the client or a queue.
 //!
-//! In a persistent session, each batch of QoS 2 messages therefore costs two commits to the metadata: at PUBLISH and
+//! In a persistent session, each batch of QoS 2 messages costs two commits to the metadata: at PUBLISH and
 //! PUBREL if the client sends them, and at PUBLISH and PUBREC if it receives them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
