@@ -28,6 +28,11 @@ ALL = (*ROUTED, Stream)
 LARGE = bytes(280_000)
 
 
+def ports_of(worker: Worker) -> tuple[int, int]:
+    """The client's port and the node's. Clients of different listeners can get the same port from the kernel."""
+    return worker.socket.getsockname()[1], worker.socket.getpeername()[1]
+
+
 class Node:
     def __init__(self, run: scenario.Scenario) -> None:
         self.run = run
@@ -51,9 +56,10 @@ class Node:
         with urllib.request.urlopen(request, timeout=30) as response:
             return response.read().decode()
 
-    def reasons(self) -> dict[int, str | None]:
-        """The reason of each connection, by the client's port."""
-        return {row["peer_port"]: row.get("hold_reason") for row in json.loads(self.get("http", "api/connections"))}
+    def reasons(self) -> dict[tuple[int, int], str | None]:
+        """The reason of each connection, by its `ports_of`."""
+        rows = json.loads(self.get("http", "api/connections"))
+        return {(row["peer_port"], row["port"]): row.get("hold_reason") for row in rows}
 
     def held_seconds(self, reason: str) -> float:
         sample = rf'warren_publishers_held_seconds_total{{reason="{reason}"}} (\S+)'
@@ -136,7 +142,7 @@ class Case:
         self.take_jobs(self.first, self.jobs)
         self.worker = protocol(node.ports, self.name, publishes=True)
         self.worker.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.port = self.worker.socket.getsockname()[1]
+        self.ports = ports_of(self.worker)
         threading.Thread(target=self.send_heartbeats, daemon=True).start()
         self.publish()
         self.await_results()
@@ -192,7 +198,7 @@ class Case:
 
     def is_held_after_push(self) -> bool:
         self.push()
-        return self.node.reasons()[self.port] == self.hold.reason
+        return self.node.reasons()[self.ports] == self.hold.reason
 
     def deliver(self) -> None:
         self.push()
@@ -203,7 +209,7 @@ class Case:
         # No ping can be sent in the middle of a packet.
         if not (self.protocol is Mqtt and self.unsent):
             self.worker.await_heartbeat()
-        self.node.run.equal(f"{self.name}: the reason", self.node.reasons()[self.port], self.hold.reason)
+        self.node.run.equal(f"{self.name}: the reason", self.node.reasons()[self.ports], self.hold.reason)
 
     def die(self) -> None:
         if not self.hold.blocks:
@@ -215,7 +221,7 @@ class Case:
         self.take_jobs(self.spare, self.jobs if self.hold.blocks else self.jobs[-1:])
 
     def finish(self) -> None:
-        self.node.until(f"{self.name}: the connection ends", lambda: self.port not in self.node.reasons())
+        self.node.until(f"{self.name}: the connection ends", lambda: self.ports not in self.node.reasons())
         # A stream connection ends at its first failed write, and then drops the unconfirmed publishes that it holds.
         if not self.hold.blocks and self.protocol is not Stream:
             self.await_results()
@@ -260,7 +266,7 @@ def check_unread_replies(node: Node, protocol: type[Worker]) -> None:
     name = f"client-{protocol.__name__}"
     node.declare(name, protocol)
     worker = protocol(node.ports, name)
-    port = worker.socket.getsockname()[1]
+    ports = ports_of(worker)
     worker.socket.settimeout(0.05)
     unsent = bytearray()
 
@@ -269,11 +275,11 @@ def check_unread_replies(node: Node, protocol: type[Worker]) -> None:
             for _ in range(100):
                 unsent.extend(b"" if unsent else worker.request())
                 del unsent[:worker.socket.send(unsent)]
-        return node.reasons()[port] == "client"
+        return node.reasons()[ports] == "client"
 
     node.until(f"{name}: the API names the reason", is_held)
     socket.close(worker.socket.detach())
-    node.until(f"{name}: the connection ends", lambda: port not in node.reasons())
+    node.until(f"{name}: the connection ends", lambda: ports not in node.reasons())
 
 
 def main(run: scenario.Scenario) -> None:
