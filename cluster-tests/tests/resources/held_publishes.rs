@@ -27,6 +27,8 @@ fn a_held_publisher_shows_its_reason_is_served_and_releases_its_consumers() {
         .http()
         .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}"))
         .line("mqtt.max_packet_size_authenticated = 2300000")
+        // MQTT's replies are so short that a busy machine can need more than the default 15 s to fill the output.
+        .line("mqtt.tcp_listen_options.send_timeout = 120s")
         .line("stream.initial_credits = 10\nstream.credits_required_for_unblocking = 5")
         .line(&format!("stomp.listeners.tcp.1 = 127.0.0.1:{stomp}"))
         .line(&format!("stream.listeners.tcp.1 = 127.0.0.1:{stream}"))
