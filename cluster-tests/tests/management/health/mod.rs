@@ -1,5 +1,6 @@
 //! A cluster says what is wrong with it, and mends what it can.
 
+mod attention;
 mod dead_ends;
 mod faults;
 mod firewall;

@@ -76,8 +76,15 @@ impl<'a> Verdict<'a> {
         for queue in &suspects {
             let Some(home) = queue.sole_node() else { continue };
             let is_silent = peers::is_up(broker, home) && self.report.missing.contains(&peers::name(broker, home));
-            self.outages.extend(health.outage_on(home).filter(|_| !is_silent).map(|outage| (queue.group, outage)));
+            // An exclusive queue begins and ends with its connection, a moment apart from its record in the metadata.
+            let comes_or_goes = |outage| outage == Outage::NoLeader && queue.record().exclusive_owner.is_some();
+            let outage = health.outage_on(home).filter(|&outage| !is_silent && !comes_or_goes(outage));
+            self.outages.extend(outage.map(|outage| (queue.group, outage)));
         }
+
+        // Nobody leads a queue that was deleted during the survey.
+        let view = broker.metadata().projections().load();
+        self.outages.retain(|group, _| view.queue_of_group(*group).is_some());
         Ok(())
     }
 
