@@ -133,3 +133,22 @@ def test_a_restore_names_a_queue_that_keeps_less_than_it_did(site: Site, kind: s
 
     site.declare(queue, kind, **{rule: 1})
     site.run("backup", "restore", site.files / queue, "--queue", queue, status=1, says="lower message-ttl or retention")
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_a_restore_names_messages_that_are_older_than_their_queues_ttl(site: Site, kind: str) -> None:
+    queue = site.declare(f"older-{kind}", kind)
+    site.publish(queue, ["no deadline"] * 2)
+    site.run("queues", "set_arguments", queue, '{"x-message-ttl": 3600000}')
+    site.publish(queue, ["one hour"])
+    site.run("backup", "create", site.files / queue)
+    site.channel.queue_delete(queue)
+
+    restore = ("backup", "restore", site.files / queue, "--queue", queue)
+    site.run(*restore, status=1, says=f"2 messages of queue '{queue}'")
+
+    site.run("queues", "set_arguments", queue, '{"x-message-ttl": null}')
+    site.channel.queue_purge(queue)
+    site.run(*restore, "--again")
+    assert site.depth(queue) == 3
+    site.channel.queue_delete(queue)

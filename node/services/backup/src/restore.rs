@@ -324,6 +324,12 @@ impl Restore<'_> {
         // Count the messages that this run did not publish as arrived: an earlier or a concurrent run has restored
         // them.
         self.progress.account(|balance| balance.arrive(entry.messages.saturating_sub(given.now)));
+        if let count @ 1.. = given.shortened {
+            self.progress.warn(format!(
+                "{count} messages of {queue} had longer to live than its message-ttl now gives them: to keep them, lift \
+                 that limit, purge the queue, and restore it with --queue and --again"
+            ));
+        }
 
         let mut arrived = entry.messages;
         if let Some(depth) = from.depth.filter(|depth| *depth < given.before) {
@@ -394,7 +400,9 @@ impl Restore<'_> {
             let page = if joined == 0 { pages.remove(0) } else { std::mem::take(&mut pages).concat().into() };
             let put = Put { queue: entry.into(), backup: self.backup, number: number - joined, joined, admission };
             let put = Operation::Put(put);
-            given.now += retry(|| self.link.publish(&put, &page, self.progress))?.messages;
+            let published = retry(|| self.link.publish(&put, &page, self.progress))?;
+            given.now += published.messages;
+            given.shortened += published.shortened;
             Ok(())
         })
     }
@@ -405,4 +413,6 @@ impl Restore<'_> {
 struct Given {
     before: u64,
     now: u64,
+    /// The messages of this run that expire sooner than they would have.
+    shortened: u64,
 }

@@ -28,6 +28,8 @@ const TICK: Duration = Duration::from_millis(100);
 /// Bytes of one request to the queue: about what one read of a client's socket yields. Larger requests would slow down
 /// a quorum queue, which reads a whole log entry to deliver one of its messages.
 const REQUEST_BYTES: usize = 128 << 10;
+/// How far the clock that set a saved deadline may be ahead of this cluster's.
+const CLOCK_SKEW_MS: u64 = 60_000;
 
 impl Node {
     pub(super) async fn import(
@@ -63,7 +65,8 @@ impl Node {
         let put = self.choose_put(target, admission);
         let messages: Vec<_> =
             items.iter().map(|item| self.queued(item, target, put, now_ms, admission)).collect::<Result<_, _>>()?;
-        let keeps_nothing = queue_config(&self.broker, target).message_ttl_ms == Some(0);
+        let queue_ttl_ms = queue_config(&self.broker, target).message_ttl_ms;
+        let keeps_nothing = queue_ttl_ms == Some(0);
         let expires =
             |message: &&QueuedMessage| message.attributes.ttl_ms == Some(0) && target.kind != QueueKind::Stream;
         // A queue TTL of 0 does not drop a delayed message yet, because the TTL starts when the message is due.
@@ -72,6 +75,10 @@ impl Node {
             messages.iter().zip(items).filter(|(message, item)| expires(message) || is_dropped(item)).count() as u64;
         let is_holding = target.record().holds_for().is_some();
         let revived = items.iter().filter(|item| item.state() == State::Dead && !is_holding).count() as u64;
+        let shortened = match queue_ttl_ms {
+            Some(ttl_ms @ 1..) => items.iter().filter(|item| outlives(item, ttl_ms, now_ms)).count() as u64,
+            _ => 0,
+        };
 
         // Check that the whole page fits before publishing any of it, so that the count of imported messages stays
         // exact.
@@ -91,7 +98,7 @@ impl Node {
         }
 
         self.publish(target, messages).await?;
-        Ok(Published { messages: items.len() as u64, expired, revived, overflowed })
+        Ok(Published { messages: items.len() as u64, expired, revived, overflowed, shortened })
     }
 
     fn choose_put(&self, target: &QueueTarget, admission: Admission) -> Put {
@@ -177,6 +184,14 @@ impl Node {
             Some(Cause::Deleted | Cause::Unavailable) => Err(Error::NoLeader),
         }
     }
+}
+
+/// Whether a waiting message had longer to live than `ttl_ms` gives it. A message keeps its deadline when its queue's
+/// time to live is lowered, but not when it enters a queue again.
+fn outlives(item: &Item, ttl_ms: u64, now_ms: u64) -> bool {
+    let start_ms = item.due_at.unwrap_or(now_ms).max(now_ms);
+    let latest_ms = start_ms.saturating_add(ttl_ms).saturating_add(CLOCK_SKEW_MS);
+    matches!(item.state(), State::Ready | State::Delayed) && item.expires_at.is_none_or(|at| at > latest_ms)
 }
 
 /// Wraps an entry in a `Publish` frame of the stream protocol, which a stream stores byte for byte.

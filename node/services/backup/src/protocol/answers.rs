@@ -187,6 +187,8 @@ pub struct Published {
     pub revived: u64,
     /// The messages for which the queue had no room.
     pub overflowed: u64,
+    /// The messages that the queue's time to live ends before their saved deadline. Warren 0.7 does not count them.
+    pub shortened: u64,
 }
 
 /// Answers an `Import` that asks for the queue's mark: its identity and counters, by which a tool detects losses.
