@@ -13,6 +13,7 @@ use warren_proto::amqp091::{BasicConsume, BasicQos, FieldTable, FieldValue};
 use warren_proto::mqtt::{Qos, kind};
 
 use crate::clients::{Queue, connect_without_heartbeats as connect, mqtt, publisher, short};
+use crate::faults::{Fault, Order};
 use crate::scripts::{confirmed, delivery};
 use crate::world::{Attempt, PROGRESS_BOUND_MS, World};
 use deadlines::{Deadlines, Promise, confirming, publish};
@@ -226,6 +227,15 @@ pub async fn sessions_without_majority(world: &World) -> Attempt {
         }
         assert!(visit(world.any_node(), EXPIRY_SECONDS).await?, "the time without a majority has ended a session");
     }
+
+    // All nodes are suspended, so none of them sees the majority go.
+    let lasts_ms = 1_000 * (u64::from(EXPIRY_SECONDS) + 5);
+    for node in site.nodes() {
+        world.order.set(Some(Order { fault: Fault::Pause, node, lasts_ms }));
+        sleep(Duration::from_millis(2 * world.plan.step_ms)).await;
+    }
+    sleep(Duration::from_millis(lasts_ms + 10_000)).await;
+    assert!(visit(2, EXPIRY_SECONDS).await?, "the suspension has ended a session");
 
     visit(2, 3).await?;
     sleep(Duration::from_secs(3)).await;

@@ -36,8 +36,8 @@ pub(super) struct State {
     /// Empty until the metadata is current.
     members: Vec<NodeId>,
     history: History,
-    /// The cluster time since which this node has had no majority.
-    majority_lost_ms: Option<u64>,
+    /// The cluster time at which this node last saw a majority. `None` while it records no outages.
+    majority_seen_ms: Option<u64>,
     walls: Walls,
     /// A wall clock was set or is not known yet, so the next comparison should not wait.
     are_walls_stale: bool,
@@ -66,7 +66,7 @@ impl State {
             is_coarse: false,
             nodes: saved.as_ref().map_or(0, |_| contacts),
             history: History { served_until_ms: saved.map(|saved| saved.cluster_ms), outages },
-            majority_lost_ms: None,
+            majority_seen_ms: None,
             members: Vec::new(),
             walls: Walls::default(),
             are_walls_stale: true,
@@ -167,17 +167,27 @@ impl State {
         }
     }
 
-    /// Counts the time without a majority as an outage, which one surviving node would otherwise hide. A node that is
-    /// only cut off cannot tell the difference, and errs towards keeping sessions.
+    /// Counts the time without a majority as an outage, which one surviving node would otherwise hide. A node that was
+    /// only cut off or suspended cannot tell the difference, and errs towards keeping sessions.
     pub fn observe_majority(&mut self, has_majority: bool) {
-        if has_majority || self.agreement.is_some() {
-            self.majority_lost_ms = None;
-            return;
+        self.record_current_outage();
+        if self.agreement.is_none() && (has_majority || self.majority_seen_ms.is_none()) {
+            self.majority_seen_ms = Some(now_ms());
         }
+    }
 
-        let lost_ms = *self.majority_lost_ms.get_or_insert_with(now_ms);
-        if now_ms().saturating_sub(lost_ms) >= MIN_OUTAGE_MS {
-            self.history.outages.add(lost_ms..now_ms());
+    /// For how many ms the cluster was stopped or had no majority after a cluster time.
+    pub fn stopped_ms_since(&mut self, time_ms: u64) -> u64 {
+        // When a suspended process resumes, the caller's timer may fire before the next observation.
+        self.record_current_outage();
+        self.history.outages.since(time_ms)
+    }
+
+    fn record_current_outage(&mut self) {
+        if let Some(seen_ms) = self.majority_seen_ms
+            && now_ms().saturating_sub(seen_ms) >= MIN_OUTAGE_MS
+        {
+            self.history.outages.add(seen_ms..now_ms());
         }
     }
 

@@ -98,7 +98,7 @@ impl ClusterClock {
 
     /// For how many ms the cluster was stopped or had no majority after a cluster time.
     pub fn stopped_ms_since(&self, time_ms: u64) -> u64 {
-        self.state.lock().history().outages.since(time_ms)
+        self.state.lock().stopped_ms_since(time_ms)
     }
 
     fn time(&self, state: &State) -> Time {
