@@ -52,6 +52,28 @@ pub async fn stop(world: &World) -> Attempt {
     Ok(())
 }
 
+/// A device loses its link while it waits behind the fleet, and connects to another node.
+pub async fn lose_link_in_line(world: &World) -> Attempt {
+    let fleet = all((0..DEVICES).map(connect)).await?;
+    slow_down_disks(world).await;
+
+    let device = DEVICES + 1;
+    let change_nodes = async {
+        sleep(Duration::from_secs(1)).await;
+        let mut abandoned = dial(NODE, device).await?;
+        assert!(abandoned.next(Duration::from_secs(1)).await?.is_none(), "the device did not have to wait");
+
+        let current = report_online(connect_to(NODE + 1, device).await?).await?;
+        assert!(abandoned.admitted().await.is_err(), "the abandoned connection was admitted");
+        Attempt::Ok(current)
+    };
+    let (_fleet, (_, mut current)) = tokio::try_join!(all(fleet.into_iter().map(report_online)), change_nodes)?;
+
+    await_repair(world).await;
+    current.subscribe("commands", Qos::One).await?;
+    check_retained(world, device, "status", "online")
+}
+
 async fn slow_down_disks(world: &World) {
     world.disks.ordered_ms.set(Some(WRITE_MS));
     world.order.set(Some(Order { fault: Fault::AllDisksSlow, node: NODE, lasts_ms: SLOW_FOR_MS }));
@@ -124,15 +146,19 @@ async fn connect(device: usize) -> Attempt<(usize, Connection)> {
 }
 
 async fn connect_to(node: usize, device: usize) -> Attempt<(usize, Connection)> {
+    let mut connection = dial(node, device).await?.admitted().await?;
+    connection.endures_silence = false;
+    Ok((device, connection))
+}
+
+async fn dial(node: usize, device: usize) -> Attempt<Connection> {
     let topic = &format!("dev/{device}/{}", will_topic(device));
     let will = Will { qos: Qos::One, retain: true, properties: Properties::default(), topic, payload: b"offline" };
     let mut connection = Connection::dial(node, &format!("device-{device}"), None, Some(will)).await?;
 
     // No ping can be answered before CONNACK.
     connection.endures_silence = true;
-    let mut connection = connection.admitted().await?;
-    connection.endures_silence = false;
-    Ok((device, connection))
+    Ok(connection)
 }
 
 fn retain(connection: &mut Connection, topic: &str, payload: &[u8]) {

@@ -72,7 +72,7 @@ pub enum Script {
     LeaderWithWrongClock,
     /// An MQTT session outlasts long outages, and expires although the cluster keeps restarting
     SessionsAcrossOutages,
-    /// An MQTT session outlasts a power cut that one node survives
+    /// An MQTT session outlasts a power cut that one node survives, and a suspension of all nodes
     SessionsWithoutMajority,
     /// A fast publisher is paced for a consumer that acknowledges at once, and not for one that takes its time
     ConsumerComesFirst,
@@ -116,6 +116,8 @@ pub enum Script {
     Crowd,
     /// On slow disks, a node that stops retains the wills of its whole MQTT fleet
     CrowdAtStop,
+    /// A connection that its device has abandoned behind a crowd does not take over from the next one
+    LinkLostInLine,
     /// A scrub has damage repaired while the queue hibernates
     Scrub,
     /// A deleted classic queue passes on its dead letters after a stop or crash of its node, and then leaves the store
@@ -238,6 +240,7 @@ impl Script {
             Script::QuietQueueInStall => crate::grey::scripts::quiet_queue_in_stall(&world).await,
             Script::AllDisksSlow => crate::grey::scripts::all_disks_slow(&world).await,
             Script::RepliesToNewQueues => crate::grey::scripts::replies_to_new_queues(&world).await,
+            Script::LinkLostInLine => crate::crowd::lose_link_in_line(&world).await,
             Script::CrowdAtStop => crate::crowd::stop(&world).await,
             Script::Crowd => crate::crowd::run(&world).await,
             Script::BusyMetadata => crate::grey::scripts::busy_metadata(&world).await,

@@ -366,6 +366,11 @@ fn a_crowd_slows_only_itself_and_nobody_is_thrown_out() {
 }
 
 #[test]
+fn a_connection_that_was_abandoned_in_line_throws_nobody_out() {
+    passes("run 1 --script link-lost-in-line");
+}
+
+#[test]
 fn a_node_that_stops_retains_the_wills_of_a_crowd() {
     passes("run 1 --script crowd-at-stop");
 }

@@ -5,6 +5,9 @@
 //! publishes. A node with a newer connection replies with that connection's claim. Nodes repeat their claims to a peer
 //! that comes back, and of two connections the one with the higher epoch survives. Until then the frontend fences the
 //! nodes that did not reply.
+//!
+//! A connection that has to wait before it claims keeps the epoch of its arrival. Its client may have given up on it
+//! unnoticed, and must not be thrown out of the connection that it has made since.
 
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
@@ -75,6 +78,16 @@ pub(super) struct ClientIds {
     repeats: HashMap<NodeId, bool>,
 }
 
+impl ClientIds {
+    fn next_epoch(&mut self) -> u64 {
+        self.clock = (self.clock + 1).max(now_ms() << COUNTER_BITS);
+        self.clock
+    }
+}
+
+/// An epoch that was set aside for one later claim.
+pub struct ReservedEpoch(u64);
+
 /// A connection's hold on its client identifier. Dropping it lets a successor proceed.
 pub struct ClientIdGuard {
     queue_transport: Arc<QueueTransport>,
@@ -115,10 +128,22 @@ impl Drop for ClientIdGuard {
 }
 
 impl QueueRouter {
-    /// Takes an MQTT client identifier, and waits until other connections that had it have ended.
+    /// Sets aside the epoch that a claim would get now.
+    pub fn reserve_epoch(&self) -> ReservedEpoch {
+        ReservedEpoch(self.queue_transport.client_ids.lock().next_epoch())
+    }
+
+    /// Takes an MQTT client identifier, and waits until other connections that had it have ended. If a connection is
+    /// newer than the `reserved` epoch, that one stays, and the guard's takeover has already resolved.
     #[warren_env::boxed]
-    pub async fn claim_client_id(&self, vhost: Arc<str>, client_id: Arc<str>, order: Takeover) -> ClientIdGuard {
-        self.queue_transport.claim(self, (vhost, client_id), order).await
+    pub async fn claim_client_id(
+        &self,
+        vhost: Arc<str>,
+        client_id: Arc<str>,
+        order: Takeover,
+        reserved: Option<ReservedEpoch>,
+    ) -> ClientIdGuard {
+        self.queue_transport.claim(self, (vhost, client_id), order, reserved).await
     }
 
     /// Ends this node's connections of a client identifier whose epochs are below `epoch`, without their wills, and
@@ -130,7 +155,13 @@ impl QueueRouter {
 
 impl QueueTransport {
     /// Takes a client identifier, and waits until its other connections have ended on the nodes that are up.
-    async fn claim(self: &Arc<Self>, router: &QueueRouter, key: Key, order: Takeover) -> ClientIdGuard {
+    async fn claim(
+        self: &Arc<Self>,
+        router: &QueueRouter,
+        key: Key,
+        order: Takeover,
+        reserved: Option<ReservedEpoch>,
+    ) -> ClientIdGuard {
         let (sender, takeover) = oneshot::channel();
         let (done, mut granted) = oneshot::channel();
         let (nodes, mut missed_by): (Vec<_>, Vec<_>) =
@@ -139,18 +170,22 @@ impl QueueTransport {
 
         let epoch = {
             let ids = &mut *self.client_ids.lock();
-            ids.clock = (ids.clock + 1).max(now_ms() << COUNTER_BITS);
-            let holder = Holder {
-                epoch: ids.clock,
-                takeover: Some(sender),
-                successors: Vec::new(),
-                last_write: Arc::clone(&last_write),
+            let epoch = reserved.map_or_else(|| ids.next_epoch(), |ReservedEpoch(epoch)| epoch);
+            let holders = ids.holders.entry(key.clone()).or_default();
+            let place = holders.partition_point(|holder| holder.epoch < epoch);
+            let takeover = if place < holders.len() {
+                let _ = sender.send(Takeover { cancel_will: true });
+                None
+            } else {
+                Some(sender)
             };
-            ids.holders.entry(key.clone()).or_default().push(holder);
+            holders
+                .insert(place, Holder { epoch, takeover, successors: Vec::new(), last_write: Arc::clone(&last_write) });
+
             let (silent, awaited): (Vec<NodeId>, _) = nodes.iter().partition(|node| ids.silent.contains(*node));
             missed_by.extend(silent);
-            ids.waiting.insert(ids.clock, (awaited, done));
-            ids.clock
+            ids.waiting.insert(epoch, (awaited, done));
+            epoch
         };
 
         let mut claim = ClientIdGuard {

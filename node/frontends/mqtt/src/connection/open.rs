@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 use warren_broker::clock::now_ms;
 use warren_broker::operations::Context;
-use warren_broker::queue_rpc::client_ids::{ClientIdGuard, Takeover};
+use warren_broker::queue_rpc::client_ids::{ClientIdGuard, ReservedEpoch, Takeover};
 use warren_broker::{ConnectionInfo, Publisher, Session};
 use warren_connection::{Framing, Gate, Transport};
 use warren_metastore::records::MqttTakeover;
@@ -23,6 +23,7 @@ use warren_proto::mqtt::{
 use warren_proto::table::{FieldTable, FieldValue};
 
 use super::publish::check_limits;
+use super::waiting::LONG_WAIT;
 use super::{Connection, Registration, Will, door};
 use crate::encoder::Encoder;
 use crate::fault::Fault;
@@ -137,18 +138,30 @@ async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) ->
 
     // Check the limits only after the wait, in which a crowd's old connections end.
     let writes = mqtt.writes_of(&login.vhost);
-    let _turn = door::wait(mqtt, &writes, transport).await?;
+    let (arrived_at, arrival) = (Instant::now(), broker.router().reserve_epoch());
+    let turn = door::wait(mqtt, &writes, transport).await?;
     door::check_open(mqtt, was_drained)?;
+
+    // A client whose link broke while it was in line may have connected again since. One that has left the line without
+    // a turn may have packets behind its CONNECT, which must take effect.
+    let arrival = Some(arrival).filter(|_| turn.is_some() && arrived_at.elapsed() >= LONG_WAIT);
 
     // Keep the turn until the client's old connection has ended. That one leaves its line, perhaps on another node, so
     // nothing else bounds how many of them write at once.
-    let admitted = Box::pin(claim(mqtt, login, transport.framing(), connect)).await?;
+    let admitted = Box::pin(claim(mqtt, login, transport.framing(), connect, arrival)).await?;
     door::check_open(mqtt, was_drained)?;
     Ok(admitted)
 }
 
-/// Takes a place within the limits on connections, and the client identifier.
-async fn claim(mqtt: &Mqtt, login: Login, framing: Framing, connect: &Connect<'_>) -> Result<Admitted, Fault> {
+/// Takes a place within the limits on connections, and the client identifier. Fails if a connection that is newer than
+/// the `arrival` has that identifier.
+async fn claim(
+    mqtt: &Mqtt,
+    login: Login,
+    framing: Framing,
+    connect: &Connect<'_>,
+    arrival: Option<ReservedEpoch>,
+) -> Result<Admitted, Fault> {
     let broker = &mqtt.broker;
     let admission = mqtt.admit(&login, framing).await?;
     if let Some(will) = &connect.will {
@@ -162,8 +175,14 @@ async fn claim(mqtt: &Mqtt, login: Login, framing: Framing, connect: &Connect<'_
         // whatever the clocks say.
         broker.router().end_older_claims(&login.vhost, &login.client_id, epoch);
     }
+    let arrival = arrival.filter(|_| missed.is_none());
+    let has_waited = arrival.is_some();
     let mut claim =
-        broker.router().claim_client_id(Arc::clone(&login.vhost), Arc::clone(&login.client_id), order).await;
+        broker.router().claim_client_id(Arc::clone(&login.vhost), Arc::clone(&login.client_id), order, arrival).await;
+    if has_waited && claim.takeover.try_recv().is_ok() {
+        return Err(Fault::new(Reason::SERVER_UNAVAILABLE, "the client connected again while this connection waited"));
+    }
+
     // Record no takeover for a server-assigned identifier, which has had no other connection. Record none before
     // `warren_0.3.0` is enabled either, since older nodes would never delete the records.
     if connect.client_id.is_empty() || !broker.feature_flags().has_warren_0_3() {
