@@ -142,9 +142,10 @@ async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) ->
     let turn = door::wait(mqtt, &writes, transport).await?;
     door::check_open(mqtt, was_drained)?;
 
-    // A client whose link broke while it was in line may have connected again since. One that has left the line without
-    // a turn may have packets behind its CONNECT, which must take effect.
-    let arrival = Some(arrival).filter(|_| turn.is_some() && arrived_at.elapsed() >= LONG_WAIT);
+    // A client that gave up in line may have connected again since, and that connection must stay. The exception is a
+    // client that has left packets behind its CONNECT, which can take effect only in a connection of their own.
+    let has_left_packets = turn.is_none() && !matches!(transport.input.first(), None | Some(&kind::DISCONNECT));
+    let arrival = Some(arrival).filter(|_| !has_left_packets && arrived_at.elapsed() >= LONG_WAIT);
 
     // Keep the turn until the client's old connection has ended. That one leaves its line, perhaps on another node, so
     // nothing else bounds how many of them write at once.
