@@ -151,4 +151,8 @@ def test_a_restore_names_messages_that_are_older_than_their_queues_ttl(site: Sit
     site.channel.queue_purge(queue)
     site.run(*restore, "--again")
     assert site.depth(queue) == 3
+
+    # The warning's remedy must keep what the queue already has.
+    site.run(*restore, "--again", "--append")
+    assert site.depth(queue) == 6
     site.channel.queue_delete(queue)

@@ -327,7 +327,7 @@ impl Restore<'_> {
         if let count @ 1.. = given.shortened {
             self.progress.warn(format!(
                 "{count} messages of {queue} had longer to live than its message-ttl now gives them: to keep them, lift \
-                 that limit, purge the queue, and restore it with --queue and --again"
+                 that limit, and restore the queue with --queue, --again and --append"
             ));
         }
 
