@@ -36,7 +36,8 @@ pub(super) struct State {
     /// Empty until the metadata is current.
     members: Vec<NodeId>,
     history: History,
-    /// The cluster time at which this node last saw a majority. `None` while it records no outages.
+    /// The cluster time at which this node last saw a majority. `None` while the node is starting, and
+    /// before `warren_0.8.0` is enabled.
     majority_seen_ms: Option<u64>,
     walls: Walls,
     /// A wall clock was set or is not known yet, so the next comparison should not wait.

@@ -133,8 +133,8 @@ impl QueueRouter {
         ReservedEpoch(self.queue_transport.client_ids.lock().next_epoch())
     }
 
-    /// Takes an MQTT client identifier, and waits until other connections that had it have ended. If a connection is
-    /// newer than the `reserved` epoch, that one stays, and the guard's takeover has already resolved.
+    /// Takes an MQTT client identifier, and waits until other connections that had it have ended. A connection that
+    /// is newer than the `reserved` epoch keeps the identifier, and the returned guard's takeover has then resolved.
     #[warren_env::boxed]
     pub async fn claim_client_id(
         &self,

@@ -413,6 +413,6 @@ impl Restore<'_> {
 struct Given {
     before: u64,
     now: u64,
-    /// The messages of this run that expire sooner than they would have.
+    /// The messages of this run that will expire before their saved deadline.
     shortened: u64,
 }

@@ -28,7 +28,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// Bytes of one request to the queue: about what one read of a client's socket yields. Larger requests would slow down
 /// a quorum queue, which reads a whole log entry to deliver one of its messages.
 const REQUEST_BYTES: usize = 128 << 10;
-/// How far the clock that set a saved deadline may be ahead of this cluster's.
+/// How far the clock that set a saved deadline may be ahead of this cluster's clock.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
 impl Node {

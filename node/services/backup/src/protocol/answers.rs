@@ -187,7 +187,8 @@ pub struct Published {
     pub revived: u64,
     /// The messages for which the queue had no room.
     pub overflowed: u64,
-    /// The messages that the queue's time to live ends before their saved deadline. Warren 0.7 does not count them.
+    /// The messages that will expire before their saved deadline, because their queue's time to live is shorter. A node
+    /// of Warren 0.7 omits this count.
     pub shortened: u64,
 }
 
