@@ -52,7 +52,7 @@ pub async fn stop(world: &World) -> Attempt {
     Ok(())
 }
 
-/// A device loses its link while it waits behind the fleet, and connects to another node.
+/// Devices give up while they wait behind the fleet, and connect to another node.
 pub async fn lose_link_in_line(world: &World) -> Attempt {
     let fleet = all((0..DEVICES).map(connect)).await?;
     slow_down_disks(world).await;
@@ -67,11 +67,37 @@ pub async fn lose_link_in_line(world: &World) -> Attempt {
         assert!(abandoned.admitted().await.is_err(), "the abandoned connection was admitted");
         Attempt::Ok(current)
     };
-    let (_fleet, (_, mut current)) = tokio::try_join!(all(fleet.into_iter().map(report_online)), change_nodes)?;
+    let hasty = [(DEVICES + 2, true), (DEVICES + 3, false)];
+    let (_fleet, first, mut returned) = tokio::try_join!(
+        all(fleet.into_iter().map(report_online)),
+        change_nodes,
+        all(hasty.into_iter().map(|(device, hangs_up)| publish_in_line(device, hangs_up)))
+    )?;
+    returned.push(first);
 
     await_repair(world).await;
-    current.subscribe("commands", Qos::One).await?;
-    check_retained(world, device, "status", "online")
+    for (device, mut current) in returned {
+        current.subscribe("commands", Qos::One).await?;
+        check_retained(world, device, "status", "online")?;
+    }
+    hasty.into_iter().try_for_each(|(device, _)| check_retained(world, device, "reading", "early"))
+}
+
+/// Publishes without waiting for CONNACK, and then reports from another node.
+async fn publish_in_line(device: usize, hangs_up: bool) -> Attempt<(usize, Connection)> {
+    sleep(Duration::from_secs(1)).await;
+    let mut abandoned = dial(NODE, device).await?;
+    for (packet_id, topic) in [(1, "reading"), (2, "status")] {
+        let topic = &format!("dev/{device}/{topic}");
+        let early = Publish { qos: Qos::One, retain: true, packet_id, topic, payload: b"early", ..Publish::default() };
+        abandoned.publish(&early);
+    }
+    let patience = Duration::from_millis(if hangs_up { 100 } else { 1_000 });
+    assert!(abandoned.next(patience).await?.is_none(), "the device did not have to wait");
+
+    // Without a hangup the link is lost, and the node cannot tell.
+    let _silent = if hangs_up { abandoned.disconnect().await.map(|()| None)? } else { Some(abandoned) };
+    report_online(connect_to(NODE + 1, device).await?).await
 }
 
 async fn slow_down_disks(world: &World) {

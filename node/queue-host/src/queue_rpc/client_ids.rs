@@ -6,8 +6,9 @@
 //! that comes back, and of two connections the one with the higher epoch survives. Until then the frontend fences the
 //! nodes that did not reply.
 //!
-//! A connection that has to wait before it claims keeps the epoch of its arrival. Its client may have given up on it
-//! unnoticed, and must not be thrown out of the connection that it has made since.
+//! A connection *reserves* its identifier on arrival, and may have to wait before it claims it. A reservation ends no
+//! other connection, but a newer claim ends it and waits for it like any predecessor. So a client that gives up on a
+//! waiting connection is not thrown out of its next one, and what it had sent on the first one comes first.
 
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
@@ -56,6 +57,8 @@ pub struct Takeover {
 
 struct Holder {
     epoch: u64,
+    /// False while the connection has only reserved the identifier.
+    has_claimed: bool,
     /// Tells the connection to end. `None` once it has been told.
     takeover: Option<oneshot::Sender<Takeover>>,
     /// The node and epoch of each newer connection that has claimed this client identifier. Each gets its reply when
@@ -85,9 +88,6 @@ impl ClientIds {
     }
 }
 
-/// An epoch that was set aside for one later claim.
-pub struct ReservedEpoch(u64);
-
 /// A connection's hold on its client identifier. Dropping it lets a successor proceed.
 pub struct ClientIdGuard {
     queue_transport: Arc<QueueTransport>,
@@ -106,6 +106,11 @@ impl ClientIdGuard {
         self.epoch
     }
 
+    /// Whether the connection has to end, and has yet to take that order.
+    pub fn is_taken_over(&self) -> bool {
+        !self.takeover.is_empty()
+    }
+
     /// To be held during a metadata write. A successor then waits for as long as the metadata makes progress.
     pub fn writing(&self) -> Writing {
         Writing::begin(&self.last_write)
@@ -118,7 +123,13 @@ impl Drop for ClientIdGuard {
         ids.waiting.remove(&self.epoch);
         let Some(holders) = ids.holders.get_mut(&self.key) else { return };
         let Some(at) = holders.iter().position(|holder| holder.epoch == self.epoch) else { return };
-        let holder = holders.remove(at);
+        let mut holder = holders.remove(at);
+        // A connection that never claimed has not waited for the older ones, so its successors still must.
+        if !holder.has_claimed
+            && let Some(older) = holders[..at].last_mut()
+        {
+            older.successors.append(&mut holder.successors);
+        }
         if holders.is_empty() {
             ids.holders.remove(&self.key);
         }
@@ -128,22 +139,31 @@ impl Drop for ClientIdGuard {
 }
 
 impl QueueRouter {
-    /// Sets aside the epoch that a claim would get now.
-    pub fn reserve_epoch(&self) -> ReservedEpoch {
-        ReservedEpoch(self.queue_transport.client_ids.lock().next_epoch())
+    /// Gives a connection its place among those of an MQTT client identifier.
+    pub fn reserve_client_id(&self, vhost: Arc<str>, client_id: Arc<str>) -> ClientIdGuard {
+        let key = (vhost, client_id);
+        let (sender, takeover) = oneshot::channel();
+        let last_write = Arc::<Mutex<LastWrite>>::default();
+
+        let mut ids = self.queue_transport.client_ids.lock();
+        let epoch = ids.next_epoch();
+        ids.holders.entry(key.clone()).or_default().push(Holder {
+            epoch,
+            has_claimed: false,
+            takeover: Some(sender),
+            successors: Vec::new(),
+            last_write: Arc::clone(&last_write),
+        });
+        drop(ids);
+
+        let queue_transport = Arc::clone(&self.queue_transport);
+        ClientIdGuard { queue_transport, key, epoch, last_write, takeover, missed_by: Box::default() }
     }
 
-    /// Takes an MQTT client identifier, and waits until other connections that had it have ended. A connection that
-    /// is newer than the `reserved` epoch keeps the identifier, and the returned guard's takeover has then resolved.
+    /// Takes a reserved client identifier, and waits until the older connections that had it have ended.
     #[warren_env::boxed]
-    pub async fn claim_client_id(
-        &self,
-        vhost: Arc<str>,
-        client_id: Arc<str>,
-        order: Takeover,
-        reserved: Option<ReservedEpoch>,
-    ) -> ClientIdGuard {
-        self.queue_transport.claim(self, (vhost, client_id), order, reserved).await
+    pub async fn claim_client_id(&self, reservation: ClientIdGuard, order: Takeover) -> ClientIdGuard {
+        self.queue_transport.claim(self, reservation, order).await
     }
 
     /// Ends this node's connections of a client identifier whose epochs are below `epoch`, without their wills, and
@@ -155,47 +175,21 @@ impl QueueRouter {
 
 impl QueueTransport {
     /// Takes a client identifier, and waits until its other connections have ended on the nodes that are up.
-    async fn claim(
-        self: &Arc<Self>,
-        router: &QueueRouter,
-        key: Key,
-        order: Takeover,
-        reserved: Option<ReservedEpoch>,
-    ) -> ClientIdGuard {
-        let (sender, takeover) = oneshot::channel();
+    async fn claim(&self, router: &QueueRouter, mut claim: ClientIdGuard, order: Takeover) -> ClientIdGuard {
+        let epoch = claim.epoch;
         let (done, mut granted) = oneshot::channel();
         let (nodes, mut missed_by): (Vec<_>, Vec<_>) =
             router.metadata.nodes().iter().map(|node| node.id).partition(|node| self.is_up(*node));
-        let last_write = Arc::<Mutex<LastWrite>>::default();
-
-        let epoch = {
+        {
             let ids = &mut *self.client_ids.lock();
-            let epoch = reserved.map_or_else(|| ids.next_epoch(), |ReservedEpoch(epoch)| epoch);
-            let holders = ids.holders.entry(key.clone()).or_default();
-            let place = holders.partition_point(|holder| holder.epoch < epoch);
-            let takeover = if place < holders.len() {
-                let _ = sender.send(Takeover { cancel_will: true });
-                None
-            } else {
-                Some(sender)
-            };
-            holders
-                .insert(place, Holder { epoch, takeover, successors: Vec::new(), last_write: Arc::clone(&last_write) });
+            let holders = ids.holders.get_mut(&claim.key).into_iter().flatten();
+            holders.filter(|holder| holder.epoch == epoch).for_each(|holder| holder.has_claimed = true);
 
             let (silent, awaited): (Vec<NodeId>, _) = nodes.iter().partition(|node| ids.silent.contains(*node));
             missed_by.extend(silent);
             ids.waiting.insert(epoch, (awaited, done));
-            epoch
-        };
+        }
 
-        let mut claim = ClientIdGuard {
-            queue_transport: Arc::clone(self),
-            key,
-            epoch,
-            last_write,
-            takeover,
-            missed_by: Box::default(),
-        };
         for node in nodes.iter().filter(|node| **node != self.me) {
             self.send_claim(*node, &claim.key, epoch, order.cancel_will);
         }
@@ -301,7 +295,7 @@ impl QueueTransport {
         ids.repeats.remove(&node).filter(|due| *due)?;
         ids.repeats.insert(node, false);
         let live = ids.holders.iter().filter_map(|(key, holders)| {
-            holders.last().filter(|holder| holder.takeover.is_some()).map(|holder| (key.clone(), holder.epoch))
+            newest_claim(holders).filter(|holder| holder.takeover.is_some()).map(|holder| (key.clone(), holder.epoch))
         });
         Some(live.collect())
     }
@@ -320,7 +314,7 @@ impl QueueTransport {
             holders.split_at_mut(holders.partition_point(|holder| (holder.epoch, self.me) < (epoch, from)));
 
         // This node has a newer connection. Send its claim back, so that the claiming node closes the older one.
-        if let Some(newest) = newer.last().filter(|_| from != self.me) {
+        if let Some(newest) = newest_claim(newer).filter(|_| from != self.me) {
             self.send_claim(from, key, newest.epoch, false);
         }
 
@@ -355,6 +349,10 @@ impl QueueTransport {
     fn send_claim(&self, to: NodeId, key: &Key, epoch: u64, cancel_will: bool) {
         self.to_node(to, Kind::MqttClaim(claim_message(key, epoch, cancel_will)));
     }
+}
+
+fn newest_claim(holders: &[Holder]) -> Option<&Holder> {
+    holders.iter().rfind(|holder| holder.has_claimed)
 }
 
 fn claim_message((vhost, client_id): &Key, epoch: u64, cancel_will: bool) -> MqttClaim {

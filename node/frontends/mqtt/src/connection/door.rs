@@ -1,16 +1,23 @@
 //! Admits new connections only as fast as the metadata takes the writes of their virtual host's earlier ones.
 
 use tokio::time::{Instant, sleep};
+use warren_broker::queue_rpc::client_ids::ClientIdGuard;
 use warren_connection::Transport;
-use warren_proto::mqtt::Reason;
+use warren_proto::mqtt::{Reason, kind};
 
-use super::waiting::LONG_WAIT;
+use super::waiting::{LONG_WAIT, unless_taken_over};
 use crate::fault::Fault;
 use crate::service::Mqtt;
 use crate::writes::{Turn, Writes};
 
-/// Waits for a turn to connect. Fails if the client leaves meanwhile.
-pub async fn wait<'a>(mqtt: &Mqtt, writes: &'a Writes, transport: &mut Transport) -> Result<Turn<'a>, Fault> {
+/// Waits for a turn to connect, or until the client's next connection waits for this one. Fails if the client leaves
+/// meanwhile.
+pub async fn wait<'a>(
+    mqtt: &Mqtt,
+    writes: &'a Writes,
+    transport: &mut Transport,
+    reservation: &mut ClientIdGuard,
+) -> Result<Turn<'a>, Fault> {
     let earlier = [&writes.closing, &writes.changing, &writes.retaining];
     if !writes.opening.is_busy() && !earlier.iter().any(|line| line.is_busy()) {
         return Ok(writes.opening.turn().await);
@@ -24,6 +31,7 @@ pub async fn wait<'a>(mqtt: &Mqtt, writes: &'a Writes, transport: &mut Transport
         }
         turn
     };
+    let in_line = unless_taken_over(reservation, in_line);
     let hangup = async {
         sleep(LONG_WAIT).await;
         transport.readable(false).await
@@ -31,8 +39,8 @@ pub async fn wait<'a>(mqtt: &Mqtt, writes: &'a Writes, transport: &mut Transport
 
     let turn = tokio::select! {
         biased;
-        // A client that has left must not stay in line: it would later take over from its own next connection. If it
-        // has sent packets behind its CONNECT, those count, so it goes ahead at once.
+        // A client that has left gives up its place and its socket. If it has sent packets behind its CONNECT, those
+        // count, so it goes ahead at once.
         _ = hangup => {
             let _ = transport.try_read();
             if transport.input.is_empty() {
@@ -44,6 +52,12 @@ pub async fn wait<'a>(mqtt: &Mqtt, writes: &'a Writes, transport: &mut Transport
         turn = mqtt.broker.metadata().within_timeout(Instant::now(), in_line) => turn.ok().flatten(),
     };
     Ok(turn)
+}
+
+/// Whether the client has sent packets behind its CONNECT, which can take effect only in a connection of their own.
+pub fn has_early_packets(transport: &mut Transport) -> bool {
+    let _ = transport.try_read();
+    !matches!(transport.input.first(), None | Some(&kind::DISCONNECT))
 }
 
 /// Fails if the node has closed its connections since a client arrived. That client was not registered then, so it

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, timeout_at};
 use warren_broker::clock::now_ms;
 use warren_broker::operations::Context;
-use warren_broker::queue_rpc::client_ids::{ClientIdGuard, ReservedEpoch, Takeover};
+use warren_broker::queue_rpc::client_ids::{ClientIdGuard, Takeover};
 use warren_broker::{ConnectionInfo, Publisher, Session};
 use warren_connection::{Framing, Gate, Transport};
 use warren_metastore::records::MqttTakeover;
@@ -138,30 +138,42 @@ async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) ->
 
     // Check the limits only after the wait, in which a crowd's old connections end.
     let writes = mqtt.writes_of(&login.vhost);
-    let (arrived_at, arrival) = (Instant::now(), broker.router().reserve_epoch());
-    let turn = door::wait(mqtt, &writes, transport).await?;
+    let mut reservation = reserve(mqtt, &login);
+    let arrived_at = Instant::now();
+    let _turn = door::wait(mqtt, &writes, transport, &mut reservation).await?;
+    let has_waited = arrived_at.elapsed() >= LONG_WAIT;
     door::check_open(mqtt, was_drained)?;
-
-    // A client that gave up in line may have connected again since, and that connection must stay. The exception is a
-    // client that has left packets behind its CONNECT, which can take effect only in a connection of their own.
-    let has_left_packets = turn.is_none() && !matches!(transport.input.first(), None | Some(&kind::DISCONNECT));
-    let arrival = Some(arrival).filter(|_| !has_left_packets && arrived_at.elapsed() >= LONG_WAIT);
 
     // Keep the turn until the client's old connection has ended. That one leaves its line, perhaps on another node, so
     // nothing else bounds how many of them write at once.
-    let admitted = Box::pin(claim(mqtt, login, transport.framing(), connect, arrival)).await?;
+    let admitted = Box::pin(claim(mqtt, login, transport.framing(), connect, reservation)).await?;
     door::check_open(mqtt, was_drained)?;
+
+    // A client that gave up in line never had this connection, so it gets neither a will nor a clean start from it.
+    if has_waited && admitted.claim.is_taken_over() && !door::has_early_packets(transport) {
+        return Err(Fault::new(Reason::SERVER_UNAVAILABLE, "the client connected again while this connection waited"));
+    }
     Ok(admitted)
 }
 
-/// Takes a place within the limits on connections, and the client identifier. Fails if a connection that is newer than
-/// the `arrival` has that identifier.
+fn reserve(mqtt: &Mqtt, login: &Login) -> ClientIdGuard {
+    let broker = &mqtt.broker;
+    let missed = MqttTakeover::new(broker.me(), &login.vhost, &login.client_id).epoch(&broker.metadata().tree());
+    if let Some(epoch) = missed {
+        // Apply the takeover that this node has missed. The reservation then gets a higher epoch than that takeover,
+        // whatever the clocks say.
+        broker.router().end_older_claims(&login.vhost, &login.client_id, epoch);
+    }
+    broker.router().reserve_client_id(Arc::clone(&login.vhost), Arc::clone(&login.client_id))
+}
+
+/// Takes a place within the limits on connections, and the client identifier.
 async fn claim(
     mqtt: &Mqtt,
     login: Login,
     framing: Framing,
     connect: &Connect<'_>,
-    arrival: Option<ReservedEpoch>,
+    reservation: ClientIdGuard,
 ) -> Result<Admitted, Fault> {
     let broker = &mqtt.broker;
     let admission = mqtt.admit(&login, framing).await?;
@@ -170,19 +182,7 @@ async fn claim(
     }
     let order = Takeover { cancel_will: !connect.clean_start && will_delay(connect) > 0 };
     mqtt.check_takeover(&login.user, &login.vhost, &login.client_id, connect.clean_start)?;
-    let missed = MqttTakeover::new(broker.me(), &login.vhost, &login.client_id).epoch(&broker.metadata().tree());
-    if let Some(epoch) = missed {
-        // Apply the takeover that this node has missed. The new claim then gets a higher epoch than that takeover,
-        // whatever the clocks say.
-        broker.router().end_older_claims(&login.vhost, &login.client_id, epoch);
-    }
-    let arrival = arrival.filter(|_| missed.is_none());
-    let has_waited = arrival.is_some();
-    let mut claim =
-        broker.router().claim_client_id(Arc::clone(&login.vhost), Arc::clone(&login.client_id), order, arrival).await;
-    if has_waited && claim.takeover.try_recv().is_ok() {
-        return Err(Fault::new(Reason::SERVER_UNAVAILABLE, "the client connected again while this connection waited"));
-    }
+    let mut claim = broker.router().claim_client_id(reservation, order).await;
 
     // Record no takeover for a server-assigned identifier, which has had no other connection. Record none before
     // `warren_0.3.0` is enabled either, since older nodes would never delete the records.
