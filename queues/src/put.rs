@@ -21,12 +21,16 @@ pub enum Put {
     /// A publish in all respects, deduplication included, except that a full queue which refuses it makes no dead
     /// letter: its sender keeps it and tries again. From machine version 7.
     Retried = 4,
+    /// Like [`BeyondLimit`](Self::BeyondLimit), and the queue's time to live does not shorten the message's own. A copy
+    /// of a queue needs this for messages that were waiting before that time to live was added or lowered. Releases
+    /// before 0.8 cannot read it.
+    BeyondLimitAndTtl = 5,
 }
 
 impl Put {
     /// The inverse of `put as u8`, which logs store.
     pub fn from_code(code: u8) -> Option<Put> {
-        [Put::WithinLimit, Put::AfterPrevious, Put::BeyondLimit, Put::Overflowing, Put::Retried]
+        [Put::WithinLimit, Put::AfterPrevious, Put::BeyondLimit, Put::Overflowing, Put::Retried, Put::BeyondLimitAndTtl]
             .get(usize::from(code))
             .copied()
     }
@@ -35,7 +39,7 @@ impl Put {
         match self {
             Put::WithinLimit => is_full,
             Put::AfterPrevious => is_full || previous_was_refused,
-            Put::BeyondLimit | Put::Overflowing | Put::Retried => false,
+            Put::BeyondLimit | Put::BeyondLimitAndTtl | Put::Overflowing | Put::Retried => false,
         }
     }
 }

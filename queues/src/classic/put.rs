@@ -38,9 +38,14 @@ impl Machine {
         // The sequence number and the limits were checked above, so the message is enqueued with the limits lifted.
         let max_length = self.config.max_length.take();
         let max_length_bytes = self.config.max_length_bytes.take();
+        let message_ttl_ms = self.config.message_ttl_ms;
+        if put == Put::BeyondLimitAndTtl {
+            self.config.message_ttl_ms = None;
+        }
         let outcome = self.enqueue(now_ms, publish, fx);
         self.config.max_length = max_length;
         self.config.max_length_bytes = max_length_bytes;
+        self.config.message_ttl_ms = message_ttl_ms;
 
         self.allowance = self.needed_allowance();
         outcome

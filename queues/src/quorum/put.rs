@@ -80,11 +80,16 @@ impl Queue {
         // The sequence number and the limits were checked above, so the message is enqueued with the limits lifted.
         let max_length = self.config.max_length.take();
         let max_length_bytes = self.config.max_length_bytes.take();
+        let message_ttl_ms = self.config.message_ttl_ms;
+        if put == Put::BeyondLimitAndTtl {
+            self.config.message_ttl_ms = None;
+        }
         let reply = self.enqueue(meta, &Enqueue { origin: None, ..enqueue }, handling, schedule, fx);
         self.config.max_length = max_length;
         self.config.max_length_bytes = max_length_bytes;
+        self.config.message_ttl_ms = message_ttl_ms;
 
-        if put == Put::BeyondLimit {
+        if matches!(put, Put::BeyondLimit | Put::BeyondLimitAndTtl) {
             self.puts.allowance = self.needed_allowance();
         }
         reply

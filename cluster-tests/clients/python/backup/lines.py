@@ -136,23 +136,28 @@ def test_a_restore_names_a_queue_that_keeps_less_than_it_did(site: Site, kind: s
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
-def test_a_restore_names_messages_that_are_older_than_their_queues_ttl(site: Site, kind: str) -> None:
+def test_a_restore_keeps_messages_that_are_older_than_their_queues_ttl(site: Site, kind: str) -> None:
     queue = site.declare(f"older-{kind}", kind)
-    site.publish(queue, ["no deadline"] * 2)
+    site.publish(queue, ["held", "no deadline"])
+    site.publish(queue, ["one day"], expiration="86400000")
     site.run("queues", "set_arguments", queue, '{"x-message-ttl": 3600000}')
     site.publish(queue, ["one hour"])
-    site.run("backup", "create", site.files / queue)
+    with site.channel.connection.channel() as holder:
+        holder.basic_get(queue)
+        saved = {line["payload"]: line.get("expires_at") for line in site.export(queue)}
+        site.run("backup", "create", site.files / queue)
     site.channel.queue_delete(queue)
 
     restore = ("backup", "restore", site.files / queue, "--queue", queue)
-    site.run(*restore, status=1, says=f"2 messages of queue '{queue}'")
+    site.run(*restore)
+    restored = {line["payload"]: line.get("expires_at") for line in site.export(queue)}
+    assert restored["held"] is None and restored["no deadline"] is None
+    for body in ["one day", "one hour"]:
+        assert restored[body] == pytest.approx(saved[body], abs=60_000)
+    site.publish(queue, ["new"])
+    assert site.export(queue)[-1]["expires_at"] < saved["one day"]
 
-    site.run("queues", "set_arguments", queue, '{"x-message-ttl": null}')
-    site.channel.queue_purge(queue)
-    site.run(*restore, "--again")
-    assert site.depth(queue) == 3
-
-    # The warning's remedy must keep what the queue already has.
-    site.run(*restore, "--again", "--append")
-    assert site.depth(queue) == 6
+    # Appended messages join a queue that has a life of its own, so its limits apply.
+    site.run(*restore, "--again", "--append", status=1, says=f"3 messages of queue '{queue}'")
+    assert site.depth(queue) == 9
     site.channel.queue_delete(queue)

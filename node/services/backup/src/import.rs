@@ -175,7 +175,7 @@ impl Import<'_> {
         debug_assert!(record.unverified <= self.skip && self.skip <= record.messages);
         let Import { link, queue, progress, .. } = *self;
         let ImportOptions { restart_ttl, allow_overflow, .. } = *self.options;
-        let admission = Admission { restart_ttl, allow_overflow, source_limits: None };
+        let admission = Admission { restart_ttl, allow_overflow, ..Admission::default() };
         let operation =
             Operation::Import { queue: queue.clone(), admission, record: Some(Box::new(*record)), mark: None };
 

@@ -307,7 +307,12 @@ impl Restore<'_> {
         let declared = self.declared_limits.get(&[entry.vhost.clone(), entry.name.clone()]).copied();
         let declared = SourceLimits::Declared(declared.unwrap_or(Limits { messages: None, bytes: None }));
         let limits = entry.limits.map_or(declared, SourceLimits::Effective);
-        Admission { restart_ttl, allow_overflow, source_limits: (!append).then_some(limits) }
+        Admission {
+            restart_ttl,
+            allow_overflow,
+            source_limits: (!append).then_some(limits),
+            source_retention: entry.retention,
+        }
     }
 
     fn fill(&self, entry: &QueueEntry, from: Start) -> Result<()> {

@@ -65,6 +65,29 @@ fn a_queue_that_was_put_beyond_its_limit_only_shrinks() {
 }
 
 #[test]
+fn only_a_put_beyond_the_ttl_outlives_its_queues_ttl() {
+    let mut m = Member::with(MV5, Config { message_ttl_ms: Some(500), ..Config::default() });
+    let put_with_ttl = |m: &mut Member, ttl_ms, how| {
+        apply(m, &Operation::Put(Enqueue { ttl_ms, ..message(None) }, Handling::default(), how))
+    };
+    put_with_ttl(&mut m, Some(2_000), Put::BeyondLimit);
+    put_with_ttl(&mut m, Some(2_000), Put::BeyondLimitAndTtl);
+    put_with_ttl(&mut m, None, Put::BeyondLimitAndTtl);
+
+    for (passed_ms, left) in [(1_000, 2), (1_000_000, 1)] {
+        m.ts_ms += passed_ms;
+        m.apply(Command::Timeout(TimerKey::ExpireMessages));
+        assert_eq!(m.queue.message_count(), left);
+    }
+
+    m.apply(Command::Purge);
+    m.publish(1);
+    m.ts_ms += 1_000;
+    m.apply(Command::Timeout(TimerKey::ExpireMessages));
+    assert_eq!(m.queue.message_count(), 0);
+}
+
+#[test]
 fn a_put_is_no_duplicate_and_keeps_out_later_ones() {
     let mut m = Member::new(MV5);
     let deduplication = Some(Deduplication { ttl_ms: 60_000, max_keys: 10 });

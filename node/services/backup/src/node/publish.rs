@@ -17,7 +17,7 @@ use warren_queues::stream::frame_head;
 
 use super::Node;
 use crate::format::line;
-use crate::format::manifest::Limits;
+use crate::format::manifest::{Limits, Retention};
 use crate::format::page::{Item, Page, State};
 use crate::protocol::answers::Published;
 use crate::protocol::{Admission, SourceLimits};
@@ -63,20 +63,30 @@ impl Node {
     ) -> Result<Published> {
         let now_ms = warren_broker::clock::median_wall_ms();
         let put = self.choose_put(target, admission);
-        let messages: Vec<_> =
-            items.iter().map(|item| self.queued(item, target, put, now_ms, admission)).collect::<Result<_, _>>()?;
         let queue_ttl_ms = queue_config(&self.broker, target).message_ttl_ms;
+        let keeps_deadlines = put == Put::BeyondLimit && self.keeps_deadlines(queue_ttl_ms, admission);
+        let is_exempt = |item: &Item| keeps_deadlines && queue_ttl_ms.is_some_and(|ttl| outlives(item, ttl, now_ms));
+        let queued = |item: &Item| {
+            let put = if is_exempt(item) { Put::BeyondLimitAndTtl } else { put };
+            self.queued(item, target, put, now_ms, admission)
+        };
+        let messages: Vec<_> = items.iter().map(queued).collect::<Result<_, _>>()?;
+
         let keeps_nothing = queue_ttl_ms == Some(0);
         let expires =
             |message: &&QueuedMessage| message.attributes.ttl_ms == Some(0) && target.kind != QueueKind::Stream;
         // A queue TTL of 0 does not drop a delayed message yet, because the TTL starts when the message is due.
-        let is_dropped = |item: &Item| keeps_nothing && item.due_at.is_none() && target.kind != QueueKind::Stream;
+        let is_dropped = |item: &Item| {
+            keeps_nothing && item.due_at.is_none() && !is_exempt(item) && target.kind != QueueKind::Stream
+        };
         let expired =
             messages.iter().zip(items).filter(|(message, item)| expires(message) || is_dropped(item)).count() as u64;
         let is_holding = target.record().holds_for().is_some();
         let revived = items.iter().filter(|item| item.state() == State::Dead && !is_holding).count() as u64;
         let shortened = match queue_ttl_ms {
-            Some(ttl_ms @ 1..) => items.iter().filter(|item| outlives(item, ttl_ms, now_ms)).count() as u64,
+            Some(ttl_ms @ 1..) if !keeps_deadlines => {
+                items.iter().filter(|item| outlives(item, ttl_ms.saturating_add(CLOCK_SKEW_MS), now_ms)).count() as u64
+            }
             _ => 0,
         };
 
@@ -120,6 +130,14 @@ impl Node {
         } else {
             Put::AfterPrevious
         }
+    }
+
+    /// Whether the copy of a queue takes its messages' saved deadlines as they are.
+    fn keeps_deadlines(&self, queue_ttl_ms: Option<u64>, admission: Admission) -> bool {
+        let retention = Retention { age_ms: queue_ttl_ms, bytes: None };
+        admission.source_retention.is_some_and(|source| retention.covers(source))
+            && !admission.restart_ttl
+            && self.broker.feature_flags().has_warren_0_8()
     }
 
     fn queued(
@@ -186,12 +204,12 @@ impl Node {
     }
 }
 
-/// Whether a waiting message had longer to live than `ttl_ms` gives it. A message keeps its deadline when its queue's
-/// time to live is lowered, but not when it enters a queue again.
+/// Whether a saved message had longer to live than `ttl_ms` gives it, as one has that was in its queue before the queue's
+/// time to live was added or lowered.
 fn outlives(item: &Item, ttl_ms: u64, now_ms: u64) -> bool {
     let start_ms = item.due_at.unwrap_or(now_ms).max(now_ms);
-    let latest_ms = start_ms.saturating_add(ttl_ms).saturating_add(CLOCK_SKEW_MS);
-    matches!(item.state(), State::Ready | State::Delayed) && item.expires_at.is_none_or(|at| at > latest_ms)
+    matches!(item.state(), State::Ready | State::Unacknowledged | State::Delayed)
+        && item.expires_at.is_none_or(|at| at > start_ms.saturating_add(ttl_ms))
 }
 
 /// Wraps an entry in a `Publish` frame of the stream protocol, which a stream stores byte for byte.

@@ -17,7 +17,7 @@ use warren_metastore::records::ImportProgress;
 use warren_raft::transport::CallError;
 
 use self::answers::Answer;
-use crate::format::manifest::{Limits, QueueEntry};
+use crate::format::manifest::{Limits, QueueEntry, Retention};
 use crate::{Result, Take};
 
 pub use link::{Link, retry};
@@ -76,6 +76,10 @@ pub struct Admission {
     /// The limits of the original queue, if the target is to become its copy. The target then accepts all messages,
     /// unless its own limits are lower.
     pub source_limits: Option<SourceLimits>,
+    /// The retention of that queue. The messages keep their deadlines in its copy, unless the copy's retention is lower.
+    /// Releases before 0.8 neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_retention: Option<Retention>,
 }
 
 /// The limits under which a backup's queue held its messages.
