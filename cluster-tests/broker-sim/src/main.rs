@@ -46,12 +46,12 @@ mod system;
 mod trace;
 mod two_way;
 mod upgrade;
+mod watchdog;
 mod workloads;
 mod world;
 
 use std::process::ExitCode;
 use std::sync::mpsc;
-use std::time::Duration;
 
 use clap::{Args, Parser};
 
@@ -62,9 +62,6 @@ use scripts::Script;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// A run whose virtual time stands still for so many checks is taken to be in a deadlock or an endless loop.
-const HANG_CHECKS: u32 = 600;
-const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Unoptimised futures are large.
 const STACK_BYTES: usize = 64 << 20;
 
@@ -138,26 +135,12 @@ impl Run {
         let seed = self.seed;
         let (done, passed) = mpsc::channel();
         system::simulate(seed);
-        let started = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || done.send(self.simulate()));
+        let started = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
+            watchdog::start(seed);
+            done.send(self.simulate())
+        });
         started.expect("a thread can be started");
-        std::thread::spawn(move || watch(seed));
         if passed.recv() == Ok(true) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-    }
-}
-
-/// Ends the process if virtual time stands still. A sleep is relative, so it takes real time. Counting checks, and not
-/// that time, spares a run that was suspended or got no processor.
-fn watch(seed: u64) {
-    loop {
-        let before = system::now();
-        let stands_still = |_| {
-            std::thread::sleep(HANG_CHECK_INTERVAL);
-            system::now() == before
-        };
-        if (0..HANG_CHECKS).all(stands_still) {
-            println!("seed={seed} FAILED: the run hangs at {before} ms");
-            std::process::exit(1);
-        }
     }
 }
 
