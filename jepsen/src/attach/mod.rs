@@ -1,7 +1,7 @@
 //! A run against a cluster that someone else operates, as an ordinary AMQP 0-9-1 client.
 //!
-//! The workloads, the history and the report are those of any [run]. The harness does not see the nodes or
-//! what happens to them, so it applies only the checks that hold under every fault.
+//! The workloads, the history and the report are those of any [run](mod@crate::run). The harness does not see the nodes
+//! or what happens to them, so it applies only the checks that hold under every fault.
 
 mod arguments;
 mod checks;
