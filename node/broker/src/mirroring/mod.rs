@@ -1,8 +1,8 @@
 //! Mirrored classic queues: gives each classic queue the members that its `ha-mode` policy asks for, or none.
 //!
-//! The node that serves a queue takes one [step](plan) at a time, and derives the next from the queue's record, so a
-//! restart or another leader goes on where it stopped. Messages [move between the classic store and the Raft
-//! log](handover) only while the queue has one member; the others are added afterwards, or removed before, like those
+//! The node that serves a queue takes one step (`plan`) at a time, and derives the next from the queue's record, so a
+//! restart or another leader goes on where it stopped. Messages move between the classic store and the Raft
+//! log (`handover`) only while the queue has one member; the others are added afterwards, or removed before, like those
 //! of a quorum queue.
 
 mod copy;

@@ -1,8 +1,8 @@
 //! Mends the damaged log entries of this node's replicas from the other replicas, piece by piece.
 //!
-//! A read that fails makes its entries [`suspects`]. One task verifies them and has them replaced ([`mend`]) by copies
-//! from [`peers`], while the replica keeps running and voting. Streams repair their segment files by themselves.
-//! [`scrub`] finds damage in data that is otherwise not read.
+//! A read that fails makes its entries `suspects`. One task verifies them and has them replaced (`mend`) by copies
+//! from `peers`, while the replica keeps running and voting. Streams repair their segment files by themselves.
+//! `scrub` finds damage in data that is otherwise not read.
 //!
 //! A replica is stopped and rebuilt whole only if no other can help: its snapshot is damaged, it is the only one, or
 //! the other nodes may run a release that supplies no entries.

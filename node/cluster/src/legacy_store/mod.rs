@@ -1,11 +1,11 @@
 //! The legacy metadata store, and the online migration from it to the Raft group.
 //!
-//! Every node has all tables. A node commits its clients' writes in a [`round`] of two phases: it locks all running
+//! Every node has all tables. A node commits its clients' writes in a `round` of two phases: it locks all running
 //! nodes in name order, then has each apply and sync the batch. Without `pause_minority` there is no quorum, so the
-//! sides of a partition diverge. [`recovery`] decides where a starting node gets its tables; [`migration`] ends the
+//! sides of a partition diverge. `recovery` decides where a starting node gets its tables; `migration` ends the
 //! store's life.
 //!
-//! The protocol does all I/O through an [`Environment`]. [`runtime`] is the real one, and the simulation has another.
+//! The protocol does all I/O through an `Environment`. `runtime` is the real one, and the simulation has another.
 
 mod database;
 mod disk;

@@ -8,7 +8,7 @@
 //!
 //! | call | the other node | the reply waits for it |
 //! |---|---|---|
-//! | [`ANNOUNCE`] | answers at once, and [holds its publishes](super::lag) until it has caught up | while the node is reachable |
+//! | [`ANNOUNCE`] | answers at once, and holds its publishes (`lag`) until it has caught up | while the node is reachable |
 //! | [`APPLIED`] | answers once it has applied the write | for [`DEFAULT_WAIT`] |
 //!
 //! If `metadata_store.visibility_wait` is set, it replaces both limits in the last column. `ANNOUNCE` is only sent once

@@ -7,7 +7,7 @@
 //! neither be resent without risking a duplicate, nor be dropped without risking a loss. A handshake avoids that choice:
 //!
 //! 1. Just before it closes its queues, the node announces the restart to each peer.
-//! 2. The peer stops giving out [`PublishPermit`]s for that node, so its sessions hold new publishes back.
+//! 2. The peer stops giving out `PublishPermit`s for that node, so its sessions hold new publishes back.
 //! 3. The peer replies once all permits have been returned, which means that every publish it sent has been answered.
 
 use std::sync::Arc;

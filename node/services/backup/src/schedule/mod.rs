@@ -1,7 +1,7 @@
 //! Makes, verifies and prunes backups at fixed intervals.
 //!
-//! Every node watches one metadata record. When a run is [due](timetable), the node whose conditional write comes first
-//! has the [claim], and does the [work] on a thread. If the claim is no longer renewed, another node starts again under
+//! Every node watches one metadata record. When a run is due, the node whose conditional write comes first
+//! has the claim, and does the work on a thread. If the claim is no longer renewed, another node starts again under
 //! a new name. Two runs therefore never share an object, even if the former owner has not noticed yet.
 
 mod claim;
