@@ -35,6 +35,7 @@ mod pauses;
 mod placements;
 mod plan;
 mod planned;
+mod proc_stat;
 mod process;
 mod replicas;
 mod routes;

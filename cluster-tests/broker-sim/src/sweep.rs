@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use crate::defects::Defect;
 use crate::pairs::Pairs;
 use crate::plan::Plan;
+use crate::proc_stat::ProcStat;
 use crate::standby::Story;
 
 #[derive(Args)]
@@ -202,8 +204,5 @@ fn command_line(arguments: &[String]) -> String {
 }
 
 fn processor_time_of_runs() -> Duration {
-    // The fields after the command's name; the 14th and 15th are the time of children, in hundredths of a second.
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    Duration::from_millis(10 * fields.skip(13).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>())
+    ProcStat::read(Path::new("/proc/self")).unwrap_or_default().children_time
 }
