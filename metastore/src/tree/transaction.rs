@@ -179,7 +179,7 @@ pub enum OpResult {
         /// The value before.
         old: Option<i64>,
     },
-    /// What the command did to each node, in path order: the last result of one that asked with a [`super::Report`].
+    /// What the command did to each node, in path order. This is the last result of a command with a [`super::Report`].
     Touched(Vec<Touched>),
 }
 

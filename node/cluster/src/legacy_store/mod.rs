@@ -5,7 +5,7 @@
 //! sides of a partition diverge. `recovery` decides where a starting node gets its tables; `migration` ends the
 //! store's life.
 //!
-//! The protocol does all I/O through an `Environment`. `runtime` is the real one, and the simulation has another.
+//! The protocol does all I/O through an `Environment`, which both `runtime` and the simulation implement.
 
 mod database;
 mod disk;
