@@ -24,7 +24,10 @@ fn environment_directory() -> PathBuf {
 
 /// The Python that `make setup` laid out.
 pub(crate) fn python() -> Command {
-    Command::new(environment_directory().join("python/bin/python"))
+    let mut command = Command::new(environment_directory().join("python/bin/python"));
+    // Container images often turn the bytecode cache off, and each test would then compile its cases again.
+    command.env_remove("PYTHONDONTWRITEBYTECODE");
+    command
 }
 
 /// A client program and its arguments, not yet running.
