@@ -11,6 +11,11 @@ fn pass(selection: &str) {
 }
 
 #[test]
+fn traffic_of_all_protocols_outlasts_a_rolling_restart_and_a_decommission() {
+    isolated(|| pass("under_load:rolling_restart,under_load:decommission"));
+}
+
+#[test]
 fn traffic_of_all_protocols_outlasts_each_operation() {
     isolated(|| pass("under_load"));
 }

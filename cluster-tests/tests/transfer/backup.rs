@@ -57,10 +57,16 @@ impl Site {
 }
 
 #[test]
-fn a_cluster_under_load_is_restored_into_one_node_and_into_five_with_other_names() {
+fn a_cluster_under_load_is_restored_into_one_node_with_another_name() {
     let files = TempDir::new().unwrap();
     Site::start(Setup::new(), 3).pass(&files, "whole_cluster:backed_up");
     Site::start(Setup::new().named("solo"), 1).pass(&files, "partial:damaged,whole_cluster:restored,partial:parts");
+}
+
+#[test]
+fn a_cluster_under_load_is_restored_into_five_nodes_with_other_names() {
+    let files = TempDir::new().unwrap();
+    Site::start(Setup::new(), 3).pass(&files, "whole_cluster:backed_up");
     Site::start(Setup::new().named("site"), 5).pass(&files, "whole_cluster:restored");
 }
 
