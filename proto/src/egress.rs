@@ -143,10 +143,9 @@ mod tests {
             while egress.has_remaining() {
                 let mut slices = [IoSlice::new(&[]); 2];
                 let filled = egress.chunks_vectored(&mut slices);
-                let bytes: Vec<u8> = slices[..filled].iter().flat_map(|s| s.iter().copied()).collect();
-                let n = bytes.len().min(step);
-                written.extend_from_slice(&bytes[..n]);
-                egress.advance(n);
+                let bytes: Vec<u8> = slices[..filled].iter().flat_map(|s| s.iter().copied()).take(step).collect();
+                written.extend_from_slice(&bytes);
+                egress.advance(bytes.len());
             }
             assert_eq!(written, expected);
             assert!(egress.is_empty());
