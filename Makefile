@@ -30,7 +30,7 @@ export ROCKSDB_STATIC ?= 1
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build build-tests build-jepsen release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full test-hosts semver lint lint-shipped advisories rustdoc fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build build-tests build-jepsen release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full test-hosts semver lint lint-libraries lint-shipped advisories rustdoc fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -175,11 +175,17 @@ semver: setup-build ## check the three public crates against the last release (B
 	@cluster-tests/setup.sh semver
 	@cluster-tests/runners/semver.sh $(BASELINE)
 
+clippy = $(CARGO) clippy --locked --workspace $(1) --features warren/tested,libfuzzer -- -D warnings
+
 lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences and sources of dependencies
 	$(CARGO) fmt --all --check
 	@cluster-tests/lint/scripts.sh
-	$(CARGO) clippy --locked --workspace --all-targets --features warren/tested,libfuzzer -- -D warnings
 	$(CARGO) deny --log-level error check licenses bans sources
+	$(call clippy,--all-targets)
+
+# The first part of that work. Naming a test gives the dependencies the same features, so `make lint` reuses the result.
+lint-libraries: setup-build
+	$(call clippy,--test seeds --test harness)
 
 lint-shipped: setup-lint ## clippy on the program without its test features
 	$(CARGO) clippy --locked --workspace --exclude warren-broker-sim --bin warren --test command_line -- -D warnings
