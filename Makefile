@@ -183,7 +183,8 @@ lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences 
 	$(CARGO) deny --log-level error check licenses bans sources
 	$(call clippy,--all-targets)
 
-# The first part of that work. Naming a test gives the dependencies the same features, so `make lint` reuses the result.
+# CI runs this beside Jepsen: clippy on two tests and the libraries below them. Naming a test gives the dependencies the
+# features that they have with --all-targets, so `make lint` reuses the result.
 lint-libraries: setup-build
 	$(call clippy,--test seeds --test harness)
 
