@@ -43,10 +43,10 @@ const FRAME_BYTES: usize = 2 << 20;
 const DRAIN: usize = 1024;
 /// Roughly how many body bytes may wait in memory for one peer. Further deliveries leave their bodies in the log.
 const CROWDED: usize = 16 << 20;
-/// Bytes of retained messages on the lane of a suspected peer at which the senders of direct replies are held up. Well
-/// below what a connection's inbox takes, since they all arrive at once.
-const CONGESTED_LANE: usize = 2 << 20;
-/// Like [`CONGESTED_LANE`], for the messages that wait in a forwarder for room on a lane.
+/// Bytes of retained messages for a suspected peer at which the senders of direct replies are held up, wherever those
+/// bytes wait. Well below what a connection's inbox takes, since they all arrive at once.
+const CONGESTED_SUSPECTED: usize = 2 << 20;
+/// Bytes of retained messages in the forwarder of a reachable peer at which their senders are held up.
 const CONGESTED_FORWARDER: usize = 8 << 20;
 /// Bytes of retained messages in a forwarder beyond which new ones are dropped. This is above the congestion limits
 /// because a publisher notices congestion only after it has sent.
@@ -233,8 +233,7 @@ impl QueueTransport {
         match self.status(node) {
             PeerStatus::Reachable => self.is_congested(node),
             PeerStatus::Suspected => {
-                self.transport.waiting_on(node, Lane::Queue) >= CONGESTED_LANE
-                    || self.retained_bytes(node) >= CONGESTED_FORWARDER
+                self.retained_bytes(node) + self.transport.retained_bytes(node) >= CONGESTED_SUSPECTED
             }
             PeerStatus::Gone => false,
         }

@@ -104,6 +104,10 @@ impl Queued {
     fn is_covered_by(&self, delivered: Position) -> bool {
         self.position.is_some_and(|position| position <= delivered)
     }
+
+    fn retained_len(&self) -> usize {
+        if self.on_break == OnBreak::Resend { self.len } else { 0 }
+    }
 }
 
 /// Frames on their way into one lane of one peer.
@@ -118,6 +122,8 @@ struct State {
     waiting: VecDeque<Queued>,
     /// Retained frames that the open stream has taken. HTTP/2's window bounds those that have left it.
     in_flight: VecDeque<Queued>,
+    /// Bytes of the retained frames in `waiting` and `in_flight`.
+    retained_bytes: usize,
     /// Whether that stream's listener sends receipts. Without them a resend could repeat a frame, so there is none.
     receipts: bool,
     phase: LaneState,
@@ -158,6 +164,7 @@ impl Outbox {
             state: Mutex::new(State {
                 waiting: VecDeque::new(),
                 in_flight: VecDeque::new(),
+                retained_bytes: 0,
                 receipts: false,
                 phase: LaneState::DownSince(Instant::now()),
                 attempt: next_attempt(),
@@ -198,7 +205,9 @@ impl Outbox {
 
         self.frames.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(len, Ordering::Relaxed);
-        state.waiting.push_back(Queued { frame, len, on_break, position: None });
+        let queued = Queued { frame, len, on_break, position: None };
+        state.retained_bytes += queued.retained_len();
+        state.waiting.push_back(queued);
 
         // Release the lock before waking the stream, which needs the lock next.
         let waker = state.waker.take();
@@ -231,6 +240,11 @@ impl Outbox {
     /// Bytes of the frames that wait.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bytes of the retained frames that wait for a stream or a receipt.
+    pub(crate) fn retained_bytes(&self) -> usize {
+        self.state.lock().retained_bytes
     }
 
     pub(crate) fn sent_bytes(&self) -> u64 {
@@ -267,7 +281,7 @@ impl Outbox {
         let mut state = self.state.lock();
         let delivered = Position { stream: state.attempt, frame: frames };
         let count = state.in_flight.partition_point(|queued| queued.is_covered_by(delivered));
-        state.in_flight.drain(..count);
+        state.retained_bytes -= state.in_flight.drain(..count).map(|queued| queued.len).sum::<usize>();
     }
 
     /// Gives up the retained frames that have no receipt.
@@ -323,8 +337,9 @@ impl Outbox {
         let mut state = self.state.lock();
         state.phase = LaneState::Closed;
         state.attempt = next_attempt();
-        state.in_flight.clear();
+        self.requeue(&mut state);
         self.remove(&mut state, |_| true);
+        debug_assert_eq!(state.retained_bytes, 0);
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
@@ -342,6 +357,7 @@ impl Outbox {
     fn remove(&self, state: &mut State, unwanted: impl Fn(&Queued) -> bool) -> VecDeque<Queued> {
         let (removed, kept): (VecDeque<_>, _) = std::mem::take(&mut state.waiting).into_iter().partition(unwanted);
         state.waiting = kept;
+        state.retained_bytes -= removed.iter().map(Queued::retained_len).sum::<usize>();
         self.frames.fetch_sub(removed.len(), Ordering::Relaxed);
         self.bytes.fetch_sub(removed.iter().map(|queued| queued.len).sum(), Ordering::Relaxed);
         removed
@@ -399,6 +415,8 @@ impl Stream for LaneStream {
                 if queued.on_break == OnBreak::Resend && state.receipts {
                     let position = Some(Position { stream: this.attempt, frame: this.count });
                     state.in_flight.push_back(Queued { position, ..queued.clone() });
+                } else {
+                    state.retained_bytes -= queued.retained_len();
                 }
             }
             drop(state);

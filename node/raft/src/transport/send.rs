@@ -84,9 +84,9 @@ impl Transport {
             .collect()
     }
 
-    /// Bytes that wait on one lane of a peer.
-    pub fn waiting_on(&self, peer: NodeId, lane: Lane) -> usize {
-        self.inner.remote(peer).map_or(0, |remote| remote.lanes[lane.number()].waiting_bytes())
+    /// Bytes of the retained frames that a peer has not acknowledged, including those in the connection's buffers.
+    pub fn retained_bytes(&self, peer: NodeId) -> usize {
+        self.inner.remote(peer).map_or(0, |remote| remote.lanes[Lane::Queue.number()].retained_bytes())
     }
 
     /// Limits the bytes that wait in the lanes of all peers together. Each peer can still take its equal share, and

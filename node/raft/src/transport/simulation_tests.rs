@@ -117,11 +117,14 @@ fn retained_frames_arrive_once_and_in_order_whichever_direction_breaks() {
         network.cut(from, to);
         run_until(&network, &[&a, &b], || send() == start + 5500);
         assert_eq!(a.transport.status(b.transport.me()), PeerStatus::Suspected);
+        let unacknowledged = 4000 * prost::Message::encoded_len(&frame(vec![0; 8]));
+        assert!(a.transport.retained_bytes(b.transport.me()) >= unacknowledged);
         network.heal(from, to);
     }
 
     let outbox = a.transport.inner.remote(b.transport.me()).unwrap().lanes[Lane::Queue.number()].clone();
     run_until(&network, &[&a, &b], || outbox.waiting() == 0);
+    assert_eq!(a.transport.retained_bytes(b.transport.me()), 0);
     b.received.lock().retain(|number| *number != u64::MAX);
     assert_eq!(*b.received.lock(), (0..sent.get()).collect::<Vec<_>>());
 }
