@@ -1,6 +1,7 @@
 """The policy chooses the members, and the commands for replicas work on them."""
 
 import json
+from collections import Counter
 
 from gates.clients import bodies, take
 from mqtt.case import Case, becomes, equal
@@ -42,7 +43,8 @@ def test_leaders_are_rebalanced(case: Case) -> None:
     for name in "abc":
         case.queue(name)
     case.ctl("rebalance", "classic", "--vhost-pattern", case.vhost)
-    becomes(lambda: sorted(case.queues("leader").values()), NODES)
+    # A queue lists no leader while it changes hands, and None cannot be sorted.
+    becomes(lambda: Counter(case.queues("leader").values()), Counter(NODES))
 
 
 def test_keys_that_do_not_go_together_are_refused(case: Case) -> None:
