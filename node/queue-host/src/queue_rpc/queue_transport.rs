@@ -43,10 +43,10 @@ const FRAME_BYTES: usize = 2 << 20;
 const DRAIN: usize = 1024;
 /// Roughly how many body bytes may wait in memory for one peer. Further deliveries leave their bodies in the log.
 const CROWDED: usize = 16 << 20;
-/// Bytes of retained messages for a suspected peer at which the senders of direct replies are held up, wherever those
-/// bytes wait. Well below what a connection's inbox takes, since they all arrive at once.
+/// Senders of direct replies to a suspected peer are held up once its forwarder and lane together retain this many
+/// bytes. The limit is well below what a connection's inbox takes, since the replies all arrive at once.
 const CONGESTED_SUSPECTED: usize = 2 << 20;
-/// Bytes of retained messages in the forwarder of a reachable peer at which their senders are held up.
+/// Senders of retained messages to a reachable peer are held up once its forwarder retains this many bytes.
 const CONGESTED_FORWARDER: usize = 8 << 20;
 /// Bytes of retained messages in a forwarder beyond which new ones are dropped. This is above the congestion limits
 /// because a publisher notices congestion only after it has sent.
@@ -225,7 +225,7 @@ impl QueueTransport {
     /// Whether those who send QoS 0 messages to a peer should wait for its link. They never wait for a suspected peer,
     /// because their messages have other subscribers too.
     pub fn is_congested(&self, node: NodeId) -> bool {
-        node != self.me && self.retained_bytes(node) >= CONGESTED_FORWARDER && self.is_up(node)
+        node != self.me && self.retained_in_forwarder(node) >= CONGESTED_FORWARDER && self.is_up(node)
     }
 
     /// Whether those who send direct replies to a peer should wait.
@@ -233,13 +233,13 @@ impl QueueTransport {
         match self.status(node) {
             PeerStatus::Reachable => self.is_congested(node),
             PeerStatus::Suspected => {
-                self.retained_bytes(node) + self.transport.retained_bytes(node) >= CONGESTED_SUSPECTED
+                self.retained_in_forwarder(node) + self.transport.retained_bytes(node) >= CONGESTED_SUSPECTED
             }
             PeerStatus::Gone => false,
         }
     }
 
-    fn retained_bytes(&self, node: NodeId) -> usize {
+    fn retained_in_forwarder(&self, node: NodeId) -> usize {
         self.forwarders.lock().get(&node).map_or(0, |forwarder| forwarder.retained.load(Ordering::Relaxed))
     }
 
@@ -391,7 +391,7 @@ impl QueueTransport {
     /// Sends a message to a peer.
     fn forward(&self, node: NodeId, outgoing: Outgoing) {
         if outgoing.is_retained() {
-            if self.is_gone(node) || self.retained_bytes(node) >= MAX_RETAINED {
+            if self.is_gone(node) || self.retained_in_forwarder(node) >= MAX_RETAINED {
                 return self.drops().count(&encode(outgoing));
             }
         } else if !self.is_up(node) {

@@ -122,8 +122,6 @@ struct State {
     waiting: VecDeque<Queued>,
     /// Retained frames that the open stream has taken. HTTP/2's window bounds those that have left it.
     in_flight: VecDeque<Queued>,
-    /// Bytes of the retained frames in `waiting` and `in_flight`.
-    retained_bytes: usize,
     /// Whether that stream's listener sends receipts. Without them a resend could repeat a frame, so there is none.
     receipts: bool,
     phase: LaneState,
@@ -134,6 +132,8 @@ struct State {
     fragments: bool,
     /// Bytes of the frames that streams have taken.
     sent: u64,
+    /// Bytes of the retained frames in `waiting` and `in_flight`.
+    retained_bytes: usize,
 }
 
 enum LaneState {

@@ -84,7 +84,7 @@ impl Transport {
             .collect()
     }
 
-    /// Bytes of the retained frames that a peer has not acknowledged, including those in the connection's buffers.
+    /// Bytes of the retained frames that a peer has not acknowledged, including frames in the socket's buffers.
     pub fn retained_bytes(&self, peer: NodeId) -> usize {
         self.inner.remote(peer).map_or(0, |remote| remote.lanes[Lane::Queue.number()].retained_bytes())
     }
