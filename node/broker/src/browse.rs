@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Malformed, Method, PeerCalls, Refusal};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
@@ -59,7 +60,7 @@ impl Broker {
                 return self.browse_here(request).await;
             }
 
-            self.flags.require_warren_0_4("browsing a queue of another node").map_err(BrokerError::from)?;
+            self.flags.require(Release::V0_4, "browsing a queue of another node").map_err(BrokerError::from)?;
             self.browse_at(node, &request).await.ok_or(CursorError::Stopped)
         };
         Box::pin(async { tokio::time::timeout(QUEUE_TIMEOUT, read).await.unwrap_or(Err(CursorError::Stopped)) })

@@ -8,6 +8,7 @@ mod put;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use warren_cluster::feature_flags::Release;
 use warren_env::time::wall_ms;
 use warren_metastore::projections::{HeaderLookup, StampedHeaders};
 use warren_proto::amqp091::PropertiesRef;
@@ -120,17 +121,17 @@ impl Publisher {
     /// The newest message format that every node reads.
     #[inline]
     pub fn format(&self) -> Format {
-        if self.broker.feature_flags().has_warren_0_2() { Format::Annotated } else { Format::Legacy }
+        if self.broker.feature_flags().has(Release::V0_2) { Format::Annotated } else { Format::Legacy }
     }
 
     /// Refuses a routing key or properties that are not UTF-8 while a node of Warren 0.2, which could not deliver them,
     /// may be in the cluster.
     pub fn check_readable(&self, routing_key: &[u8], properties: &PropertiesRef<'_>) -> Result<(), BrokerError> {
         let flags = self.broker.feature_flags();
-        if flags.has_warren_0_3() || std::str::from_utf8(routing_key).is_ok() && properties.is_text() {
+        if flags.has(Release::V0_3) || std::str::from_utf8(routing_key).is_ok() && properties.is_text() {
             return Ok(());
         }
-        Ok(flags.require_warren_0_3("a routing key, property or header name that is not UTF-8")?)
+        Ok(flags.require(Release::V0_3, "a routing key, property or header name that is not UTF-8")?)
     }
 
     /// Checks a message's `user_id`. Fails with `PreconditionFailed` unless it names the user or the user is an

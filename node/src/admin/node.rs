@@ -9,6 +9,7 @@ use rustix::process::{Resource, getrlimit};
 use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::alarms::{DiskLimit, MemoryLimit};
+use warren_broker::feature_flags::Release;
 use warren_management::node::{self, ListenerInfo, NOT_APPLICABLE};
 use warren_management::wire::{DOCUMENT, Request};
 use warren_management::{App, Process, Result, events, lifecycle, maintenance};
@@ -40,7 +41,7 @@ pub async fn drain(state: &NodeState, request: &Request) -> CommandResult {
     }
 
     let drained = reply(maintenance::drain(state, OPERATOR).await)?;
-    if is_restarting && !broker.feature_flags().has_warren_0_7() {
+    if is_restarting && !broker.feature_flags().has(Release::V0_7) {
         let warning = "--restarting has no effect until the feature flag warren_0.7.0 is enabled";
         return Ok(Response::Value(json!({"warnings": [warning]})));
     }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use warren_broker::Broker;
+use warren_broker::feature_flags::Release;
 use warren_broker::secret_rotation::{self, Fingerprints};
 use warren_management::health::{self, Affected, Health, Pauses};
 use warren_management::history::Operation;
@@ -220,7 +221,7 @@ fn unreplicated(broker: &Broker) -> Vec<String> {
 /// What happens to the messages that other nodes route to this node's durable classic queues during its restart.
 fn new_messages(broker: &Broker) -> String {
     let at_risk = "publishes without confirms, and dead letters without at-least-once,";
-    if !broker.feature_flags().has_warren_0_7() {
+    if !broker.feature_flags().has(Release::V0_7) {
         return format!("publishes with confirms are rejected; {at_risk} are dropped, since warren_0.7.0 is disabled");
     }
     format!(

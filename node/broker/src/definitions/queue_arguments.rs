@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::field_json::{self, NotATable};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
@@ -27,7 +27,7 @@ pub fn former_sets(queue: &Queue) -> Vec<Value> {
 
 /// Gives a new queue the sets in its field `warren_former_arguments`, if every node would honour them.
 pub fn with_former_sets(queue: Queue, sets: &Value, flags: &FeatureFlags) -> Result<Queue, InvalidFormerSets> {
-    if sets.is_null() || !flags.has_warren_0_8() {
+    if sets.is_null() || !flags.has(Release::V0_8) {
         return Ok(queue);
     }
 

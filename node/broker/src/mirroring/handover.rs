@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use tokio::time::sleep;
+use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::records::{Conversion, Handover, Member, Queue, Stored};
 use warren_proto::ids::{GroupId, Incarnation, MachineVersion, MemberUid};
@@ -92,10 +93,10 @@ impl Mirroring {
     fn first_machine_version(&self) -> MachineVersion {
         let flags = &self.router.flags;
         let is_known = |version| self.metadata.nodes().iter().all(|node| self.placer.knows_version(node.id, version));
-        if flags.has_warren_0_7() && is_known(MV8) {
+        if flags.has(Release::V0_7) && is_known(MV8) {
             // Below version 8, the move's change of leader would make MQTT subscribers drop their QoS 0 backlog.
             MV8
-        } else if flags.has_warren_0_4() && is_known(MV5) {
+        } else if flags.has(Release::V0_4) && is_known(MV5) {
             // Version 4 keeps no receipts, so the queue would enqueue a message twice if an outbox sent it again.
             MV5
         } else {

@@ -23,7 +23,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use warren_cluster::alarms::Alarms;
-use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::{Metadata, Observer, WriteError};
 use warren_env::time::Instant;
 use warren_metastore::records::{Delta, Queue, QueueKind};
@@ -73,7 +73,7 @@ fn check_convertible(flags: &FeatureFlags, metadata: &Metadata) -> Result<(), Di
     use warren_cluster::feature_flags::catalogue::{KHEPRI_DB, WARREN_0_3};
     // Conversions need the Raft metadata store. The legacy store's copies can diverge, and an outdated record would be
     // wrong about whether the classic store or the log has a queue.
-    let missing = [(WARREN_0_3, !flags.has_warren_0_3()), (KHEPRI_DB, metadata.is_legacy())];
+    let missing = [(WARREN_0_3, !flags.has(Release::V0_3)), (KHEPRI_DB, metadata.is_legacy())];
     missing.into_iter().find(|(_, is_missing)| *is_missing).map_or(Ok(()), |(flag, _)| Err(Disabled::Flag(flag)))
 }
 

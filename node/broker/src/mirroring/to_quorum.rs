@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::policy;
 use warren_env::time::Instant;
@@ -119,7 +120,7 @@ impl Mirroring {
         let rejects_to_dlx = classic.overflow == Overflow::RejectPublishDlx;
         let options = policy::quorum_options(&arguments, &policies);
         let deduplication =
-            policy::classic_deduplication(&arguments, &before).filter(|_| self.router.flags.has_warren_0_4());
+            policy::classic_deduplication(&arguments, &before).filter(|_| self.router.flags.has(Release::V0_4));
 
         let checks = [
             (queue.exclusive_owner.is_some(), Property("exclusive")),

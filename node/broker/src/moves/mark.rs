@@ -1,5 +1,6 @@
 //! Reads the mark by which a tool finds out whether a queue has lost what it confirmed.
 
+use warren_cluster::feature_flags::Release;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{DropCounts, QueueKind, QueueMark};
 use warren_queues::Drops;
@@ -29,7 +30,7 @@ pub async fn queue_mark(broker: &Broker, queue: &QueueTarget) -> Result<Option<Q
         purge: ids.purge,
         process: ids.process,
         boot: ids.boot,
-        drops: broker.feature_flags().has_warren_0_4().then(|| drop_counts(ids.drops)),
+        drops: broker.feature_flags().has(Release::V0_4).then(|| drop_counts(ids.drops)),
         message_ttl_ms: config.message_ttl_ms,
         max_length: config.max_length,
         max_length_bytes: config.max_length_bytes,

@@ -1,7 +1,7 @@
 //! A message on its way from one queue to another.
 
 use warren_cluster::clock;
-use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::amqp091::PropertiesRef;
@@ -57,7 +57,7 @@ impl Moved {
         let due_at_ms = due_at.map_or(0, |at| clock::from_wall(at.min(LATEST_DUE_MS)));
         let (head, body) = message.into_parts();
         let head = match kind {
-            _ if !flags.has_warren_0_4() => legacy::mark(head, kind, due_at_ms, flags),
+            _ if !flags.has(Release::V0_4) => legacy::mark(head, kind, due_at_ms, flags),
             QueueKind::Classic | QueueKind::Quorum => Mark { due_at_ms, put: Some(put) }.prefix(&head),
             QueueKind::Stream | QueueKind::MqttQos0 => head,
         };

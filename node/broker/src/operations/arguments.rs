@@ -6,9 +6,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::now_ms;
-use warren_cluster::policy::settings::{Argument, Refusal, Release, SETTINGS, Setting, Support, Values};
+use warren_cluster::policy::settings::{Argument, Refusal, SETTINGS, Setting, Support, Values};
 use warren_cluster::policy::{has_message_groups, locator};
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{Hold, QueueKind};
@@ -108,20 +108,20 @@ pub(crate) fn check_imported(kind: QueueKind, arguments: &FieldTable, queue: Nam
 /// Refuses arguments that the queue's node might ignore because it is not upgraded yet.
 pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &FeatureFlags) -> Result<(), BrokerError> {
     if arguments.get("x-delivery-limit").is_some_and(|limit| limit.as_int().is_none()) {
-        flags.require_warren_0_3("an 'x-delivery-limit' that is not an integer")?;
+        flags.require(Release::V0_3, "an 'x-delivery-limit' that is not an integer")?;
     }
     if arguments.get(ZONE_ARGUMENT).is_some() && Capabilities::of(kind).replicated {
-        flags.require_warren_0_3(&format!("arg '{}'", ZONE_ARGUMENT))?;
+        flags.require(Release::V0_3, &format!("arg '{}'", ZONE_ARGUMENT))?;
     }
     for (name, setting) in options_turned_on(arguments) {
         if let Some(release) = setting.release.filter(|_| kind == QueueKind::Quorum) {
-            release.require(flags, &format!("arg '{name}'"))?;
+            flags.require(release, &format!("arg '{name}'"))?;
         }
     }
 
     let mut flagged = arguments.iter().filter(|(name, _)| support(kind, name) == Some(Support::Flagged));
     Ok(flagged
-        .try_for_each(|(name, _)| flags.require_warren_0_2(&format!("arg '{name}' of {} queues", kind.name())))?)
+        .try_for_each(|(name, _)| flags.require(Release::V0_2, &format!("arg '{name}' of {} queues", kind.name())))?)
 }
 
 /// The arguments that turn on an option of the quorum machine. One that only states the default needs no upgrade.

@@ -1,5 +1,6 @@
 //! The holding queues of exchanges that delay or deduplicate. One is created with its exchange and deleted with it.
 
+use warren_cluster::feature_flags::Release;
 use warren_cluster::policy::MAX_DEDUPLICATION_KEYS;
 use warren_metastore::records::{Exchange, ExchangeKind, Hold, Queue, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
@@ -82,9 +83,9 @@ impl TopologyRules<'_> {
     ) -> Result<Queue, BrokerError> {
         let name = hold.queue_name(&exchange.name);
         let arguments = queue_arguments(exchange, hold);
-        self.flags.require_warren_0_3(&format!("queue '{name}'"))?;
+        self.flags.require(Release::V0_3, &format!("queue '{name}'"))?;
         if exchange.has_schedule_ids() {
-            self.flags.require_warren_0_5(&format!("arg '{}'", Hold::SCHEDULE_IDS))?;
+            self.flags.require(Release::V0_5, &format!("arg '{}'", Hold::SCHEDULE_IDS))?;
         }
         self.check_queue_limit(&exchange.vhost, &name)?;
         if arguments.get(CACHE_SIZE).and_then(positive) > Some(MAX_DEDUPLICATION_KEYS as i64) {

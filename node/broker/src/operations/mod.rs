@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use warren_cluster::alarms::Alarms;
 use warren_cluster::events::{Attributed, Requester};
-use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::{Metadata, WriteError, in_line_of};
 use warren_metastore::tree::MetaError;
 use warren_proto::ids::NodeId;
@@ -132,10 +132,10 @@ impl Topology {
     /// node.
     fn check_arguments(&self, arguments: &FieldTable) -> Result<(), BrokerError> {
         warren_cluster::field_json::check_depth(arguments)?;
-        if self.flags.has_warren_0_3() || TableRef::new(&arguments.to_bytes()).has_text_names() {
+        if self.flags.has(Release::V0_3) || TableRef::new(&arguments.to_bytes()).has_text_names() {
             return Ok(());
         }
-        Ok(self.flags.require_warren_0_3("an argument name that is not UTF-8")?)
+        Ok(self.flags.require(Release::V0_3, "an argument name that is not UTF-8")?)
     }
 }
 

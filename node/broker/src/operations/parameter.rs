@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use serde_json::Value;
+use warren_cluster::feature_flags::Release;
 use warren_metastore::records::Parameter;
 
 use super::Actor;
@@ -45,7 +46,7 @@ impl Parameters {
         let mut problems = self
             .parameter_problems(actor, vhost, component, &value)
             .unwrap_or_else(|| vec!["the node has not finished booting".to_owned()]);
-        problems.extend(self.flags.require_warren_0_2(component).err().map(|error| error.to_string()));
+        problems.extend(self.flags.require(Release::V0_2, component).err().map(|error| error.to_string()));
         problems.extend(name_fault(name).into_iter().chain(value_fault("value", &value)));
         if !problems.is_empty() {
             return Err(SetError::Invalid(problems));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_queue_host::direct_reply::ReplyAddress;
 use warren_queue_host::queue_rpc::router::QueueRouter;
@@ -39,7 +39,7 @@ impl ReplyAddresses {
 
     async fn ask_for_requester(&self, address: &ReplyAddress) -> Option<bool> {
         let node = address.session.node;
-        if !self.transport.is_up(node) || !self.flags.has_warren_0_2() {
+        if !self.transport.is_up(node) || !self.flags.has(Release::V0_2) {
             return None;
         }
         match self.call(IS_ALIVE, address).await {

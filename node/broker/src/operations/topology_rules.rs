@@ -1,6 +1,6 @@
 //! The rules for new queues, exchanges and bindings that need no running node.
 
-use warren_cluster::feature_flags::{Feature, FeatureFlags};
+use warren_cluster::feature_flags::{Feature, FeatureFlags, Release};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::machine::Write;
 use warren_metastore::records::{Binding, ExchangeKind, Hold, QueueKind};
@@ -33,9 +33,9 @@ impl TopologyRules<'_> {
     pub(crate) fn check_all_nodes_route(&self, kind: &ExchangeKind) -> Result<(), BrokerError> {
         let feature = || format!("exchange type '{}'", kind.name());
         if kind.balancing().is_some() || kind.is_federation_upstream() {
-            self.flags.require_warren_0_2(&feature())?;
+            self.flags.require(Release::V0_2, &feature())?;
         } else if kind.is_jms_topic() || Hold::of_type(kind.name()).is_some() || kind.is_recent_history() {
-            self.flags.require_warren_0_3(&feature())?;
+            self.flags.require(Release::V0_3, &feature())?;
         }
         Ok(())
     }
@@ -103,7 +103,7 @@ impl TopologyRules<'_> {
     /// The write that adds a binding, in the newest format that every node reads.
     pub(crate) fn put_binding(&self, binding: &Binding) -> Write {
         // An existing binding keeps its storage format: moving it to a leaf would copy the set that holds it.
-        if self.flags.has_warren_0_3() && binding.exists(&self.metadata.tree()) == Ok(false) {
+        if self.flags.has(Release::V0_3) && binding.exists(&self.metadata.tree()) == Ok(false) {
             binding.put_in_leaf()
         } else {
             binding.put()

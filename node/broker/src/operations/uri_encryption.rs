@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use serde_json::Value;
+use warren_cluster::feature_flags::Release;
 use warren_metastore::projections::View;
 use warren_metastore::records::{GlobalParameter, Parameter};
 
@@ -28,7 +29,7 @@ impl Parameters {
 
     /// The form in which a parameter's value is stored: plain while a node of release 0.1 may have to read it.
     pub(crate) fn value_to_store(&self, value: Value) -> Result<Value, EncryptError> {
-        if self.flags.has_warren_0_2() { self.uri_cipher.encrypt(value) } else { Ok(self.uri_cipher.decrypt(value)) }
+        if self.flags.has(Release::V0_2) { self.uri_cipher.encrypt(value) } else { Ok(self.uri_cipher.decrypt(value)) }
     }
 
     /// Returns the number of outdated parameters. The writes are conditional, so nodes and operators may race.
@@ -62,7 +63,7 @@ pub(crate) async fn run(parameters: Weak<Parameters>) {
     while let Some(parameters) = parameters.upgrade() {
         let view = parameters.metadata.projections().load();
         let state = Some((view.applied(), parameters.uri_cipher.uses_previous()));
-        if searched != state && parameters.flags.has_warren_0_2() && parameters.metadata.has_majority() {
+        if searched != state && parameters.flags.has(Release::V0_2) && parameters.metadata.has_majority() {
             match parameters.encrypt_outdated(&view).await {
                 Ok(0) => searched = state,
                 Ok(parameters) => tracing::info!(parameters, "encrypted stored URIs"),

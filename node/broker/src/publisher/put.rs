@@ -1,5 +1,6 @@
 //! Puts a message that another broker held into one queue, as it was: no routing, and no check of its `user_id`.
 
+use warren_cluster::feature_flags::Release;
 use warren_metastore::records::Hold;
 use warren_proto::amqp091::MalformedArguments;
 use warren_proto::message::{Format, Message, annotations};
@@ -56,7 +57,7 @@ impl Publisher {
 
     /// Fails unless every node can store a message with the state that it had elsewhere.
     pub fn check_exact_puts(&self) -> Result<(), BrokerError> {
-        Ok(self.broker.feature_flags().require_warren_0_4("putting a message with its state")?)
+        Ok(self.broker.feature_flags().require(Release::V0_4, "putting a message with its state")?)
     }
 }
 

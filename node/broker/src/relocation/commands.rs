@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use warren_cluster::feature_flags::Release;
 use warren_cluster::feature_flags::catalogue::{KHEPRI_DB, WARREN_0_6, WARREN_0_7};
 use warren_cluster::metadata::WriteError;
 use warren_env::time::Instant;
@@ -188,10 +189,10 @@ impl Relocations {
 
     /// Returns the latest relocation, provided that it has ended or is the same as `wish`.
     async fn await_turn(&self, wish: &Relocation) -> Result<Option<Stored<Relocation>>, RelocationError> {
-        if !self.router.flags.has_warren_0_6() {
+        if !self.router.flags.has(Release::V0_6) {
             return Err(RelocationError::Flag(WARREN_0_6));
         }
-        if !wish.further_nodes.is_empty() && !self.router.flags.has_warren_0_7() {
+        if !wish.further_nodes.is_empty() && !self.router.flags.has(Release::V0_7) {
             return Err(RelocationError::SeveralNodes);
         }
         if self.metadata.is_legacy() {

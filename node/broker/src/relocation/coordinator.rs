@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::records::{Relocation, RelocationState, ReplicaMove, Stored};
 use warren_proto::ids::{GroupId, NodeId};
@@ -331,7 +332,7 @@ fn hindrance(relocations: &Relocations, moves: &Moves) -> Option<String> {
     // A leaving node ignores its alarms, unless it may run a release before 0.7.
     let leaving = relocations.placer.leaving_nodes();
     let mut alarms = relocations.alarms.all();
-    alarms.retain(|(node, _)| !leaving.contains(node) || !relocations.router.flags.has_warren_0_7());
+    alarms.retain(|(node, _)| !leaving.contains(node) || !relocations.router.flags.has(Release::V0_7));
 
     moves.running.iter().find_map(|(group, change)| {
         let queue = relocations.metadata.queue_of_group(*group)?;

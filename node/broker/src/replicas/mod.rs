@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{self, Queue, Stored};
@@ -457,7 +458,7 @@ impl Replicas {
         node: NodeId,
         placement: Placement,
     ) -> Result<(), MemberError> {
-        if !self.router.flags.has_warren_0_4() {
+        if !self.router.flags.has(Release::V0_4) {
             return Ok(());
         }
         self.write_record(target, |record| {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
@@ -335,7 +336,7 @@ impl Replicas {
         };
 
         let mut record = stored.record.clone();
-        if self.router.flags.has_warren_0_6() {
+        if self.router.flags.has(Release::V0_6) {
             record.count_admission();
         }
         self.metadata.write(record.update(stored.mod_revision)).await.map(drop).map_err(|_| Refused::Again)

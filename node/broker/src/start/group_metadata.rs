@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::Metadata;
 use warren_cluster::policy::QuorumSettings;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
@@ -26,7 +26,7 @@ impl GroupMetadata for NodeMetadata {
     }
 
     fn has_warren_0_3(&self) -> bool {
-        self.flags.has_warren_0_3()
+        self.flags.has(Release::V0_3)
     }
 
     fn is_deleted(&self, group: GroupId) -> bool {
@@ -41,7 +41,7 @@ impl GroupMetadata for NodeMetadata {
         // Until `warren_0.4.0` is enabled, treat the timeout as set explicitly, so that no eviction cuts it short. A
         // node of Warren 0.3 could not be told that its consumer was removed.
         self.has_timeout_key
-            || !self.flags.has_warren_0_4()
+            || !self.flags.has(Release::V0_4)
             || self.metadata.has_own_disconnected_timeout(group).unwrap_or(true)
     }
 
@@ -52,7 +52,7 @@ impl GroupMetadata for NodeMetadata {
     fn settings(&self, group: GroupId) -> Option<QuorumSettings> {
         let mut settings = self.metadata.quorum_settings(group)?;
         // Like other classic queues, a mirrored queue deduplicates only once `warren_0.4.0` is enabled.
-        if settings.classic_rules.is_some() && !self.flags.has_warren_0_4() {
+        if settings.classic_rules.is_some() && !self.flags.has(Release::V0_4) {
             settings.features.deduplication = None;
         }
         Some(settings)

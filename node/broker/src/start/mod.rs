@@ -35,7 +35,7 @@ use crate::repair::Repairs;
 use crate::replicas::orders;
 use warren_cluster::alarms;
 use warren_cluster::clock::ClusterClock;
-use warren_cluster::feature_flags::{FeatureFlags, FlagsError};
+use warren_cluster::feature_flags::{FeatureFlags, FlagsError, Release};
 use warren_cluster::membership::callers::Callers;
 use warren_cluster::membership::fence::{self, Fence};
 use warren_cluster::membership::formation::Peer;
@@ -131,11 +131,11 @@ impl Broker {
         let (meta_store, queue_store) = stores?;
         let lost_writes = queue_store.has_lost_writes();
         let flags = Arc::downgrade(&boot.flags);
-        queue_store.split_entries_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_2())));
+        queue_store.split_entries_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has(Release::V0_2))));
         let flags = Arc::downgrade(&boot.flags);
-        queue_store.page_entries_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_4())));
+        queue_store.page_entries_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has(Release::V0_4))));
         let flags = Arc::downgrade(&boot.flags);
-        queue_store.share_blocks_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_5())));
+        queue_store.share_blocks_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has(Release::V0_5))));
 
         let vanished = stores::classic_store_vanished(&boot.identity, &boot.config, &boot.flags);
         let classic_store = stores::open_classic(&boot.config, boot.sessions.budget()).await?;
@@ -183,7 +183,7 @@ impl Broker {
         self.close_connections(CLOSE_TIMEOUT.max(timeout / 2)).await;
 
         self.dead_letters().drain().await;
-        if self.flags.has_warren_0_4() {
+        if self.flags.has(Release::V0_4) {
             self.hosts.announce_drained().await;
         }
         self.router.history.hand_over().await;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use warren_cluster::abandon::{EXIT_INTERNAL, abandon};
-use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::MetaMachine;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer;
@@ -173,7 +173,7 @@ struct MetadataSink {
 impl PeerSink for MetadataSink {
     fn send(&self, to: NodeId, class: TrafficClass, batch: peer::RaftBatch) -> bool {
         // Followers dial the lane too, so that it is ready when they are elected.
-        if self.flags.upgrade().is_some_and(|flags| flags.has_warren_0_7()) && !Defect::NoMetadataLane.is_injected() {
+        if self.flags.upgrade().is_some_and(|flags| flags.has(Release::V0_7)) && !Defect::NoMetadataLane.is_injected() {
             self.transport.enable_metadata_lane();
         }
 

@@ -20,7 +20,7 @@ use super::message::Time;
 use super::outages::Outages;
 use super::state::State;
 use super::{COARSE_TOLERANCE_MS, now_ms};
-use crate::feature_flags::FeatureFlags;
+use crate::feature_flags::{FeatureFlags, Release};
 use crate::membership::contacts::contacts;
 use crate::metadata::Metadata;
 use crate::peer_calls::{Method, PeerCalls};
@@ -83,7 +83,7 @@ impl ClusterClock {
             data,
             transport,
             cluster: cluster.unwrap_or(0).into(),
-            has_warren_0_8: flags.has_warren_0_8(),
+            has_warren_0_8: flags.has(Release::V0_8),
             state: Mutex::new(state),
             saved: Mutex::new(None),
         });
@@ -264,7 +264,7 @@ impl ClusterClock {
             if self.saved.lock().is_some() {
                 self.follow_members(&metadata);
             }
-            if flags.has_warren_0_8() {
+            if flags.has(Release::V0_8) {
                 let has_majority = metadata.has_majority();
                 self.state.lock().observe_majority(has_majority);
             }

@@ -16,6 +16,7 @@ pub mod first_start;
 pub mod inventory;
 pub mod member;
 pub mod registry;
+mod release;
 mod service;
 pub mod states;
 #[cfg(test)]
@@ -23,5 +24,6 @@ mod tests;
 
 pub use controller::{EnableError, Planned, Skipped};
 pub use inventory::{Incompatible, Inventory, check_compatible};
+pub use release::Release;
 pub(crate) use service::lock_for_join;
 pub use service::{Feature, FeatureDenied, FeatureFlags, FlagRequired, FlagSettings, FlagsError};

@@ -23,7 +23,7 @@ use super::first_start::{self, Forced, StartRefused};
 use super::inventory::Inventory;
 use super::member::{Description, Host, Member};
 use super::registry::{FlagId, Registry};
-use super::{catalogue, definitions};
+use super::{Release, catalogue, definitions};
 use crate::metadata::Metadata;
 use crate::peer_calls::ReplyStream;
 use peers::Cluster;
@@ -115,19 +115,9 @@ pub struct FeatureDenied {
     pub explanation: String,
 }
 
-fn require(enabled: bool, flag: &'static str, feature: &str) -> Result<(), FlagRequired> {
-    if enabled { Ok(()) } else { Err(FlagRequired { feature: feature.to_owned(), flag }) }
-}
-
 /// Flags and deprecated features that this binary's own code asks about.
 struct Known {
-    warren_0_2: Option<FlagId>,
-    warren_0_3: Option<FlagId>,
-    warren_0_4: Option<FlagId>,
-    warren_0_5: Option<FlagId>,
-    warren_0_6: Option<FlagId>,
-    warren_0_7: Option<FlagId>,
-    warren_0_8: Option<FlagId>,
+    releases: [Option<FlagId>; Release::ALL.len()],
     transient: Option<FlagId>,
     global_qos: Option<FlagId>,
     master_locator: Option<FlagId>,
@@ -216,13 +206,7 @@ impl FeatureFlags {
         Ok(FeatureFlags {
             controller: Arc::new(Controller::new(Arc::clone(&member), nodes, random::id())),
             known: Known {
-                warren_0_2: registry.id(catalogue::WARREN_0_2),
-                warren_0_3: registry.id(catalogue::WARREN_0_3),
-                warren_0_4: registry.id(catalogue::WARREN_0_4),
-                warren_0_5: registry.id(catalogue::WARREN_0_5),
-                warren_0_6: registry.id(catalogue::WARREN_0_6),
-                warren_0_7: registry.id(catalogue::WARREN_0_7),
-                warren_0_8: registry.id(catalogue::WARREN_0_8),
+                releases: Release::ALL.map(|release| registry.id(release.flag())),
                 transient: registry.id(Feature::TransientNonexclQueues.name()),
                 global_qos: registry.id(Feature::GlobalQos.name()),
                 master_locator: registry.id(Feature::QueueMasterLocator.name()),
@@ -456,69 +440,14 @@ impl FeatureFlags {
         self.permits.get(catalogue::features::CLASSIC_QUEUE_MIRRORING) != Some(&false)
     }
 
-    /// Whether every node reads the formats and peer messages of Warren 0.2. One atomic load.
-    pub fn has_warren_0_2(&self) -> bool {
-        self.known.warren_0_2.is_some_and(|id| self.member.states().is_on(id))
+    /// Whether every node reads the formats and peer messages of `release`. The check is one atomic load.
+    pub fn has(&self, release: Release) -> bool {
+        self.known.releases[release as usize].is_some_and(|id| self.member.states().is_on(id))
     }
 
-    /// Refuses `feature` while a node of Warren 0.1 may be in the cluster.
-    pub fn require_warren_0_2(&self, feature: &str) -> Result<(), FlagRequired> {
-        require(self.has_warren_0_2(), catalogue::WARREN_0_2, feature)
-    }
-
-    /// Whether every node reads the formats and peer messages of Warren 0.3. One atomic load.
-    pub fn has_warren_0_3(&self) -> bool {
-        self.known.warren_0_3.is_some_and(|id| self.member.states().is_on(id))
-    }
-
-    /// Refuses `feature` while a node of Warren 0.2 may be in the cluster.
-    pub fn require_warren_0_3(&self, feature: &str) -> Result<(), FlagRequired> {
-        require(self.has_warren_0_3(), catalogue::WARREN_0_3, feature)
-    }
-
-    /// Whether every node reads the formats and peer messages of Warren 0.4. One atomic load.
-    pub fn has_warren_0_4(&self) -> bool {
-        self.known.warren_0_4.is_some_and(|id| self.member.states().is_on(id))
-    }
-
-    /// Refuses `feature` while a node of Warren 0.3 may be in the cluster.
-    pub fn require_warren_0_4(&self, feature: &str) -> Result<(), FlagRequired> {
-        require(self.has_warren_0_4(), catalogue::WARREN_0_4, feature)
-    }
-
-    /// Refuses `feature` while a node of Warren 0.4 may be in the cluster.
-    pub fn require_warren_0_5(&self, feature: &str) -> Result<(), FlagRequired> {
-        require(self.has_warren_0_5(), catalogue::WARREN_0_5, feature)
-    }
-
-    /// Whether every node reads the formats and peer messages of Warren 0.5. One atomic load.
-    pub fn has_warren_0_5(&self) -> bool {
-        self.known.warren_0_5.is_some_and(|id| self.member.states().is_on(id))
-    }
-
-    /// Whether every node reads the formats and peer messages of Warren 0.6. One atomic load.
-    pub fn has_warren_0_6(&self) -> bool {
-        self.known.warren_0_6.is_some_and(|id| self.member.states().is_on(id))
-    }
-
-    /// Whether every node reads the formats and peer messages of Warren 0.7. The check is one atomic load.
-    pub fn has_warren_0_7(&self) -> bool {
-        self.known.warren_0_7.is_some_and(|id| self.member.states().is_on(id))
-    }
-
-    /// Refuses `feature` while a node of Warren 0.6 may be in the cluster.
-    pub fn require_warren_0_7(&self, feature: &str) -> Result<(), FlagRequired> {
-        require(self.has_warren_0_7(), catalogue::WARREN_0_7, feature)
-    }
-
-    /// Whether every node reads the formats and peer messages of Warren 0.8. The check is one atomic load.
-    pub fn has_warren_0_8(&self) -> bool {
-        self.known.warren_0_8.is_some_and(|id| self.member.states().is_on(id))
-    }
-
-    /// Refuses `feature` while a node of Warren 0.7 may be in the cluster.
-    pub fn require_warren_0_8(&self, feature: &str) -> Result<(), FlagRequired> {
-        require(self.has_warren_0_8(), catalogue::WARREN_0_8, feature)
+    /// Refuses `feature` while a node that is older than `release` may be in the cluster.
+    pub fn require(&self, release: Release, feature: &str) -> Result<(), FlagRequired> {
+        if self.has(release) { Ok(()) } else { Err(FlagRequired { feature: feature.to_owned(), flag: release.flag() }) }
     }
 
     fn message(&self, name: &str) -> String {

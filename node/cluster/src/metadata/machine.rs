@@ -16,6 +16,7 @@ use warren_raft::machine::{
 
 use super::Shared;
 use super::compression::{decompress, is_compressed};
+use crate::feature_flags::Release;
 
 /// Bytes that each command counts as reclaimable beyond its length, so that small commands lead to snapshots too.
 const RECLAIMABLE_PER_COMMAND: u64 = 512;
@@ -138,7 +139,7 @@ impl StateMachine for MetaMachine {
     }
 
     fn needs_current_followers(&self) -> bool {
-        self.shared.has_warren_0_7()
+        self.shared.has(Release::V0_7)
     }
 
     fn is_small(request: &Bytes) -> bool {

@@ -9,6 +9,7 @@ use warren_raft::transport::{Marks, SentMarks};
 
 use super::lag::Lag;
 use super::{Metadata, Shared};
+use crate::feature_flags::Release;
 
 struct RouteMarks {
     lag: Arc<Lag>,
@@ -31,7 +32,7 @@ impl Marks for RouteMarks {
 
         // The revisions of the legacy store can go back, so a peer might never reach them.
         let shared = self.shared.upgrade()?;
-        if !shared.has_warren_0_7() || shared.is_legacy() {
+        if !shared.has(Release::V0_7) || shared.is_legacy() {
             return None;
         }
         self.lag.next_mark(sent)

@@ -50,7 +50,7 @@ use resend::Resends;
 use visibility::Visibility;
 
 use crate::events::{Attributed, INTERNAL_USER, RequestDetails, acting_user};
-use crate::feature_flags::FeatureFlags;
+use crate::feature_flags::{FeatureFlags, Release};
 
 /// Shortest pause before a command that was not applied yet is sent again. The machine applies it once.
 const RETRY: Duration = Duration::from_millis(200);
@@ -161,12 +161,8 @@ pub struct WriteLimits {
 }
 
 impl Shared {
-    fn has_warren_0_7(&self) -> bool {
-        self.flags.get().and_then(Weak::upgrade).is_some_and(|flags| flags.has_warren_0_7())
-    }
-
-    fn has_warren_0_8(&self) -> bool {
-        self.flags.get().and_then(Weak::upgrade).is_some_and(|flags| flags.has_warren_0_8())
+    fn has(&self, release: Release) -> bool {
+        self.flags.get().and_then(Weak::upgrade).is_some_and(|flags| flags.has(release))
     }
 
     /// The index that all other running nodes are known to have applied; `u64::MAX` if replies do not wait for them.
@@ -285,7 +281,7 @@ impl Metadata {
     pub fn show_to_others(&self, transport: Transport, wait: Option<Duration>, flags: &Arc<FeatureFlags>) {
         if wait != Some(Duration::ZERO) {
             let flags = Arc::downgrade(flags);
-            let may_announce = Box::new(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_6()));
+            let may_announce = Box::new(move || flags.upgrade().is_some_and(|flags| flags.has(Release::V0_6)));
             let lag = Arc::clone(&self.shared.lag);
             let _ = self.shared.visibility.set(Visibility::new(transport, wait, lag, may_announce));
         }
@@ -457,7 +453,7 @@ impl Metadata {
             self.shared.pending.lock().end(seq);
             return (Err(WriteError::Refused(MetaError::TxnTooLarge)), 0);
         }
-        if self.shared.has_warren_0_8() {
+        if self.shared.has(Release::V0_8) {
             command = compression::compress(command, write.ops().len());
         }
 

@@ -13,6 +13,7 @@ use warren_raft::transport::{Lane, Transport};
 
 use super::visibility::{ANNOUNCE, APPLIED, VISIBILITY_TIMEOUT, query_applied};
 use super::{MetaMachine, Metadata, RETRY, WriteError};
+use crate::feature_flags::Release;
 use crate::peer_calls::{Codec, Method, PeerCalls, Refusal};
 
 /// Like [`APPLIED`], but the index in the reply is also synced to the node's disk.
@@ -83,7 +84,7 @@ impl Metadata {
             self.write_within(Write::new(Vec::new()), timeout).await?;
         }
         let revision = self.shared.projections.peek().applied();
-        if self.is_legacy() || !self.shared.has_warren_0_7() {
+        if self.is_legacy() || !self.shared.has(Release::V0_7) {
             return self.await_revision(nodes, revision, timeout).await;
         }
 

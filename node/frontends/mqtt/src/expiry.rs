@@ -5,6 +5,7 @@
 //! promotion, as `x-expires` does.
 
 use warren_broker::Broker;
+use warren_broker::feature_flags::Release;
 use warren_metastore::records::{MqttSession, Standby, StandbyOrigin, StandbyRole};
 use warren_metastore::tree::Tree;
 
@@ -16,7 +17,7 @@ pub struct Expiry<'a> {
 
 impl<'a> Expiry<'a> {
     pub fn new(broker: &'a Broker) -> Self {
-        let has_flag = broker.feature_flags().has_warren_0_8();
+        let has_flag = broker.feature_flags().has(Release::V0_8);
         Expiry { broker, promotion: Promotion::latest(&broker.metadata().tree()).filter(|_| has_flag) }
     }
 

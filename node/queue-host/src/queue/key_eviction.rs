@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
@@ -60,7 +60,7 @@ pub async fn run(hosts: Arc<QueueHosts>, transport: Transport, flags: Arc<Featur
         for (leader, requests) in hosts.requests_by_leader(evictions) {
             if leader == hosts.me {
                 requests.iter().for_each(|request| hosts.evict_keys(request));
-            } else if flags.has_warren_0_4() {
+            } else if flags.has(Release::V0_4) {
                 calls.entry(leader).or_insert_with(|| tokio::spawn(ask(transport.clone(), leader, requests)));
             }
         }

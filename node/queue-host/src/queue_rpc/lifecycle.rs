@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use warren_cluster::feature_flags::Release;
 use warren_env::random;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
@@ -78,7 +79,7 @@ impl QueueRouter {
 
     /// Whether every node that may host the queue knows the requests that Warren 0.2 added.
     fn speaks_0_2(&self, target: &QueueTarget) -> bool {
-        self.flags.has_warren_0_2() || (!Capabilities::of(target.kind).replicated && target.home == self.me)
+        self.flags.has(Release::V0_2) || (!Capabilities::of(target.kind).replicated && target.home == self.me)
     }
 }
 

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
 use warren_cluster::clock::{ClusterClock, now_ms};
-use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
@@ -277,7 +277,7 @@ impl QueueTransport {
     /// once, even if the message goes to several queues there.
     pub(crate) fn to_queues(&self, requests: &mut Vec<(NodeId, ToQueue)>, flags: &FeatureFlags) {
         let may_share = |(node, to): &(NodeId, ToQueue)| *node != self.me && shared_frame::may_share(to);
-        if requests.len() < 2 || !requests.iter().any(may_share) || !flags.has_warren_0_5() {
+        if requests.len() < 2 || !requests.iter().any(may_share) || !flags.has(Release::V0_5) {
             return requests.drain(..).for_each(|(node, to)| self.to_queue(node, to));
         }
 
@@ -474,7 +474,7 @@ impl pacing::Outlet for PacingOutlet {
     }
 
     fn report(&self, node: NodeId, group: GroupId) {
-        if let Some(transport) = self.transport.upgrade().filter(|_| self.flags.has_warren_0_3()) {
+        if let Some(transport) = self.transport.upgrade().filter(|_| self.flags.has(Release::V0_3)) {
             transport.to_node(node, peer::broker_message::Kind::ConsumersWait(group.0));
         }
     }

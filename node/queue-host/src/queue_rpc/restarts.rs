@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Method};
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
@@ -65,7 +66,7 @@ impl QueueRouter {
     /// Tells the peers to expect this node back, and waits until their publishes to its queues have been answered.
     #[warren_env::boxed]
     pub async fn announce_restart(&self) {
-        if self.flags.has_warren_0_7() {
+        if self.flags.has(Release::V0_7) {
             self.tell_peers(RESTARTING, HANDSHAKE_TIMEOUT).await;
         }
     }

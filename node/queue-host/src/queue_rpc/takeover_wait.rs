@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
+use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Method};
 use warren_proto::ids::NodeId;
 use warren_proto::peer::MqttClaim;
@@ -63,7 +64,7 @@ impl QueueRouter {
 
             let left_ms = if node == self.me {
                 self.takeover_time_left(claim)
-            } else if self.flags.has_warren_0_8() {
+            } else if self.flags.has(Release::V0_8) {
                 Box::pin(TIME_LEFT.ask(&self.queue_transport.transport, node, claim, timeout)).await.unwrap_or(0)
             } else {
                 0

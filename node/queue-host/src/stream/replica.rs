@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
-use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::Metadata;
 use warren_files as fs;
 use warren_proto::ids::GroupId;
@@ -127,7 +127,7 @@ impl Streams {
     /// Registers an empty replica.
     pub(crate) fn open(&self, group: GroupId) -> Arc<Replica> {
         let flags = Arc::downgrade(&self.flags);
-        let has_flag = move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_8());
+        let has_flag = move || flags.upgrade().is_some_and(|flags| flags.has(Release::V0_8));
         let store = Store::new(self.directory_of(group)).saving_times_if(has_flag);
         let replica = Arc::new(Replica {
             group,

@@ -4,6 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use warren_broker::feature_flags::Release;
 use warren_broker::{Broker, clock};
 use warren_metastore::records::{BackupRun, BackupSchedule, Standby, StandbyDrill};
 
@@ -53,7 +54,7 @@ impl Status {
             0 => broker.started().elapsed(),
             since_ms => Duration::from_millis(clock::median_wall_ms().saturating_sub(since_ms)),
         };
-        Some(Status { plan, record, waits_for_flag: !broker.feature_flags().has_warren_0_8(), unprotected })
+        Some(Status { plan, record, waits_for_flag: !broker.feature_flags().has(Release::V0_8), unprotected })
     }
 
     /// Whether two intervals have passed without a clean backup.

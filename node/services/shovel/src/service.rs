@@ -10,6 +10,7 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
 use warren_broker::extension::{Author, Extension, SHOVEL, UPSTREAM};
+use warren_broker::feature_flags::Release;
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
 use warren_client::{Tls, Uri};
@@ -122,7 +123,7 @@ impl Service {
         if leased {
             self.claimant.release().await;
         }
-        if self.broker.feature_flags().has_warren_0_7() && self.jobs().values().any(|job| job.is_of_cutover()) {
+        if self.broker.feature_flags().has(Release::V0_7) && self.jobs().values().any(|job| job.is_of_cutover()) {
             self.save_tallies().await;
         }
     }
@@ -185,7 +186,7 @@ impl Service {
     /// Why this node would not run a job.
     pub(crate) fn obstacle(&self, job: &Job) -> Option<&'static str> {
         let plugin = if job.key.kind.is_shovel() { Plugin::Shovel } else { Plugin::Federation };
-        if !self.broker.feature_flags().has_warren_0_2() {
+        if !self.broker.feature_flags().has(Release::V0_2) {
             Some("the feature flag warren_0.2.0 is disabled")
         } else if !self.broker.plugins().is_enabled(plugin) {
             Some("its plugin is disabled")
@@ -236,7 +237,7 @@ impl Service {
     async fn supervise(self: Arc<Self>) {
         let mut grant = None;
         loop {
-            let active = !self.jobs().is_empty() && self.broker.feature_flags().has_warren_0_2();
+            let active = !self.jobs().is_empty() && self.broker.feature_flags().has(Release::V0_2);
             grant = if active { self.claimant.renew(grant, self.claim()).await } else { None };
             self.reconcile(grant.as_ref().filter(|grant| grant.lease.is_valid()));
             let jobs = self.jobs();
@@ -334,16 +335,16 @@ impl Extension for Service {
             if !author.is_administrator {
                 return vec!["only an administrator may set the key move or all-queues".to_owned()];
             }
-            if let Err(error) = self.broker.feature_flags().require_warren_0_3("the upstream key move") {
+            if let Err(error) = self.broker.feature_flags().require(Release::V0_3, "the upstream key move") {
                 return vec![error.to_string()];
             }
             if value.get(TWO_WAY).or(value.get(ALLOW_CHANGES)).is_some()
-                && let Err(error) = self.broker.feature_flags().require_warren_0_7("the upstream key two-way")
+                && let Err(error) = self.broker.feature_flags().require(Release::V0_7, "the upstream key two-way")
             {
                 return vec![error.to_string()];
             }
             if value.get(crate::federation::ALL_QUEUES).is_some()
-                && let Err(error) = self.broker.feature_flags().require_warren_0_4("the upstream key all-queues")
+                && let Err(error) = self.broker.feature_flags().require(Release::V0_4, "the upstream key all-queues")
             {
                 return vec![error.to_string()];
             }
@@ -352,7 +353,7 @@ impl Extension for Service {
             |protocol, uris: &[Uri]| uris.iter().filter_map(|uri| check_uri(author, protocol, uri)).collect::<Vec<_>>();
         // An older node would refuse a definition that needs an adjustment, and the worker may be placed there.
         let check_flag = |adjustments: &[Adjustment]| -> Vec<String> {
-            let too_early = adjustments.iter().filter(|_| !self.broker.feature_flags().has_warren_0_8());
+            let too_early = adjustments.iter().filter(|_| !self.broker.feature_flags().has(Release::V0_8));
             too_early.map(|adjustment| format!("{adjustment} only with the feature flag warren_0.8.0")).collect()
         };
         let check_upstream =

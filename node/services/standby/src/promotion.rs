@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use warren_broker::feature_flags::Release;
 use warren_broker::operations::Actor;
 use warren_broker::{Broker, clock};
 use warren_env::time::Instant;
@@ -88,7 +89,7 @@ pub async fn promote(broker: &Broker, actor: &Actor, force: bool) -> Result<Prom
 pub async fn promote_for_drill(broker: &Broker, actor: &Actor, force: bool) -> Result<Promotion> {
     actor.require_administrator()?;
     state::fence(broker).await?;
-    if !broker.feature_flags().has_warren_0_5() {
+    if !broker.feature_flags().has(Release::V0_5) {
         return Err(Error::DrillUnsupported);
     }
 
@@ -215,7 +216,7 @@ pub(crate) async fn complete(broker: &Broker, began: &Standby) -> Result {
     state::advance(broker, began, &|standby| {
         // A primary that resumes after yielding has copied nothing, and keeps the origin that it had.
         let mut ops = vec![Standby::clear()];
-        if standby.revision > 0 && broker.feature_flags().has_warren_0_5() {
+        if standby.revision > 0 && broker.feature_flags().has(Release::V0_5) {
             ops.push(origin::at_promotion(&broker.metadata().projections().load(), standby)?.put());
         }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use warren_broker::feature_flags::Release;
 use warren_broker::metadata::WriteError;
 use warren_broker::{Broker, BrokerError, clock};
 use warren_metastore::machine::Write;
@@ -33,7 +34,7 @@ pub async fn fence(broker: &Broker) -> Result {
 }
 
 pub fn check_supported(broker: &Broker) -> Result {
-    broker.feature_flags().require_warren_0_4("a warm standby").map_err(BrokerError::from)?;
+    broker.feature_flags().require(Release::V0_4, "a warm standby").map_err(BrokerError::from)?;
     // Refuse the legacy store: its tables can diverge between nodes, so its revisions cannot be compared.
     if broker.metadata().is_legacy() { Err(Error::LegacyStore) } else { Ok(()) }
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use warren_cluster::feature_flags::Release;
 use warren_cluster::field_json;
 use warren_metastore::records::{self, DestinationKind, ExchangeKind, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
@@ -168,7 +169,7 @@ impl Run<'_> {
         }
 
         if !of.warren_former_arguments.is_null()
-            && let Err(error) = self.target.flags.require_warren_0_8("keeping its former arguments")
+            && let Err(error) = self.target.flags.require(Release::V0_8, "keeping its former arguments")
         {
             self.notice(format!("queue '{}' in virtual host '{vhost}' is imported, but {error}", of.name));
         }

@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value};
 use warren_cluster::events::Attributed;
+use warren_cluster::feature_flags::Release;
 use warren_cluster::policy::{Kind, term};
 use warren_metastore::records::{GlobalParameter, Parameter};
 
@@ -36,7 +37,7 @@ impl Parameters {
                 let value = if value.as_array().is_some_and(Vec::is_empty) { Map::new().into() } else { value };
                 let limits = vhost_limits(name, &value)?;
                 if value.get(MAX_BYTES).is_some() {
-                    let flag = self.flags.require_warren_0_5(&format!("the limit '{MAX_BYTES}'"));
+                    let flag = self.flags.require(Release::V0_5, &format!("the limit '{MAX_BYTES}'"));
                     flag.map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
                 }
                 self.write_limits(vhost, Some(value), limits).by(actor.name()).await

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use serde_json::Value;
 use warren_cluster::events::Attributed;
-use warren_cluster::feature_flags::{Feature, FeatureDenied, FlagRequired};
+use warren_cluster::feature_flags::{Feature, FeatureDenied, FlagRequired, Release};
 use warren_cluster::policy::settings::{SETTINGS, Setting};
 use warren_cluster::policy::{Kind, dead_letters_rejected, problems, term};
 use warren_metastore::projections::ResourcePattern;
@@ -74,7 +74,7 @@ impl Parameters {
 
     /// Makes a policy that is set now apply its overflow `reject-publish-dlx` to all quorum queues, however old.
     pub(crate) fn with_current_overflow(&self, policy: Policy) -> Policy {
-        let is_current = dead_letters_rejected(&policy.definition) && self.flags.has_warren_0_5();
+        let is_current = dead_letters_rejected(&policy.definition) && self.flags.has(Release::V0_5);
         if is_current { policy.rejecting_in_older_queues() } else { policy }
     }
 
@@ -125,7 +125,7 @@ impl Parameters {
         // Each release's flag depends on the one before it, so only the newest needs checking.
         let flagged = settings_of(policy).filter_map(|(key, setting)| Some((key, setting.release?)));
         match flagged.min_by_key(|(_, release)| Reverse(*release)) {
-            Some((key, release)) => release.require(&self.flags, &format!("the policy key '{key}'")),
+            Some((key, release)) => self.flags.require(release, &format!("the policy key '{key}'")),
             None => Ok(()),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::now_ms;
 use warren_cluster::policy::{self, LeaderLocator};
 use warren_metastore::records::{Member, Queue, QueueKind, SessionOwner};
@@ -85,10 +86,10 @@ impl Topology {
             created_ms: now_ms(),
             ..Queue::default()
         };
-        if queue.is_replicated() && self.flags.has_warren_0_4() {
+        if queue.is_replicated() && self.flags.has(Release::V0_4) {
             queue.set_preferred_leader(home);
         }
-        if queue.members.len() < full_size && self.flags.has_warren_0_6() {
+        if queue.members.len() < full_size && self.flags.has(Release::V0_6) {
             queue.set_owed_size(Some(full_size));
         }
         queue

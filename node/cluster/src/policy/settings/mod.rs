@@ -14,7 +14,7 @@ mod tests;
 use warren_metastore::records::QueueKind;
 use warren_queues::quorum::{Config, Options};
 
-use crate::feature_flags::{FeatureFlags, FlagRequired};
+use crate::feature_flags::Release;
 
 pub use argument::{Argument, Refusal, Support};
 pub use key::{Key, Merge};
@@ -97,16 +97,6 @@ pub(super) enum Precedence {
     PolicyUnlessClassic,
 }
 
-/// A release of Warren that added settings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "the variants are version numbers")]
-pub enum Release {
-    V0_3,
-    V0_4,
-    V0_5,
-    V0_7,
-}
-
 impl Setting {
     /// The setting that a queue argument names. Other arguments are stored and have no effect.
     pub fn of_argument(name: &str) -> Option<&'static Setting> {
@@ -178,18 +168,6 @@ impl Target {
             Target::Quorum => "quorum queues",
             Target::Stream => "streams",
             Target::Exchange => "exchanges",
-        }
-    }
-}
-
-impl Release {
-    /// Refuses `feature` until the release's feature flag is enabled.
-    pub fn require(self, flags: &FeatureFlags, feature: &str) -> Result<(), FlagRequired> {
-        match self {
-            Release::V0_3 => flags.require_warren_0_3(feature),
-            Release::V0_4 => flags.require_warren_0_4(feature),
-            Release::V0_5 => flags.require_warren_0_5(feature),
-            Release::V0_7 => flags.require_warren_0_7(feature),
         }
     }
 }

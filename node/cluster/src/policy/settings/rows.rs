@@ -10,7 +10,8 @@ use super::Target::{Classic, Exchange, Quorum, Stream};
 use super::Values::{Age, Any, AtLeast, Between, Boolean, Locator, Name, OneOf, Pattern, Text};
 use super::argument::argument;
 use super::key::key;
-use super::{Argument, Key, Precedence, Release, Setting, Target, Values};
+use super::{Argument, Key, Precedence, Setting, Target, Values};
+use crate::feature_flags::Release;
 use crate::policy::{ATOMIC_COMMIT_KEY, MAX_DEDUPLICATION_KEYS, MAX_OPTION, PROTECTION_KEY};
 
 /// The longest time that an argument may give a message or a queue, in ms: ten years.

@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use warren_broker::PublishOptions;
+use warren_broker::feature_flags::Release;
 use warren_broker::moves::{Moved, Put, check_dead_letter_route, is_deliverable, queue_config, queue_mark};
 use warren_broker::operations::QueueSpec;
 use warren_broker::publisher::adopt_deaths;
@@ -112,7 +113,7 @@ impl Channel {
 
         // Until `warren_0.4.0` is enabled, reply with `NOT_FOUND`, like an older release that has no queue marks.
         let queue =
-            broker.metadata().queue_target(&caller.vhost, name).filter(|_| broker.feature_flags().has_warren_0_4());
+            broker.metadata().queue_target(&caller.vhost, name).filter(|_| broker.feature_flags().has(Release::V0_4));
         let queue =
             queue.ok_or_else(|| ProtocolError::new(ReplyCode::NotFound, format!("no mark of queue '{name}'")))?;
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use warren_broker::feature_flags::Release;
 use warren_broker::limits::ClientClaim;
 use warren_broker::{Broker, ConnectionInfo, identity};
 use warren_connection::{Admitted, ClientNames, Framing, Refusal, Transport, admit};
@@ -87,7 +88,10 @@ async fn negotiate(
     let vhost = open.hostname.and_then(|name| name.strip_prefix("vhost:")).unwrap_or(&settings.default_vhost);
     // Refuse the connection until `warren_0.2.0` is enabled: older nodes can neither read AMQP 1.0 messages nor handle
     // link credit.
-    broker.feature_flags().require_warren_0_2("AMQP 1.0").map_err(|e| Fault::new(condition::PRECONDITION_FAILED, e))?;
+    broker
+        .feature_flags()
+        .require(Release::V0_2, "AMQP 1.0")
+        .map_err(|e| Fault::new(condition::PRECONDITION_FAILED, e))?;
     let admission = admit(broker, &login.user, vhost, settings.max_connections, None).await.map_err(not_admitted)?;
 
     let frame_max = open.max_frame_size.unwrap_or(u32::MAX);
@@ -125,7 +129,7 @@ async fn claim_container(open: &Open<'_>, vhost: &str, broker: &Broker) -> Resul
     // Grant the sole-connection capability only once `warren_0.4.0` is enabled, because older nodes do not track which
     // container ids are in use.
     let is_desired = open.desired_capabilities.multiple().any(|name| name.as_str() == Some(SOLE_CONNECTION));
-    if !is_desired || !broker.feature_flags().has_warren_0_4() {
+    if !is_desired || !broker.feature_flags().has(Release::V0_4) {
         return Ok(None);
     }
 

@@ -1,7 +1,7 @@
 //! Address format version 1: the deprecated feature `amqp_address_v1`.
 
 use warren_broker::error::no_queue;
-use warren_broker::feature_flags::Feature;
+use warren_broker::feature_flags::{Feature, Release};
 use warren_broker::operations::{BindingSpec, QueueSpec};
 use warren_metastore::records::{DestinationKind, QueueKind};
 use warren_proto::amqp10::address::{Address, MAX_NAME};
@@ -48,7 +48,7 @@ fn permitted(cx: &Context, address: &str, marked_as_topic: bool) -> Result<Parse
     let is_topic = |name: &str| {
         !address.starts_with('/')
             && marked_as_topic
-            && cx.broker.feature_flags().has_warren_0_4()
+            && cx.broker.feature_flags().has(Release::V0_4)
             && cx.broker.metadata().queue(&cx.caller.vhost, name).is_none()
     };
     Ok(match parsed {

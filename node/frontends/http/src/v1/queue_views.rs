@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use warren_broker::feature_flags::Release;
 use warren_broker::stats::{Metric, RatesMode};
 use warren_management::queues;
 use warren_management::stats::{DEPTHS, HEAD_TIMESTAMP, Kind, Query, Row};
@@ -129,7 +130,7 @@ pub fn view(call: &Call, rates: &Rates, queue: &QueueTarget, row: Option<Row>, d
 fn counts_clients(call: &Call) -> bool {
     let stats = call.broker.stats();
     let is_counting = stats.is_enabled() && stats.rates_mode() != RatesMode::None;
-    is_counting && call.broker.feature_flags().has_warren_0_5() && call.missing_nodes.lock().is_empty()
+    is_counting && call.broker.feature_flags().has(Release::V0_5) && call.missing_nodes.lock().is_empty()
 }
 
 /// Fields that RabbitMQ's clients read and that never vary here: no queue is internal, has files of its own, or is an

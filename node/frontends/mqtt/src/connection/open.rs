@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, timeout_at};
 use warren_broker::clock::now_ms;
+use warren_broker::feature_flags::Release;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::{ClientIdGuard, Takeover};
 use warren_broker::{ConnectionInfo, Publisher, Session};
@@ -132,7 +133,10 @@ async fn accept(mqtt: Arc<Mqtt>, mut transport: Transport, connect: &Connect<'_>
 
 async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) -> Result<Admitted, Fault> {
     let broker = &mqtt.broker;
-    broker.feature_flags().require_warren_0_2("MQTT").map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
+    broker
+        .feature_flags()
+        .require(Release::V0_2, "MQTT")
+        .map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
     let was_drained = broker.maintenance().is_in_maintenance();
     let login = mqtt.login(connect, transport).await?;
 
@@ -186,7 +190,7 @@ async fn claim(
 
     // Record no takeover for a server-assigned identifier, which has had no other connection. Record none before
     // `warren_0.3.0` is enabled either, since older nodes would never delete the records.
-    if connect.client_id.is_empty() || !broker.feature_flags().has_warren_0_3() {
+    if connect.client_id.is_empty() || !broker.feature_flags().has(Release::V0_3) {
         claim.missed_by = Box::default();
     }
     Ok(Admitted { login, admission, claim })

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
+use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
@@ -100,7 +101,7 @@ impl Worker {
     /// Whether envelopes carry stamps, by which targets recognise repeats. Stamps need `warren_0.4.0`, because a node
     /// of 0.3 would store one as part of the message.
     fn uses_stamps(&self) -> bool {
-        self.cx.is_replicated && self.cx.router.flags.has_warren_0_4() && !Defect::UnstampedCopies.is_injected()
+        self.cx.is_replicated && self.cx.router.flags.has(Release::V0_4) && !Defect::UnstampedCopies.is_injected()
     }
 
     /// Redirects the envelopes of a deleted target to the queue that now has its name. If there is no such queue, the

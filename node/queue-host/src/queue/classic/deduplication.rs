@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_cluster::feature_flags::Release;
 use warren_cluster::policy;
 use warren_env::time::Instant;
 use warren_metastore::records::Queue;
@@ -48,7 +49,7 @@ impl ClassicQueue {
             return;
         }
 
-        if let Err(reason) = self.cx.flags.require_warren_0_4("deduplication in classic queues") {
+        if let Err(reason) = self.cx.flags.require(Release::V0_4, "deduplication in classic queues") {
             tracing::warn!(queue = &*record.name, vhost = &*record.vhost, "{reason}");
         }
         if let (1.., end) = state.machine.extent() {

@@ -1,6 +1,7 @@
 //! The classic host's side of a [handover](warren_queues::handover).
 
 use warren_classic_store::{Store, StoreError};
+use warren_cluster::feature_flags::Release;
 use warren_proto::ids::GroupId;
 use warren_queues::classic::{Machine, Overview};
 use warren_queues::handover::{Backlog, Copies, NotCopied};
@@ -69,7 +70,7 @@ impl ClassicHost {
         let state = Some(queue.state.lock()).filter(|state| state.phase == Phase::Frozen)?;
         let mirrored =
             quorum::Queue::from_classic(&state.machine, queue.record.auto_delete, state.purges.clone(), copies);
-        let drops = if self.cx.flags.has_warren_0_4() { state.machine.drops() } else { Drops::default() };
+        let drops = if self.cx.flags.has(Release::V0_4) { state.machine.drops() } else { Drops::default() };
         Some(mirrored.map(|mirrored| mirrored.with_drops(drops)))
     }
 

@@ -8,6 +8,7 @@ use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use warren_classic_store::{JOURNAL, Recovered, Store, StoreConfig, StoreError, StoreStats};
 use warren_cluster::clock::now_ms;
+use warren_cluster::feature_flags::Release;
 use warren_cluster::policy;
 use warren_env::random;
 use warren_metastore::records::Queue;
@@ -103,7 +104,7 @@ impl ClassicHost {
             self.start(group);
             self.retire(group);
         }
-        if let Err(reason) = self.cx.flags.require_warren_0_2("keeping classic queue messages across a restart") {
+        if let Err(reason) = self.cx.flags.require(Release::V0_2, "keeping classic queue messages across a restart") {
             tracing::warn!("{reason}");
         }
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use warren_classic_store::Store;
+use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::records::{Queue, QueueKind, Stored};
 use warren_proto::ids::{GroupId, Reference, SessionRef};
@@ -126,7 +127,7 @@ impl ClassicQueue {
         let has_records = state.outbound.as_ref().is_some_and(|outbound| outbound.journal.header().is_some());
         // Start no journal before `warren_0.4.0` is enabled. Until then the node may be rolled back to a release that
         // would treat the records as messages.
-        if !has_records && (runs.is_empty() || !self.cx.flags.has_warren_0_4()) {
+        if !has_records && (runs.is_empty() || !self.cx.flags.has(Release::V0_4)) {
             return;
         }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 use warren_classic_store::NewMessage;
+use warren_cluster::feature_flags::Release;
 use warren_metastore::records::MqttShare;
 use warren_proto::ids::SessionRef;
 use warren_proto::message::head_is_durable;
@@ -38,10 +39,10 @@ impl ClassicQueue {
     ) {
         // Store messages durably only once `warren_0.2.0` is enabled. Until then the node may be rolled back to a
         // release that does not read the store.
-        let durable_queue = self.is_durable() && self.cx.flags.has_warren_0_2();
+        let durable_queue = self.is_durable() && self.cx.flags.has(Release::V0_2);
         // Deduplicate only once `warren_0.4.0` is enabled. Older nodes do not mark the messages that they restore, so
         // those would be dropped as duplicates.
-        let deduplicates = state.machine.deduplication().is_some() && self.cx.flags.has_warren_0_4();
+        let deduplicates = state.machine.deduplication().is_some() && self.cx.flags.has(Release::V0_4);
         let counts_before = state.machine.gate_counts();
 
         let mut outcomes = OutcomeRuns::new();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_cluster::clock::now_ms;
+use warren_cluster::feature_flags::Release;
 use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::classic::{Attach, ConsumerTimeout, Response};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, Origin};
@@ -60,14 +61,14 @@ impl ClassicQueue {
                 }
                 QueueItem::Stat { correlation, renew } => {
                     let evictions = self.cx.queue_transport.evictions();
-                    let mut stats = if renew && self.cx.flags.has_warren_0_3() {
+                    let mut stats = if renew && self.cx.flags.has(Release::V0_3) {
                         counts(state, evictions)
                     } else {
                         stats(state, evictions)
                     };
                     // Before `warren_0.2.0`, a declare through another node does not set `renew`, so every stats
                     // request from another node renews the queue.
-                    if renew || session.node != self.cx.me && !self.cx.flags.has_warren_0_2() {
+                    if renew || session.node != self.cx.me && !self.cx.flags.has(Release::V0_2) {
                         state.machine.renew(now_ms);
                     }
                     if !renew {

@@ -1,5 +1,6 @@
 //! Decides whether the log should keep a stream's entries in blob files, which its segments then share.
 
+use warren_cluster::feature_flags::Release;
 use warren_queues::stream::Effect;
 use warren_raft::log_store::MIN_BLOB_BYTES;
 use warren_raft::machine::GroupCx;
@@ -37,7 +38,7 @@ impl StreamMachine {
             && bytes >= entry_bytes as u64 / 8 * 7
             && self.stream.config().segment_bytes >= MIN_SEGMENT_BYTES
             && replica.store.can_link()
-            && self.streams.flags.has_warren_0_3();
+            && self.streams.flags.has(Release::V0_3);
         cx.entries.want_blobs(cx.group, wanted);
     }
 }

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use warren_cluster::feature_flags::Release;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 
@@ -58,7 +59,7 @@ impl Session {
         if queues.len() > 1 {
             return Err(self.refuse_commit(&source, CommitRefusal::OtherQueue));
         }
-        if !router.flags.has_warren_0_7() {
+        if !router.flags.has(Release::V0_7) {
             return Err(self.refuse_commit(&source, CommitRefusal::OldVersion));
         }
         Ok(Some(AtomicCommit::new(source, &router.sessions().budget().commits)))

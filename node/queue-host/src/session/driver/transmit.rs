@@ -4,6 +4,7 @@
 //! when a publish is sent, and a fanout proceeds a few queues at a time. The budget always lets a session with nothing
 //! in flight send to one queue, so a session that waits for the budget always has a reply coming that wakes it.
 
+use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
@@ -120,7 +121,7 @@ impl Driver {
 
         let marks_retried = self.options.retries_refused
             && matches!(stream.target().kind, QueueKind::Classic | QueueKind::Quorum)
-            && self.router.flags.has_warren_0_6();
+            && self.router.flags.has(Release::V0_6);
 
         let mut events = Events::new();
         while let Some((leader, mut request)) = stream.poll_transmit(now, &*self.router, &mut events) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
+use warren_broker::feature_flags::Release;
 use warren_management::Result;
 use warren_metastore::records::ImportProgress;
 use warren_proto::ids::GroupId;
@@ -38,7 +39,7 @@ impl Node {
     pub(super) async fn store_import(&self, queue: &QueueName, record: ImportProgress) -> Option<ImportProgress> {
         let record = ImportProgress { written_ms: warren_env::time::wall_ms(), ..record };
         let metadata = self.broker.metadata();
-        if !self.broker.feature_flags().has_warren_0_4() || !metadata.has_majority() {
+        if !self.broker.feature_flags().has(Release::V0_4) || !metadata.has_majority() {
             return Some(record);
         }
 

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use warren_broker::feature_flags::Release;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::Context;
 use warren_broker::{Broker, Publisher};
@@ -62,10 +63,10 @@ impl Node {
     }
 
     async fn route(&self, request: Request) -> Result<Reply> {
-        let flag = self.broker.feature_flags().require_warren_0_3("backing up, exporting or importing messages");
+        let flag = self.broker.feature_flags().require(Release::V0_3, "backing up, exporting or importing messages");
         flag.map_err(|error| NodeError::new(Code::Invalid, error.to_string()))?;
         if matches!(request.operation, Operation::Take(..) | Operation::Lease { .. } | Operation::Hold { .. }) {
-            let flag = self.broker.feature_flags().require_warren_0_4("taking or holding back messages");
+            let flag = self.broker.feature_flags().require(Release::V0_4, "taking or holding back messages");
             flag.map_err(|error| NodeError::new(Code::Invalid, error.to_string()))?;
         }
         self.authorise(&request.operation).await?;

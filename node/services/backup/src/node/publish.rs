@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_broker::feature_flags::Release;
 use warren_broker::moves::{Moved, Put, Room, queue_config};
 use warren_broker::session::confirms::Cause;
 use warren_broker::session::registry::Sessions;
@@ -125,7 +126,7 @@ impl Node {
         });
         if admission.allow_overflow {
             Put::Overflowing
-        } else if had_room && self.broker.feature_flags().has_warren_0_4() {
+        } else if had_room && self.broker.feature_flags().has(Release::V0_4) {
             Put::BeyondLimit
         } else {
             Put::AfterPrevious
@@ -137,7 +138,7 @@ impl Node {
         let retention = Retention { age_ms: queue_ttl_ms, bytes: None };
         admission.source_retention.is_some_and(|source| retention.covers(source))
             && !admission.restart_ttl
-            && self.broker.feature_flags().has_warren_0_8()
+            && self.broker.feature_flags().has(Release::V0_8)
     }
 
     fn queued(

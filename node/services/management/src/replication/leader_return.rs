@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::TryRecvError;
 use warren_broker::Broker;
+use warren_broker::feature_flags::Release;
 use warren_broker::replicas::Placement;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
@@ -48,7 +49,7 @@ pub async fn run(process: Arc<dyn Process>, delay: Duration) {
 
         // Wait for the 0.4 flag. Older nodes do not record an operator's transfer as the preferred leader, so a return
         // could undo it.
-        if broker.feature_flags().has_warren_0_4()
+        if broker.feature_flags().has(Release::V0_4)
             && broker.metadata().nodes().len() > 1
             && let Err(error) = round(&*process, &mut waiting, delay).await
         {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use warren_broker::Broker;
+use warren_broker::feature_flags::Release;
 
 use crate::queues::Selector;
 use crate::{Code, Error, Result};
@@ -26,7 +27,7 @@ pub struct ScrubbedReplica {
 pub async fn run(broker: &Broker, selector: &Selector) -> Result<Vec<ScrubbedReplica>> {
     // Before the 0.5 flag, damage that is found stops its replica, so scrubbing two nodes could cost a serving queue
     // its majority.
-    if !broker.feature_flags().has_warren_0_5() {
+    if !broker.feature_flags().has(Release::V0_5) {
         return Err(Error::new(Code::Unavailable, "scrubbing needs the feature flag 'warren_0.5.0': enable it first"));
     }
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use warren_cluster::events::{Attributed, Requester};
-use warren_cluster::feature_flags::FlagRequired;
 use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
+use warren_cluster::feature_flags::{FlagRequired, Release};
 use warren_cluster::field_json::encoded;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::{Backlog, warn_of_fallback};
@@ -137,7 +137,7 @@ impl Broker {
 
     fn check_flags_for_arguments(&self) -> Result<(), FlagRequired> {
         let feature = "changing a queue's arguments";
-        self.flags.require_warren_0_8(feature)?;
+        self.flags.require(Release::V0_8, feature)?;
 
         // The legacy store does not tell a new leader that it is behind, and can forget a change after a partition.
         // Either would bring back a former limit, which drops messages.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
+use warren_broker::feature_flags::Release;
 
 use super::tally::MAX_ORPHANS;
 use crate::job::{JobId, Jobs};
@@ -106,7 +107,7 @@ impl UsedLinks {
 /// Keeps a record for as long as there are links of a cutover, also on a node that runs none of them.
 pub fn follow_jobs(broker: &Broker, jobs: &Jobs) {
     let current: BTreeSet<JobId> = jobs.iter().filter(|(_, job)| job.is_of_cutover()).map(|(id, _)| *id).collect();
-    let may_store = broker.feature_flags().has_warren_0_7();
+    let may_store = broker.feature_flags().has(Release::V0_7);
     let used = broker.service::<UsedLinks>();
     if !used.record.lock().follow(&current, may_store) {
         return;
