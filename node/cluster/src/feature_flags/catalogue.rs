@@ -124,9 +124,12 @@ pub const WARREN_0_7: &str = "warren_0.7.0";
 /// Stored formats and peer messages that Warren 0.7 cannot read.
 pub const WARREN_0_8: &str = "warren_0.8.0";
 
+/// Stored formats and peer messages that Warren 0.8 cannot read.
+pub const WARREN_0_9: &str = "warren_0.9.0";
+
 /// Warren's own flags, one for each minor version, oldest first. Each depends on the one before it.
-const RELEASES: [&str; 8] =
-    ["warren_0.1.0", WARREN_0_2, WARREN_0_3, WARREN_0_4, WARREN_0_5, WARREN_0_6, WARREN_0_7, WARREN_0_8];
+const RELEASES: [&str; 9] =
+    ["warren_0.1.0", WARREN_0_2, WARREN_0_3, WARREN_0_4, WARREN_0_5, WARREN_0_6, WARREN_0_7, WARREN_0_8, WARREN_0_9];
 
 /// Warren's own flags that the release `version` does not have yet.
 pub fn releases_after(version: &str) -> impl Iterator<Item = &'static str> {

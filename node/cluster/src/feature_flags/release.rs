@@ -14,12 +14,21 @@ pub enum Release {
     V0_6,
     V0_7,
     V0_8,
+    V0_9,
 }
 
 impl Release {
     /// All releases in the order of their variants, so that a variant is its own index.
-    pub(super) const ALL: [Release; 7] =
-        [Release::V0_2, Release::V0_3, Release::V0_4, Release::V0_5, Release::V0_6, Release::V0_7, Release::V0_8];
+    pub(super) const ALL: [Release; 8] = [
+        Release::V0_2,
+        Release::V0_3,
+        Release::V0_4,
+        Release::V0_5,
+        Release::V0_6,
+        Release::V0_7,
+        Release::V0_8,
+        Release::V0_9,
+    ];
 
     /// The name of the release's feature flag.
     pub const fn flag(self) -> &'static str {
@@ -31,6 +40,7 @@ impl Release {
             Release::V0_6 => catalogue::WARREN_0_6,
             Release::V0_7 => catalogue::WARREN_0_7,
             Release::V0_8 => catalogue::WARREN_0_8,
+            Release::V0_9 => catalogue::WARREN_0_9,
         }
     }
 }
