@@ -1,7 +1,7 @@
 #!/bin/bash
 # Throughput, latency and cost of one Warren node and of three, each case repeated, the median printed.
 #   bench.sh PATH/TO/warren
-# docs/reference/benchmarking.md lists the cases and the BENCH_ variables. PEERS_SH names a script to use in place of rabbitmq.sh.
+# docs/internals/benchmarking.md lists the cases and the BENCH_ variables. PEERS_SH names a script to use in place of rabbitmq.sh.
 # A case that fails is reported, the next one gets a new broker, and the exit status is 1.
 set -euo pipefail
 warren=${1:?usage: bench.sh PATH/TO/warren}
