@@ -20,11 +20,12 @@ Messages consumed per second; without a consumer, confirmed. Each figure is the 
 or of {lone_seconds} s where one publisher waits for each confirm.
 Latency is from publish to confirm; for MQTT, to delivery. Pairs of values are Warren's / RabbitMQ's."""
 LIMIT_NOTE = """\
-One publisher waits for each confirm of three nodes (`confirm-only`). The [limit](../internals/benchmarking.md#the-machines-limit) is a program that
-only sends, writes and syncs. Its CPU time includes its client's."""
+One publisher waits for each confirm of three nodes (`confirm-only`).
+The [limit](../internals/benchmarking.md#the-machines-limit) is a program that only sends, writes and syncs.
+Its CPU time includes its client's."""
 CLOUD_NOTE = """\
-These disks and links are [modelled](../internals/benchmarking.md#modelled-cloud-disks), not rented. Each of three nodes has a disk of 1.5 ms,
-3,000 IOPS and 125 MB/s, and a round trip between nodes takes 1 ms. All queues are quorum queues."""
+These disks and links are [modelled](../internals/benchmarking.md#modelled-cloud-disks), not rented. Each of three nodes has a disk of
+1.5 ms, 3,000 IOPS and 125 MB/s, and a round trip between nodes takes 1 ms. All queues are quorum queues."""
 
 
 def table(header: list[str], rows: list[list[str]]) -> str:
