@@ -1,5 +1,6 @@
 //! The feature flag service that the rest of the broker uses.
 
+mod deprecations;
 mod operators;
 mod peers;
 
@@ -26,6 +27,8 @@ use super::registry::{FlagId, Registry};
 use super::{Release, catalogue, definitions};
 use crate::metadata::Metadata;
 use crate::peer_calls::ReplyStream;
+use deprecations::FeatureIds;
+pub use deprecations::{Feature, FeatureDenied};
 use peers::Cluster;
 pub(crate) use peers::lock_for_join;
 
@@ -84,7 +87,9 @@ pub struct FeatureFlags {
     cluster: Arc<Cluster>,
     permits: Permits,
     warnings: WarningLimiter,
-    known: Known,
+    /// The flag of each release, in the order of [`Release::ALL`].
+    releases: [Option<FlagId>; Release::ALL.len()],
+    feature_ids: FeatureIds,
     /// Flags of a new cluster that wait for their callbacks.
     wanted: Mutex<BTreeSet<String>>,
     /// The open call that keeps the cluster's flags locked while this node joins.
@@ -103,53 +108,6 @@ pub struct FlagRequired {
     pub feature: String,
     /// The flag that is off.
     pub flag: &'static str,
-}
-
-/// A deprecated feature that is denied here.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{explanation}")]
-pub struct FeatureDenied {
-    /// The deprecated feature.
-    pub feature: Feature,
-    /// Its phase of deprecation, and how to permit it if that is possible.
-    pub explanation: String,
-}
-
-/// Flags and deprecated features that this binary's own code asks about.
-struct Known {
-    releases: [Option<FlagId>; Release::ALL.len()],
-    transient: Option<FlagId>,
-    global_qos: Option<FlagId>,
-    master_locator: Option<FlagId>,
-    address_v1: Option<FlagId>,
-    filter_set_bug: Option<FlagId>,
-}
-
-/// A deprecated feature that code of this node depends on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Feature {
-    /// `transient_nonexcl_queues`.
-    TransientNonexclQueues,
-    /// `global_qos`.
-    GlobalQos,
-    /// `queue_master_locator`.
-    QueueMasterLocator,
-    /// `amqp_address_v1`.
-    AmqpAddressV1,
-    /// `amqp_filter_set_bug`.
-    AmqpFilterSetBug,
-}
-
-impl Feature {
-    fn name(self) -> &'static str {
-        match self {
-            Feature::TransientNonexclQueues => catalogue::features::TRANSIENT_NONEXCL_QUEUES,
-            Feature::GlobalQos => catalogue::features::GLOBAL_QOS,
-            Feature::QueueMasterLocator => catalogue::features::QUEUE_MASTER_LOCATOR,
-            Feature::AmqpAddressV1 => catalogue::features::AMQP_ADDRESS_V1,
-            Feature::AmqpFilterSetBug => "amqp_filter_set_bug",
-        }
-    }
 }
 
 impl FeatureFlags {
@@ -205,14 +163,8 @@ impl FeatureFlags {
 
         Ok(FeatureFlags {
             controller: Arc::new(Controller::new(Arc::clone(&member), nodes, random::id())),
-            known: Known {
-                releases: Release::ALL.map(|release| registry.id(release.flag())),
-                transient: registry.id(Feature::TransientNonexclQueues.name()),
-                global_qos: registry.id(Feature::GlobalQos.name()),
-                master_locator: registry.id(Feature::QueueMasterLocator.name()),
-                address_v1: registry.id(Feature::AmqpAddressV1.name()),
-                filter_set_bug: registry.id(Feature::AmqpFilterSetBug.name()),
-            },
+            releases: Release::ALL.map(|release| registry.id(release.flag())),
+            feature_ids: FeatureIds::new(&registry),
             member,
             cluster,
             permits: settings.permits.clone(),
@@ -250,6 +202,16 @@ impl FeatureFlags {
 
     fn supports(&self, name: &str) -> bool {
         !self.inventory().unsupported.contains(name)
+    }
+
+    /// Whether every node reads the formats and peer messages of `release`. The check is one atomic load.
+    pub fn has(&self, release: Release) -> bool {
+        self.releases[release as usize].is_some_and(|id| self.member.states().is_on(id))
+    }
+
+    /// Refuses `feature` while a node that is older than `release` may be in the cluster.
+    pub fn require(&self, release: Release, feature: &str) -> Result<(), FlagRequired> {
+        if self.has(release) { Ok(()) } else { Err(FlagRequired { feature: feature.to_owned(), flag: release.flag() }) }
     }
 
     // --- Forming a cluster.
@@ -409,61 +371,6 @@ impl FeatureFlags {
         {
             self.member.owner_down(&owner);
         }
-    }
-
-    // --- Deprecated features.
-
-    fn denies(&self, feature: Feature) -> bool {
-        let id = match feature {
-            Feature::TransientNonexclQueues => self.known.transient,
-            Feature::GlobalQos => self.known.global_qos,
-            Feature::QueueMasterLocator => self.known.master_locator,
-            Feature::AmqpAddressV1 => self.known.address_v1,
-            Feature::AmqpFilterSetBug => self.known.filter_set_bug,
-        };
-        id.is_some_and(|id| self.member.states().is_on(id))
-    }
-
-    /// Call before each use of a deprecated feature. Its use or denial is logged once a day.
-    pub fn permits(&self, feature: Feature) -> Result<(), FeatureDenied> {
-        let denied = self.denies(feature);
-        if self.warnings.is_due(feature.name()) {
-            let text = self.message(feature.name());
-            if denied { tracing::error!("{text}") } else { tracing::warn!("{text}") }
-        }
-        if denied { Err(FeatureDenied { feature, explanation: self.message(feature.name()) }) } else { Ok(()) }
-    }
-
-    /// Whether this node's configuration lets `ha-mode` policies mirror queues. The flag `classic_queue_mirroring`
-    /// cannot tell, because every cluster has it permanently enabled.
-    pub fn permits_mirroring(&self) -> bool {
-        self.permits.get(catalogue::features::CLASSIC_QUEUE_MIRRORING) != Some(&false)
-    }
-
-    /// Whether every node reads the formats and peer messages of `release`. The check is one atomic load.
-    pub fn has(&self, release: Release) -> bool {
-        self.known.releases[release as usize].is_some_and(|id| self.member.states().is_on(id))
-    }
-
-    /// Refuses `feature` while a node that is older than `release` may be in the cluster.
-    pub fn require(&self, release: Release, feature: &str) -> Result<(), FlagRequired> {
-        if self.has(release) { Ok(()) } else { Err(FlagRequired { feature: feature.to_owned(), flag: release.flag() }) }
-    }
-
-    fn message(&self, name: &str) -> String {
-        let phase = self.registry().get(name).and_then(|entry| entry.properties.phase);
-        let denied = self.registry().id(name).is_some_and(|id| self.member.states().is_on(id));
-        match phase {
-            Some(phase) => deprecated::message(name, phase, self.permits.get(name).copied(), denied),
-            None => format!("there is no deprecated feature `{name}`"),
-        }
-    }
-
-    /// Deprecated features that are in use.
-    pub fn used_features(&self) -> Vec<String> {
-        let deprecated = self.registry().entries().filter(|(_, entry)| entry.properties.is_deprecated());
-        let names: Vec<String> = deprecated.map(|(_, entry)| entry.properties.name.clone()).collect();
-        self.member.used(&names)
     }
 }
 
