@@ -19,7 +19,7 @@ use crate::boot::error::BootError;
 use crate::config::Configuration;
 use crate::config::components::node_config;
 use crate::process::exit::Exit;
-use crate::server::{self, app, listeners};
+use crate::server::{app, boot, listeners};
 use crate::{data_dir, logging};
 
 /// How long the installed binary may take. Large definitions need seconds.
@@ -93,7 +93,7 @@ async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError>
         }
     }
     logging::check(&settings.log, &dir.join("log"), node.as_str()).map_err(BootError::LogFile)?;
-    server::check_streams(configuration, &data_dir::node_dir(dir, node))?;
+    boot::check_streams(configuration, &data_dir::node_dir(dir, node))?;
 
     let secret = data_dir::existing_secret(dir, configuration.secret.as_deref())?;
     let previous = data_dir::previous_secret(dir, configuration.previous_secret.as_deref())?;
