@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Backup, QueueCopy, Spool, may_have_moved, transit_warning};
+use super::cut::{may_have_moved, transit_warning};
+use super::{Backup, QueueCopy, Spool};
 use crate::Result;
 use crate::format::manifest::Manifest;
 

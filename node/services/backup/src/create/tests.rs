@@ -1,12 +1,16 @@
 //! Backups of a model cluster, whose one message is dead-lettered into a new queue between any two requests.
 
+use std::collections::BTreeMap;
 use std::fs;
+
+use parking_lot::Mutex;
+use warren_management::Code;
 
 use super::*;
 use crate::format::manifest::DEFINITIONS;
-use crate::protocol::answers::{Done, Drains, Leased, QueuePart};
+use crate::protocol::answers::{Done, Drains, Leased, Moves, QueuePart, Survey};
 use crate::store::Directory;
-use crate::{Archive, Reply, Request, Status};
+use crate::{Archive, QueueName, Reply, Request, Status};
 
 /// The reply of a cluster that has leases, and neither shovels nor deleted queues.
 fn idle(operation: &Operation) -> Reply {
