@@ -3,10 +3,11 @@
 //!
 //! Each command is a row in [`commands`]. [`validation`] checks a command line against the row and makes a [`Call`].
 //! Most calls send one request ([`requests`]) and print the reply ([`printing`], [`failures`]). The other commands are
-//! in [`own`].
+//! in [`client_side`].
 
 mod alarms;
 pub mod backup;
+mod client_side;
 pub(crate) mod commands;
 mod connectivity;
 mod definitions;
@@ -24,7 +25,6 @@ mod limits;
 mod meanings;
 pub mod migrate;
 mod offline;
-mod own;
 mod plugins;
 mod printing;
 #[cfg(test)]
@@ -127,8 +127,8 @@ impl Call {
         self.banner();
         block_on(async {
             match (self.command.kind, self.command.flow) {
-                (Kind::Own(own), _) => own::run(&self, own).await,
-                (_, Flow::Watchable) if self.text("action") == "watch" => own::watch(&self).await,
+                (Kind::Own(own), _) => client_side::run(&self, own).await,
+                (_, Flow::Watchable) if self.text("action") == "watch" => client_side::watch(&self).await,
                 (_, Flow::Convert) => self.convert().await,
                 (_, Flow::Promote) => self.promote().await,
                 _ => self.ask().await,

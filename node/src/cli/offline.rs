@@ -15,7 +15,7 @@ use warren_proto::ids::NodeId;
 use warren_raft::log_store::StoreError;
 
 use super::format::Formatter;
-use super::{Call, format, own, print};
+use super::{Call, client_side, format, print};
 use crate::admin::response::to_row;
 use crate::boot::offline_operations;
 use crate::config::environment::{self, Environment};
@@ -30,7 +30,7 @@ const NO_LEGACY_STORE: &str = "DEPRECATED: found no legacy store, and on the Raf
 pub(super) fn force_boot(call: &Call) -> Exit {
     // Container hooks always call `force_boot`. So it succeeds if there is no legacy store, even with an invalid
     // configuration.
-    let loaded = config::load(&own::overrides(call, None), &Environment::new(&environment::process)).ok();
+    let loaded = config::load(&client_side::overrides(call, None), &Environment::new(&environment::process)).ok();
     let Some(config) = loaded.filter(|config| legacy_store::exists(&node_dir(&config.data_dir, &config.node))) else {
         print(&format::text(call.formatter(), NO_LEGACY_STORE));
         return Exit::Ok;
@@ -132,7 +132,7 @@ pub(super) fn list_replicas(call: &Call) -> Exit {
 }
 
 fn open(call: &Call) -> Result<(Configuration, DataDir), Exit> {
-    let config = own::configuration(call, None)?;
+    let config = client_side::configuration(call, None)?;
     let data = lock(&config)?;
     Ok((config, data))
 }

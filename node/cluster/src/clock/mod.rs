@@ -6,7 +6,8 @@
 //! (`outages`).
 //!
 //! What clients and operators see or send is wall time. [`to_wall`] and [`from_wall`] convert by the median of the
-//! nodes' wall clocks (`walls`), since any one of them may be wrong, and cluster time may differ from all of them.
+//! nodes' wall clocks (`wall_clocks`), since any one of them may be wrong, and cluster time may differ from all of
+//! them.
 
 mod agreement;
 mod file;
@@ -16,7 +17,7 @@ mod outages;
 mod setback;
 mod state;
 mod sync;
-mod walls;
+mod wall_clocks;
 
 use std::io;
 use std::path::Path;

@@ -20,7 +20,7 @@ use super::file::{Reading, Skews};
 use super::message::{History, Offsets, Time};
 use super::outages::Outages;
 use super::setback::Setback;
-use super::walls::Walls;
+use super::wall_clocks::Walls;
 use super::{AGREEMENT_MS, TOLERANCE_MS, now_ms, skew_of};
 
 /// A shorter time without a majority may be an election, which clients wait for.

@@ -25,7 +25,7 @@ mod sent;
 mod service;
 mod sessions;
 mod settings;
-mod stars;
+mod star_wildcard;
 mod stats;
 mod subscriptions;
 mod sweeper;

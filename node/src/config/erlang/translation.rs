@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use warren_terms::{Term, Value};
 
-use super::twins::{self, Shape};
+use super::key_mapping::{self, Shape};
 use super::{Assignment, Problem, Setting, pattern, shovels, signing_keys};
 
 /// A part of a setting that no key reads.
@@ -59,7 +59,7 @@ impl Place {
 pub fn translate<'s>(setting: &'s Setting, keys: &'s [&'s str]) -> Translation<'s> {
     let mut translation =
         Translation { lines: Vec::new(), ignored: Vec::new(), problems: Vec::new(), setting, keys, own: None };
-    match twins::prefix(&setting.app, &setting.key) {
+    match key_mapping::prefix(&setting.app, &setting.key) {
         Some(key) => {
             let place = translation.descend(&Place { path: Vec::new(), key }, &setting.key);
             translation.walk(&place, &setting.term);
@@ -78,10 +78,10 @@ impl Translation<'_> {
     /// `ssl_options` drops every `ssl_options.*`. Static shovels are replaced one by one.
     pub fn replaces(&self, line: &Assignment) -> bool {
         match &self.own {
-            Some(own) if twins::shape(own) == Some(Shape::Shovels) => {
+            Some(own) if key_mapping::shape(own) == Some(Shape::Shovels) => {
                 self.lines.iter().any(|new| new.key.get(..=own.len()) == line.key.get(..=own.len()))
             }
-            Some(own) => twins::owns(&self.setting.app, &self.setting.key, own, &line.key),
+            Some(own) => key_mapping::owns(&self.setting.app, &self.setting.key, own, &line.key),
             None => false,
         }
     }
@@ -142,7 +142,7 @@ impl Translation<'_> {
 
     fn descend(&self, place: &Place, name: &str) -> Place {
         let Place { path, key } = place.join(name);
-        Place { key: twins::renamed(&self.setting.app, &path).unwrap_or(key), path }
+        Place { key: key_mapping::renamed(&self.setting.app, &path).unwrap_or(key), path }
     }
 
     fn is_read(&self, place: &Place) -> bool {
@@ -156,11 +156,11 @@ impl Translation<'_> {
     /// Whether an entry has a twin with a name of its own, which need not lie below the twin of the list.
     fn has_renamed_entry(&self, place: &Place, items: &[Term]) -> bool {
         let mut entries = items.iter().filter_map(Term::pair);
-        entries.any(|(name, _)| twins::renamed(&self.setting.app, &place.join(name).path).is_some())
+        entries.any(|(name, _)| key_mapping::renamed(&self.setting.app, &place.join(name).path).is_some())
     }
 
     fn walk(&mut self, place: &Place, term: &Term) {
-        match twins::shape(&place.key) {
+        match key_mapping::shape(&place.key) {
             _ if !self.is_read(place) && !self.has_subkeys(place) => self.ignore(place, term),
             Some(shape) => self.shaped(place, term, shape),
             None => self.plain(place, term),
@@ -168,7 +168,7 @@ impl Translation<'_> {
     }
 
     fn plain(&mut self, place: &Place, term: &Term) {
-        let is_allow_list = place.key.last().is_some_and(|last| twins::ALLOW_LISTS.contains(&last.as_str()));
+        let is_allow_list = place.key.last().is_some_and(|last| key_mapping::ALLOW_LISTS.contains(&last.as_str()));
         match term.list().filter(|items| self.has_subkeys(place) || self.has_renamed_entry(place, items)) {
             Some([]) if is_allow_list => self.refuse(place, term, "an empty list would permit nothing"),
             Some(items)

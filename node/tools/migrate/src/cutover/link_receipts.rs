@@ -1,6 +1,6 @@
 //! Checks that the target's queues keep the messages that federation links forward to them.
 //!
-//! Each [look](super::looks) checks the period since the previous one. It then starts a new receipt, which covers the
+//! Each [look](super::backlog_tracking) checks the period since the previous one. It then starts a new receipt, which covers the
 //! forwarded messages that may still be in the queue.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use serde_json::Value;
 use warren_client::{Loss, Receipt, Removed};
 use warren_metastore::records::{DropCounts, QueueMark};
 
-use super::looks::Backlogs;
+use super::backlog_tracking::Backlogs;
 use super::preflight::some_of;
 use super::tallies::{Carried, LinkCounts, Tallies};
 use super::{Cutover, Step};

@@ -2,6 +2,7 @@
 //! undone.
 
 mod addresses;
+mod backlog_tracking;
 mod changes;
 mod checks;
 mod choices;
@@ -10,7 +11,6 @@ mod federation;
 mod legacy;
 mod link_checks;
 mod link_receipts;
-mod looks;
 mod losses;
 mod plan;
 mod policies;

@@ -8,8 +8,8 @@ use warren_client::{Loss, Receipt, Removed};
 use warren_metastore::records::QueueMark;
 
 use super::departures::Sources;
-use super::marks::{self, STATS_POLL, STATS_TIMEOUT, now_ms};
 use super::mover::TurnStats;
+use super::queue_marks::{self, STATS_POLL, STATS_TIMEOUT, now_ms};
 use super::report::show;
 use super::snapshot::Queue;
 use crate::amqp::Amqp;
@@ -119,7 +119,7 @@ impl Account {
     }
 
     fn check(&mut self, target: &mut Amqp, api: Option<&Api>, deadline: Instant) -> Result<()> {
-        let mut after = marks::read(target, api, &self.target)?;
+        let mut after = queue_marks::read(target, api, &self.target)?;
         self.expired += self.deadlines.extract_if(..=now_ms() / 1000, |_, _| true).map(|(_, count)| count).sum::<u64>();
 
         while let Err(loss) = self.receipt.check(after.as_ref(), self.expired) {
@@ -134,8 +134,8 @@ impl Account {
             // never add up while consumers drain the queue.
             std::thread::sleep(STATS_POLL);
             let depth = after.map_or(0, |mark| mark.depth);
-            after =
-                marks::read(target, api, &self.target)?.map(|mark| QueueMark { depth: mark.depth.max(depth), ..mark });
+            after = queue_marks::read(target, api, &self.target)?
+                .map(|mark| QueueMark { depth: mark.depth.max(depth), ..mark });
         }
         self.removed = after.map(|after| self.receipt.removed(&after)).unwrap_or_default();
         Ok(())

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use warren_client::{Departure, Ledger, Loss, Receipt};
 use warren_metastore::records::QueueMark;
 
-use super::marks;
 use super::nodes::{Nodes, Process};
+use super::queue_marks;
 use super::report::show;
 use super::snapshot::Queue;
 use crate::amqp::Amqp;
@@ -69,7 +69,7 @@ impl SourceBacklog {
             SourceBacklog { found: u64::from(counts.message_count) + held, ..SourceBacklog::estimate(queue, nodes) };
         backlog.mark.depth = backlog.found;
 
-        if let Some(mark) = source.with(&name.0, |channel| marks::ask(channel, &name.1))? {
+        if let Some(mark) = source.with(&name.0, |channel| queue_marks::ask(channel, &name.1))? {
             // Prefer the mark's depth, which includes delayed messages, but only without consumers, since it also
             // includes unacknowledged ones.
             if !mark.has_consumers {

@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 use super::account::{Account, check_all};
 use super::limits::Unfit;
 use super::snapshot::Queue;
-use super::{Transfer, marks};
+use super::{Transfer, queue_marks};
 use crate::amqp::Amqp;
 use crate::api::{Name, path, text};
 use crate::error::Result;
@@ -52,7 +52,7 @@ impl Transfer<'_, '_> {
         let to = self.options.target_of(name);
         let account = self.accounts.entry(to.clone()).or_insert_with(|| Account::new(name, &to));
         if account.receipt.given() == 0 {
-            let mut before = marks::read(target, self.target_api.as_ref(), &to)?.ok_or(Unfit::Deleted)?;
+            let mut before = queue_marks::read(target, self.target_api.as_ref(), &to)?.ok_or(Unfit::Deleted)?;
             // Clear the length limits, so that any eviction counts as a loss. This target may drop an older message to
             // make room for a moved one, whereas a target with exact puts refuses the moved message.
             if self.has_exact_puts == Some(false) {

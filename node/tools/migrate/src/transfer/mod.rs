@@ -14,10 +14,10 @@ mod journal;
 mod legacy;
 mod lifetimes;
 mod limits;
-mod marks;
 mod mover;
 mod nodes;
 mod options;
+mod queue_marks;
 mod report;
 mod snapshot;
 mod source;
@@ -44,11 +44,11 @@ pub use destination::{has_exact_puts, has_puts};
 use history::{History, Trend};
 pub use journal::{ACCOUNTS, Journal};
 use limits::{Precautions, Unfit};
-pub use marks::ask as ask_for_mark;
 use mover::{Mover, TurnStats};
 pub use nodes::Nodes;
 use options::Format;
 pub use options::{Options, Pace, TransferCommand};
+pub use queue_marks::ask as ask_for_mark;
 use report::Round;
 pub use report::show;
 pub use snapshot::{Queue, Skip, depth, least, setting};
@@ -306,7 +306,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
                 signalled.is_ok() && (options.once || started.elapsed() < options.pace.interval.max(MIN_ROUND))
             };
             let queue = &snapshot.queues[name];
-            let deadline = queue.message_ttl_ms.map(|ttl_ms| marks::now_ms().saturating_add(ttl_ms));
+            let deadline = queue.message_ttl_ms.map(|ttl_ms| queue_marks::now_ms().saturating_add(ttl_ms));
             let outcome = match check {
                 Ok(precautions) => mover.drain(name, queue, &options.target_of(name), precautions, &mut go_on),
                 Err(unfit) => TurnStats { problem: Some(unfit.to_string()), ..TurnStats::default() },

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::marks::now_ms;
+use super::queue_marks::now_ms;
 use crate::api::{Api, text};
 use crate::error::Result;
 

@@ -9,8 +9,8 @@ use warren_proto::message::directives::{DELIVERY_DELAY, DELIVERY_TIME};
 
 use super::destination::{Destination, Obstacle, Outgoing, Route};
 use super::limits::Precautions;
-use super::marks::now_ms;
 use super::mover::TurnStats;
+use super::queue_marks::now_ms;
 use super::snapshot::Queue;
 use super::source::{Delivery, Source};
 use super::take::Take;
