@@ -20,7 +20,7 @@ use super::file::{Reading, Skews};
 use super::message::{History, Offsets, Time};
 use super::outages::Outages;
 use super::setback::Setback;
-use super::wall_clocks::Walls;
+use super::wall_clocks::WallClocks;
 use super::{AGREEMENT_MS, TOLERANCE_MS, now_ms, skew_of};
 
 /// A shorter time without a majority may be an election, which clients wait for.
@@ -39,7 +39,7 @@ pub(super) struct State {
     /// The cluster time at which this node last saw a majority. `None` while the node is starting, and
     /// before `warren_0.8.0` is enabled.
     majority_seen_ms: Option<u64>,
-    walls: Walls,
+    wall_clocks: WallClocks,
     /// A wall clock was set or is not known yet, so the next comparison should not wait.
     are_walls_stale: bool,
     /// The median wall clock minus cluster time, at the last look.
@@ -69,7 +69,7 @@ impl State {
             history: History { served_until_ms: saved.map(|saved| saved.cluster_ms), outages },
             majority_seen_ms: None,
             members: Vec::new(),
-            walls: Walls::default(),
+            wall_clocks: WallClocks::default(),
             are_walls_stale: true,
             median_skew_ms: setback.highest_ms(),
             setback,
@@ -196,7 +196,7 @@ impl State {
     pub fn set_members(&mut self, members: Vec<NodeId>) {
         // A node that joins tells its time before it has a record, so only former members are forgotten.
         let has_left = |node: &&NodeId| !members.contains(node);
-        self.members.iter().filter(has_left).for_each(|node| self.walls.remove(*node));
+        self.members.iter().filter(has_left).for_each(|node| self.wall_clocks.remove(*node));
         self.nodes = members.len();
         self.members = members;
     }
@@ -204,7 +204,7 @@ impl State {
     /// Notes the wall clock in a peer's message.
     pub fn set_wall(&mut self, time: &Time, read: &Range<u64>) {
         if let Some((node, ms)) = time.node.zip(time.wall_ms) {
-            self.walls.set(NodeId(node), Offsets::of(ms, read).expected_or_least_ms(wall_offset_ms()));
+            self.wall_clocks.set(NodeId(node), Offsets::of(ms, read).expected_or_least_ms(wall_offset_ms()));
         }
     }
 
@@ -212,7 +212,7 @@ impl State {
     /// node ask.
     pub fn check_wall(&mut self, time: &Time, read: &Range<u64>) {
         let Some((node, ms)) = time.node.zip(time.wall_ms) else { return };
-        let known_ms = self.walls.of(NodeId(node));
+        let known_ms = self.wall_clocks.of(NodeId(node));
         self.are_walls_stale |= !known_ms.is_some_and(|known_ms| Offsets::of(ms, read).fit(known_ms));
         if known_ms.is_none() {
             self.set_wall(time, read);
@@ -226,7 +226,7 @@ impl State {
     pub fn observe_walls(&mut self) -> Skews {
         let own_offset_ms = wall_offset_ms();
         let previous_ms = self.median_skew_ms.saturating_add(cluster_offset_ms());
-        let median_with = |own_ms| self.walls.median_ms(own_ms, previous_ms, self.nodes);
+        let median_with = |own_ms| self.wall_clocks.median_ms(own_ms, previous_ms, self.nodes);
         set_median_bounds_ms(median_with(i64::MIN), median_with(i64::MAX));
         self.median_skew_ms = skew_of(median_with(own_offset_ms));
 
@@ -239,7 +239,7 @@ impl State {
         self.setback.observe(trusted_ms.min(self.median_skew_ms));
 
         // Without a majority, any clock may be the right one. Measuring from an earlier one would make time jump.
-        let latest_ms = self.walls.latest_disputed_ms(own_offset_ms, self.nodes).map_or(i64::MIN, skew_of);
+        let latest_ms = self.wall_clocks.latest_disputed_ms(own_offset_ms, self.nodes).map_or(i64::MIN, skew_of);
         Skews { own_ms, reference_ms: self.setback.highest_ms().max(trusted_ms).max(latest_ms), setback: self.setback }
     }
 

@@ -8,11 +8,11 @@ use super::AGREEMENT_MS;
 
 /// A peer that is away keeps its last reading, so a node that is cut off does not fall back on its own clock.
 #[derive(Default)]
-pub(super) struct Walls {
+pub(super) struct WallClocks {
     peers: BTreeMap<NodeId, i64>,
 }
 
-impl Walls {
+impl WallClocks {
     pub fn of(&self, node: NodeId) -> Option<i64> {
         self.peers.get(&node).copied()
     }
@@ -59,8 +59,8 @@ mod tests {
 
     const DAY: i64 = 86_400_000;
 
-    fn peers(clocks: &[i64]) -> Walls {
-        Walls { peers: (1..).map(NodeId).zip(clocks.iter().copied()).collect() }
+    fn peers(clocks: &[i64]) -> WallClocks {
+        WallClocks { peers: (1..).map(NodeId).zip(clocks.iter().copied()).collect() }
     }
 
     #[test]

@@ -37,11 +37,11 @@ pub fn in_line_of<F: Future>(vhost: Option<Arc<str>>, work: F) -> impl Future<Ou
 pub(super) struct Window {
     direct: Semaphore,
     queued: Arc<Semaphore>,
-    clients: PerVhost<Line>,
-    operators: Arc<Line>,
+    clients: PerVhost<WaitingLine>,
+    operators: Arc<WaitingLine>,
 }
 
-struct Line {
+struct WaitingLine {
     places: Semaphore,
     /// Held while waiting for a shared place. Those are granted in order, so one waiter for each line makes a round
     /// robin.
@@ -54,7 +54,7 @@ impl Default for Window {
             direct: Semaphore::new(DIRECT),
             queued: Arc::new(Semaphore::new(QUEUED)),
             clients: PerVhost::default(),
-            operators: Arc::new(Line::new()),
+            operators: Arc::new(WaitingLine::new()),
         }
     }
 }
@@ -72,7 +72,7 @@ impl Window {
 
         let queued = Arc::clone(&self.queued);
         let line = match CLIENT_VHOST.try_with(Clone::clone).ok().flatten() {
-            Some(vhost) => self.clients.get_or_insert_with(&vhost, Line::new),
+            Some(vhost) => self.clients.get_or_insert_with(&vhost, WaitingLine::new),
             None => Arc::clone(&self.operators),
         };
 
@@ -90,9 +90,9 @@ impl Window {
     }
 }
 
-impl Line {
+impl WaitingLine {
     fn new() -> Self {
-        Line { places: Semaphore::new(PER_LINE), head: Mutex::new(()) }
+        WaitingLine { places: Semaphore::new(PER_LINE), head: Mutex::new(()) }
     }
 
     async fn turn<'a>(&'a self, shared: &'a Semaphore) -> Option<[SemaphorePermit<'a>; 2]> {

@@ -73,7 +73,7 @@ impl Ranking {
 
 /// The claims of one virtual host.
 #[derive(Debug, Default)]
-struct Line {
+struct WaitingLine {
     ranking: Ranking,
     /// The claims that want to grow, by ticket.
     queue: BTreeMap<u64, ClaimId>,
@@ -93,7 +93,7 @@ struct Entry {
 }
 
 impl Entry {
-    fn leave(&mut self, line: &mut Line) {
+    fn leave(&mut self, line: &mut WaitingLine) {
         if let Some(ticket) = self.ticket.take() {
             line.queue.remove(&ticket);
         }
@@ -106,7 +106,7 @@ pub(super) struct IntakeScheduler {
     limit: usize,
     entries: BTreeMap<ClaimId, Entry>,
     ranking: Ranking,
-    lines: BTreeMap<Arc<str>, Line>,
+    lines: BTreeMap<Arc<str>, WaitingLine>,
     /// The latest id or ticket.
     last_number: u64,
 }
@@ -217,7 +217,7 @@ impl IntakeScheduler {
     /// Whether the claims have reached the node's ceiling. Bytes above a virtual host's own ceiling do not count, or
     /// that virtual host alone could block all others.
     fn is_at_node_ceiling(&self) -> bool {
-        let excess = |line: &Line| line.ranking.rest().saturating_sub(self.vhost_ceiling());
+        let excess = |line: &WaitingLine| line.ranking.rest().saturating_sub(self.vhost_ceiling());
         let above = self.ranking.rest().checked_sub(self.limit.saturating_mul(NODE_CEILING));
         above.is_some_and(|above| above >= self.lines.values().map(excess).sum::<usize>())
     }

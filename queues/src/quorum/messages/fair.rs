@@ -50,7 +50,7 @@ pub(in crate::quorum) enum Place {
 }
 
 #[derive(Debug)]
-struct Line {
+struct WaitingLine {
     band: u8,
     has_offer: bool,
     backlog: AscendingMap<Reference, Message>,
@@ -62,7 +62,7 @@ struct Group {
     blocked: u64,
     blocked_bytes: u64,
     /// By descending band.
-    lines: SmallVec<[Line; 1]>,
+    lines: SmallVec<[WaitingLine; 1]>,
 }
 
 /// After a change to a group, the caller takes its [offers](Self::next_offer). Between commands, no group has one left.
@@ -85,14 +85,14 @@ pub(in crate::quorum) struct FairGroups {
 }
 
 impl Group {
-    fn line(&self, band: u8) -> Option<&Line> {
+    fn line(&self, band: u8) -> Option<&WaitingLine> {
         self.lines.iter().find(|line| line.band == band)
     }
 
-    fn line_or_insert(&mut self, band: u8) -> &mut Line {
+    fn line_or_insert(&mut self, band: u8) -> &mut WaitingLine {
         let at = self.lines.partition_point(|line| line.band > band);
         if self.lines.get(at).is_none_or(|line| line.band != band) {
-            self.lines.insert(at, Line { band, has_offer: false, backlog: AscendingMap::default() });
+            self.lines.insert(at, WaitingLine { band, has_offer: false, backlog: AscendingMap::default() });
         }
         &mut self.lines[at]
     }

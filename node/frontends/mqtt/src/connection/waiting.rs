@@ -22,7 +22,7 @@ use super::Connection;
 use super::held::READ_AHEAD;
 use super::pacing::Pacing;
 use crate::read_ahead::{ReadAhead, take_ping_replies};
-use crate::writes::{Line, Turn};
+use crate::writes::{Turn, WaitingLine};
 
 /// A shorter wait leaves the socket alone, so packets are answered in their order. It is half the shortest keep alive.
 pub const LONG_WAIT: Duration = Duration::from_millis(500);
@@ -40,7 +40,11 @@ impl Connection {
     }
 
     /// Waits in `line` with a write that was due `since` then.
-    pub(super) async fn await_turn<'a>(&mut self, line: &'a Line, since: Instant) -> Result<Turn<'a>, WriteError> {
+    pub(super) async fn await_turn<'a>(
+        &mut self,
+        line: &'a WaitingLine,
+        since: Instant,
+    ) -> Result<Turn<'a>, WriteError> {
         let mqtt = Arc::clone(&self.mqtt);
         let (mut client, claim) = self.split();
         let turn = mqtt.broker.metadata().within_timeout(since, unless_taken_over(claim, line.turn()));

@@ -22,27 +22,27 @@ const ENDING: usize = 128;
 /// The lines and mergers of one virtual host on this node.
 pub struct Writes {
     /// For clients that have logged in, and have yet to get their CONNACK.
-    pub opening: Line,
+    pub opening: WaitingLine,
     /// For connections that end.
-    pub closing: Line,
+    pub closing: WaitingLine,
     /// For delayed wills and sessions that expire.
-    pub expiring: Line,
+    pub expiring: WaitingLine,
     /// For open connections that change their sessions.
-    pub changing: Line,
+    pub changing: WaitingLine,
     /// For open connections with retained publishes. They give up sooner without a majority, so they must not wait
     /// behind changes of sessions.
-    pub retaining: Line,
+    pub retaining: WaitingLine,
     pub sessions: Arc<Merger>,
     pub retained: Arc<Merger>,
 }
 
 /// Gives out a fixed number of turns, in order of arrival.
-pub struct Line(Semaphore);
+pub struct WaitingLine(Semaphore);
 
 /// Lets the next in line go ahead when it is dropped. `None` goes ahead without a turn.
 pub type Turn<'a> = Option<SemaphorePermit<'a>>;
 
-impl Line {
+impl WaitingLine {
     pub async fn turn(&self) -> Turn<'_> {
         self.0.acquire().await.ok()
     }
@@ -67,7 +67,7 @@ impl Line {
 
 impl Mqtt {
     pub(crate) fn writes_of(&self, vhost: &str) -> Arc<Writes> {
-        let line = |turns| Line(Semaphore::new(turns));
+        let line = |turns| WaitingLine(Semaphore::new(turns));
         let merger = |kind| Merger::new(self.broker.metadata().clone(), vhost.into(), kind);
         self.writes.get_or_insert_with(vhost, || Writes {
             opening: line(OPENING),
