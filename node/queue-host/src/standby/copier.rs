@@ -138,11 +138,6 @@ impl Copier {
         }
     }
 
-    /// The primary's cluster time minus this cluster's, as of the last round.
-    pub fn clock_shift_ms(&self) -> i64 {
-        self.shift_ms
-    }
-
     /// Fetches and applies what the copies lack, up to a bound. First demotes any of `groups` that is not yet a copy.
     ///
     /// The *complete time* is the time up to which the standby has the state of every queue. `stored_complete_ms` is
