@@ -48,44 +48,44 @@ env: ## what cargo by hand needs, to share these builds (for eval)
 	@echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="$(ROCKSDB_LIB_DIR)" ROCKSDB_STATIC=1 PATH="$(WARREN_TOOLS)/bin:$$PATH"'
 
 setup: setup-build ## install what building, testing and linting need (Debian packages, Python and Node.js clients, nextest, linters)
-	@cluster-tests/setup.sh clients browser jepsen lint nextest registries s3
+	@cluster-tests/tools/setup.sh clients browser jepsen lint nextest registries s3
 
 ifeq ($(ROCKSDB_LIB_DIR),$(ROCKSDB_COMPILED))
 setup-build: setup-release
 else
 # The link keeps the folder that cargo has been told of, should the installation fail.
 setup-build:
-	@cluster-tests/setup.sh build
-	@cluster-tests/setup/rocksdb-prebuilt.sh "$(ROCKSDB_LIB_DIR)" || \
+	@cluster-tests/tools/setup.sh build
+	@cluster-tests/tools/rocksdb-prebuilt.sh "$(ROCKSDB_LIB_DIR)" || \
 	  { cluster-tests/rocksdb.sh "$(ROCKSDB_COMPILED)" && ln -sfr "$(ROCKSDB_COMPILED)/librocksdb.a" "$(ROCKSDB_LIB_DIR)/"; }
 endif
 
 setup-release:
-	@cluster-tests/setup.sh build
+	@cluster-tests/tools/setup.sh build
 	@cluster-tests/rocksdb.sh "$(ROCKSDB_COMPILED)"
 
 setup-clients: setup-build
-	@cluster-tests/setup.sh clients registries s3
+	@cluster-tests/tools/setup.sh clients registries s3
 
 setup-browser:
-	@cluster-tests/setup.sh browser
+	@cluster-tests/tools/setup.sh browser
 
 setup-jepsen:
-	@cluster-tests/setup.sh jepsen
+	@cluster-tests/tools/setup.sh jepsen
 
 setup-nextest: setup-build
-	@cluster-tests/setup.sh nextest
+	@cluster-tests/tools/setup.sh nextest
 
 setup-lint: setup-build
-	@cluster-tests/setup.sh lint
+	@cluster-tests/tools/setup.sh lint
 
 # Cargo's options for the packages and features of a profile.
-packages = $(shell cluster-tests/runners/packages.sh $(1))
+packages = $(shell cluster-tests/tools/packages.sh $(1))
 
 build: setup-build ## build everything, tests included, lightly optimised
 	$(CARGO) build --locked $(call packages,dev) --bins --tests
 
-BUILD_TESTS = CARGO="$(CARGO)" cluster-tests/runners/build-tests.sh
+BUILD_TESTS = CARGO="$(CARGO)" cluster-tests/tools/build-tests.sh
 
 # The same build, and all that its tests need.
 build-tests: setup-build
@@ -112,11 +112,11 @@ install: ## install warren, RabbitMQ's names for it, warren-jepsen, and completi
 	$(STRIP) "$(DESTDIR)$(PREFIX)"/bin/warren{,-jepsen}
 
 dist: release-jepsen ## a tarball, a Debian package and an RPM with the stripped binaries, in dist/ (GLIBC)
-	@cluster-tests/setup.sh dist
+	@cluster-tests/tools/setup.sh dist
 	@node/packaging/dist.sh $(CARGO_TARGET_DIR)/release/warren dist
 
 docs: ## the manual as a web site with search, with its links checked
-	@cluster-tests/setup.sh docs
+	@cluster-tests/tools/setup.sh docs
 	@node/packaging/manual/build.sh $(CARGO_TARGET_DIR)/manual
 
 .PHONY: screenshots
@@ -131,17 +131,17 @@ image: ## the container image, with Docker, Podman or buildah (IMAGE, BASE, BUIL
 	@node/packaging/image.sh $(if $(BINARY),"$(BINARY)")
 
 run: setup-build ## three unoptimised nodes on loopback for a trial, until Ctrl-C
-	@CARGO="$(CARGO)" cluster-tests/runners/trial.sh
+	@CARGO="$(CARGO)" cluster-tests/tools/trial.sh
 
 QUEUES ?= 20000
 BINDINGS ?= 100000
 CLIENTS ?= 20
 
 migration-demo: setup-clients release ## migrate three local nodes from the legacy store under load (QUEUES, BINDINGS, CLIENTS)
-	@cluster-tests/runners/migration-demo.sh $(CARGO_TARGET_DIR)/release/warren $(QUEUES) $(BINDINGS) $(CLIENTS)
+	@cluster-tests/tools/migration-demo.sh $(CARGO_TARGET_DIR)/release/warren $(QUEUES) $(BINDINGS) $(CLIENTS)
 
 check: setup-nextest lint ## lint, unit and property tests: starts no cluster
-	@cluster-tests/runners/run-tests.sh --quick
+	@cluster-tests/tools/run-tests.sh --quick
 
 # The build that `make test` extends: trial is that of `make run`, and dev that of `make build`.
 TEST_PROFILE ?= trial
@@ -151,29 +151,29 @@ doctests = $(CARGO) test --quiet --locked --profile $(1) $(call packages,$(1)) -
 test: setup-build ## unit tests, and real clients of every protocol and queue type, on the build of make run (TEST_PROFILE)
 	@$(BUILD_TESTS) $(TEST_PROFILE)
 	$(call doctests,$(TEST_PROFILE))
-	@WARREN_TEST_PROFILE=$(TEST_PROFILE) cluster-tests/runners/run-tests.sh --fast
+	@WARREN_TEST_PROFILE=$(TEST_PROFILE) cluster-tests/tools/run-tests.sh --fast
 	@echo '"make test-slow" runs the simulations, and the tests of scale, memory and long scenarios.'
 
 test-slow: build-tests ## the simulations, and the tests of scale, memory and long scenarios
-	@cluster-tests/runners/run-tests.sh --slow
+	@cluster-tests/tools/run-tests.sh --slow
 
 test-all: build-tests ## test and test-slow in one run, with one summary
 	$(call doctests,dev)
-	@cluster-tests/runners/run-tests.sh
+	@cluster-tests/tools/run-tests.sh
 
 test-times: ## the slowest tests of the last run (COUNT)
-	@cluster-tests/runners/test-times.sh $(COUNT)
+	@cluster-tests/tools/test-times.sh $(COUNT)
 
 test-full: build-tests ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run; SHORT=1, STEPS)
-	@SHORT="$(SHORT)" STEPS="$(STEPS)" cluster-tests/test-full.sh $(SEED)
+	@SHORT="$(SHORT)" STEPS="$(STEPS)" cluster-tests/tools/test-full.sh $(SEED)
 
 test-hosts: $(if $(BINARY),,release) ## the package under systemd, the image under Docker, the chart under a kubelet, the alerts in Prometheus (BINARY, OLD_BIN, STEPS, GUEST=1)
-	@cluster-tests/setup.sh hosts
-	@cluster-tests/hosts/run.sh "$(or $(BINARY),$(CARGO_TARGET_DIR)/release/warren)" $(ALLOW_SKIPS)
+	@cluster-tests/tools/setup.sh hosts
+	@cluster-tests/deploy/hosts/run.sh "$(or $(BINARY),$(CARGO_TARGET_DIR)/release/warren)" $(ALLOW_SKIPS)
 
 semver: setup-build ## check the three public crates against the last release (BASELINE)
-	@cluster-tests/setup.sh semver
-	@cluster-tests/runners/semver.sh $(BASELINE)
+	@cluster-tests/tools/setup.sh semver
+	@cluster-tests/tools/semver.sh $(BASELINE)
 
 clippy = $(CARGO) clippy --locked --workspace $(1) --features warren/tested,libfuzzer -- -D warnings
 
@@ -198,7 +198,7 @@ rustdoc: setup-build ## build the crates' API documentation, with warnings denie
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --lib --no-deps --features warren/tested
 
 fuzz: setup-build ## fuzz each parser for ten minutes (SECONDS, JOBS, TARGETS)
-	@cluster-tests/fuzz/run.sh $(or $(SECONDS),600) $(or $(JOBS),$$(nproc)) '$(TARGETS)'
+	@cluster-tests/tools/fuzz.sh $(or $(SECONDS),600) $(or $(JOBS),$$(nproc)) '$(TARGETS)'
 
 differential: setup-clients build ## compare with RabbitMQ 4.2.5 on generated programs (PROGRAMS, SEED, MINUTES)
 	WARREN_TEST_PROGRAMS=$(or $(PROGRAMS),2000) WARREN_TEST_SEED=$(or $(SEED),1) WARREN_TEST_SECONDS=$$((60 * $(or $(MINUTES),60))) \
@@ -210,10 +210,10 @@ simulate: build ## simulate whole clusters, half of them with a standby, under n
 	@$(SIMULATE) $(if $(SEED),run $(SEED) --trace,sweep --mixed --minutes $(or $(MINUTES),10))
 
 bench: release ## throughput and latency of one node and of three, printed
-	@cluster-tests/bench.sh $(CARGO_TARGET_DIR)/release/warren
+	@cluster-tests/bench/run.sh $(CARGO_TARGET_DIR)/release/warren
 
 figures: release ## measure beside RabbitMQ for about an hour, and rewrite docs/reference/performance.md (raw results in bench-results/)
-	@cluster-tests/figures/figures.sh $(CARGO_TARGET_DIR)/release/warren
+	@cluster-tests/bench/figures/figures.sh $(CARGO_TARGET_DIR)/release/warren
 
 JEPSEN = $(CARGO_TARGET_DIR)/debug/warren-jepsen
 JEPSEN_RUN = $(JEPSEN) test-all --bin $(CARGO_TARGET_DIR)/debug/warren-tested --store $(or $(JEPSEN_STORE),store)

@@ -1,6 +1,6 @@
 #!/bin/bash
-# One run of one case of bench.sh against a running broker. Prints JSON objects, one per line.
-#   bench-case.sh PATH/TO/warren CASE ADDRESSES PIDS
+# One run of one case of run.sh against a running broker. Prints JSON objects, one per line.
+#   case.sh PATH/TO/warren CASE ADDRESSES PIDS
 # ADDRESSES are URIs in the case's protocol, AMQP's for STOMP, or HOST:PORT for MQTT. Both lists have commas; PIDS may be empty.
 set -euo pipefail
 (($# == 4)) || { sed -n 2,4p "$0" >&2; exit 64; }
@@ -12,7 +12,7 @@ python=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python
 
 scaled() { echo $((($1 * ${BENCH_SCALE:-100} + 99) / 100)); }
 
-# port OFFSET: bench.sh and rabbitmq.sh put a node's listeners at the same distances from its AMQP port
+# port OFFSET: run.sh and rabbitmq.sh put a node's listeners at the same distances from its AMQP port
 port() {
   local rest=${first##*:}
   echo $((${rest%%/*} + $1))
@@ -142,7 +142,7 @@ rate() {
   awk "BEGIN { printf \"{\\\"$1\\\": %.0f}\\n\", $2 / ($EPOCHREALTIME - $began) }"
 }
 
-# Rates count the bodies alone. bench.sh removes BENCH_WARREN_DIR with the nodes.
+# Rates count the bodies alone. run.sh removes BENCH_WARREN_DIR with the nodes.
 backup() {
   local messages bytes type
   local copy=$BENCH_WARREN_DIR/backup
@@ -168,7 +168,7 @@ backup() {
 neighbours() {
   local second=()
   [ ! -d "${BENCH_WARREN_DIR:-}" ] || second=(--second-cluster)
-  "$python" -B "$here/figures/bench_neighbours.py" "$warren" "$first" "http://127.0.0.1:$(port 4)" --seconds "$seconds" "${second[@]}"
+  "$python" -B "$here/bench_neighbours.py" "$warren" "$first" "http://127.0.0.1:$(port 4)" --seconds "$seconds" "${second[@]}"
 }
 
 case $case in
@@ -176,7 +176,7 @@ case $case in
   ordinary-idle) idle_cores ;;
   limit) "$warren" perf limit --json --duration "$seconds" --directory "${TMPDIR:-/tmp}" ;;
   amqp091-idle)
-    PYTHONPATH=$here/clients/python "$python" -B -m memory.idle_connections \
+    PYTHONPATH=$here/../clients/python "$python" -B -m memory.idle_connections \
       --ports "$(port 0)" --pid "$pids" --connections "$(scaled 5000)" ;;
   amqp10-idle)
     "$warren" perf amqp10-idle --uri "$first" --pids "$pids" --connections "$(scaled 5000)" |
@@ -195,10 +195,10 @@ case $case in
   backup) backup ;;
   neighbours) neighbours ;;
   shovel)
-    "$here/shovel-bench.sh" "$warren" "${first%/*}" "http://guest:guest@127.0.0.1:$(port 4)" "$(scaled 200000)" |
+    "$here/shovel.sh" "$warren" "${first%/*}" "http://guest:guest@127.0.0.1:$(port 4)" "$(scaled 200000)" |
       awk '{ printf "{\"%s\": %d}\n", $1, $2 }' ;;
   http-classic | http-quorum)
-    python3 "$here/figures/bench_http.py" "http://127.0.0.1:$(port 4)" --metrics "http://127.0.0.1:$(port 40)/metrics" \
+    python3 "$here/bench_http.py" "http://127.0.0.1:$(port 4)" --metrics "http://127.0.0.1:$(port 40)/metrics" \
       --type "${case#http-}" --queues "$(scaled 10000)" --keep ;;
   # The queues are on the first node, and all clients on the others.
   fanout-classic)

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Runs bench.sh, or another command, with a delay between Warren's nodes.
+"""Runs run.sh, or another command, with a delay between Warren's nodes.
 
 It needs a network namespace of its own, and no netem:
 
-    unshare --map-root-user --net cluster-tests/distance.py 20 cluster-tests/bench.sh PATH/TO/warren
+    unshare --map-root-user --net cluster-tests/bench/distance.py 20 cluster-tests/bench/run.sh PATH/TO/warren
 
 Packets to MIRROR come back to LOCAL after half the round trip, so the kernel's TCP sees a real long link.
 """

@@ -5,13 +5,13 @@ set -euo pipefail
 [[ ${1:-} = rabbitmq || -x ${1:-} ]] || { sed -n 2,3p "$0" >&2; exit 64; }
 here=$(cd "$(dirname "$0")" && pwd)
 
-"$here/setup.sh" clients >&2
+"$here/../tools/setup.sh" clients >&2
 broker=(--warren "$1")
 if [ "$1" = rabbitmq ]; then
   export BENCH_RABBITMQ_DATA=${TMPDIR:-/tmp}
   # Asking for the version installs it.
-  version=$("$here/setup/rabbitmq.sh" version rabbit3)
+  version=$("$here/../tools/rabbitmq.sh" version rabbit3)
   echo "RabbitMQ $version" >&2
-  broker=(--rabbitmq "$("$here/setup/rabbitmq.sh" prefix rabbit3)")
+  broker=(--rabbitmq "$("$here/../tools/rabbitmq.sh" prefix rabbit3)")
 fi
-PYTHONPATH=$here/clients/python exec "${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python" -B -m drill "${broker[@]}" "${@:2}"
+PYTHONPATH=$here/../clients/python exec "${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python" -B -m drill "${broker[@]}" "${@:2}"

@@ -1,10 +1,10 @@
 #!/bin/bash
 # Throughput, latency and cost of one Warren node and of three, each case repeated, the median printed.
-#   bench.sh PATH/TO/warren
+#   run.sh PATH/TO/warren
 # docs/internals/benchmarking.md lists the cases and the BENCH_ variables. PEERS_SH names a script to use in place of rabbitmq.sh.
 # A case that fails is reported, the next one gets a new broker, and the exit status is 1.
 set -euo pipefail
-warren=${1:?usage: bench.sh PATH/TO/warren}
+warren=${1:?usage: run.sh PATH/TO/warren}
 here=$(cd "$(dirname "$0")" && pwd)
 export BENCH_SECONDS=${BENCH_SECONDS:-10} LC_ALL=C.UTF-8
 rounds=${BENCH_ROUNDS:-3}
@@ -12,7 +12,7 @@ cases=${BENCH_CASES:-amqp10-idle small large tls many confirm confirm-ack confir
 work=$(mktemp -d "${TMPDIR:-/tmp}/warren-bench-XXXXXX")
 running=()
 results=${BENCH_RESULTS:-$work/results}
-peers=${PEERS_SH:-$here/setup/rabbitmq.sh}
+peers=${PEERS_SH:-$here/../tools/rabbitmq.sh}
 peer=""
 up=false
 status=0
@@ -143,7 +143,7 @@ run_case() {
     *:tls) arguments=("$tls_uris" "$pids") ;;
     *) arguments=("$uris" "$pids") ;;
   esac
-  limited "$here/bench-case.sh" "$warren" "$2" "${arguments[@]}"
+  limited "$here/case.sh" "$warren" "$2" "${arguments[@]}"
 }
 
 # run_rounds BROKER CASE DIRECTORY

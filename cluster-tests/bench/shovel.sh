@@ -1,6 +1,6 @@
 #!/bin/bash
 # The rate of an on-confirm shovel between two quorum queues of a running Warren or RabbitMQ, its start included.
-#   shovel-bench.sh PATH/TO/warren amqp://USER:PASSWORD@HOST:PORT http://USER:PASSWORD@HOST:PORT [MESSAGES [BYTES]]
+#   shovel.sh PATH/TO/warren amqp://USER:PASSWORD@HOST:PORT http://USER:PASSWORD@HOST:PORT [MESSAGES [BYTES]]
 set -euo pipefail
 (($# >= 3)) || { sed -n 2,3p "$0" >&2; exit 64; }
 warren=$1 amqp=$2 http=$3 messages=${4:-500000} size=${5:-100}

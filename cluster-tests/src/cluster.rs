@@ -104,7 +104,7 @@ impl Setup {
         }
         let _ = writeln!(peers, "shovel.enabled = {0}\nfederation.enabled = {0}", self.shovels);
         let _ = writeln!(peers, "queue_leader_return.enabled = {}", self.returning_leaders);
-        let library = self.faulty_disks.then(|| disk::compile_preload("faults/disk.c", directory.path()));
+        let library = self.faulty_disks.then(|| disk::compile_preload("src/faults/disk.c", directory.path()));
         let secret = format!("secret-of-{}", directory.path().display());
         let nodes: Vec<Node> = names
             .into_iter()

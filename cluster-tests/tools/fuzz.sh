@@ -1,6 +1,6 @@
 #!/bin/bash
 # Builds and runs the fuzz targets whose names match REGEX, for `make fuzz`.
-#   run.sh SECONDS JOBS [REGEX]
+#   fuzz.sh SECONDS JOBS [REGEX]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export seconds=${1:-} build=${CARGO_TARGET_DIR:?use make fuzz}
@@ -57,7 +57,7 @@ fi
 
 # Examples of the whole workspace resolve to the features of `make build`, so its dependencies are reused.
 # libFuzzer itself is compiled only here: `make lint` checks the targets without it.
-RUSTC_WORKSPACE_WRAPPER=$PWD/cluster-tests/fuzz/rustc.sh \
+RUSTC_WORKSPACE_WRAPPER=$PWD/cluster-tests/tools/fuzz-rustc.sh \
   cargo build --locked --keep-going --workspace --features warren/tested,libfuzzer,libfuzzer-sys/link_libfuzzer \
   "${targets[@]/#/--example=}"
 printf '%s\n' "${targets[@]}" | xargs -P "$jobs" -I TARGET bash -c 'fuzz TARGET'

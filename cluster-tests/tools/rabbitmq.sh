@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs the RabbitMQ that bench.sh compares with, on loopback: rabbitmq.sh version|prefix|start|url|pids|kill|wipe rabbit1|rabbit3
+# Runs the RabbitMQ that benchmarks and tests compare with, on loopback: rabbitmq.sh version|prefix|start|url|pids|kill|wipe rabbit1|rabbit3
 # BENCH_RABBITMQ names an installation's prefix. Without it, micromamba installs BENCH_RABBITMQ_VERSION from conda-forge.
 set -euo pipefail
 [[ $# = 2 && $2 = rabbit[13] ]] || { sed -n 2,3p "$0" >&2; exit 64; }

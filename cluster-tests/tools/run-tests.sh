@@ -12,7 +12,7 @@
 # what the host lacks and tells the runner to skip those tests. In CI, a missing program is an error.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-here=cluster-tests/runners
+here=cluster-tests/tools
 env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
 profile=${WARREN_TEST_PROFILE:-dev}
 

@@ -20,7 +20,7 @@
 #   setup.sh lint      those, and cargo-deny under $WARREN_TOOLS
 # Before the parts, --only-packages installs just Debian's packages, and --no-packages just the rest.
 set -euo pipefail
-here=$(cd "$(dirname "$0")" && pwd)
+tests=$(cd "$(dirname "$0")/.." && pwd)
 env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
 tools=${WARREN_TOOLS:-$HOME/.cache/warren-tools}
 deny_version=0.19.0
@@ -200,13 +200,13 @@ rsyslog() (
 )
 
 clients() {
-  attempt python_env "$here/clients/python" "$env_dir/python"
-  attempt node_env "$here/clients/node" "$env_dir/node"
+  attempt python_env "$tests/clients/python" "$env_dir/python"
+  attempt node_env "$tests/clients/node" "$env_dir/node"
   attempt rsyslog
 }
 
 maven() {
-  local pom=$here/clients/java/consumers/pom.xml target=$env_dir/java
+  local pom=$tests/clients/java/consumers/pom.xml target=$env_dir/java
   current "$target/.installed" "$pom" && return 0
   say "Java libraries into $target"
   rm -rf "$target"
@@ -253,7 +253,7 @@ kubernetes() {
 }
 
 hosts() {
-  python_env "$here/hosts" "$env_dir/hosts"
+  python_env "$tests/deploy/hosts" "$env_dir/hosts"
   has_conda || return 0
   PATH=$tools/bin:$PATH have helm || attempt conda_tool helm 4.2.0 kubernetes-helm
   PATH=$tools/bin:$PATH have prometheus || attempt conda_tool prometheus 2.34.0
@@ -266,9 +266,9 @@ hosts() {
 }
 
 linters() {
-  python_env "$here/lint" "$tools/python"
-  node_env "$here/lint" "$tools/node"
-  node_env "$here/../node/frontends/http/ui" "$tools/ui"
+  python_env "$tests/lint" "$tools/python"
+  node_env "$tests/lint" "$tools/node"
+  node_env "$tests/../node/frontends/http/ui" "$tools/ui"
 }
 
 # cargo_tool CRATE VERSION
@@ -297,7 +297,7 @@ docs() {
 
 nextest() {
   # Any version will do that understands .config/nextest.toml.
-  (cd "$here/.." && PATH=$tools/bin:$PATH cargo nextest show-config version) >/dev/null 2>&1 && return 0
+  (cd "$tests/.." && PATH=$tools/bin:$PATH cargo nextest show-config version) >/dev/null 2>&1 && return 0
   rust_program cargo-nextest "$nextest_version"
 }
 
@@ -336,8 +336,8 @@ fi
 for part in "$@"; do
   case $part in
     build | clients | docs | hosts | lint | linters | maven | nextest | registries | s3 | semver) "$part" ;;
-    containers) python_env "$here/containers" "$env_dir/containers" ;;
-    figures) python_env "$here/figures" "$tools/figures" ;;
+    containers) python_env "$tests/deploy/containers" "$env_dir/containers" ;;
+    figures) python_env "$tests/bench/figures" "$tools/figures" ;;
     browser | dist | java | jepsen) ;; # packages alone
     *) die "unknown part: $part" ;;
   esac

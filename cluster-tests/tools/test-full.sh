@@ -2,7 +2,7 @@
 # What is too slow or too random for every change: test-full.sh [SEED]. Run it through `make test-full`.
 # STEPS names the steps to run. With SHORT, each runs once at a small size, and with the development build.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 seed=${1:-$((RANDOM * 32768 + RANDOM))}
 all_steps=(semver raft brokers pairs jepsen tests ignored memory power containers plain)
 programs=$CARGO_TARGET_DIR/debug
@@ -35,7 +35,7 @@ step_tests() {
   [ -n "${SHORT:-}" ] || export WARREN_SEEDS=2000 WARREN_TEST_ROUNDS=20 WARREN_TEST_FRAMES=10000000 \
     WARREN_TEST_BACKLOG=5000000 WARREN_TEST_PASSING=5000000 WARREN_TEST_FULL_SIZE=1 WARREN_TEST_CONNECTIONS=10000 \
     WARREN_TEST_QUEUES=10000 WARREN_TEST_IMPORT=10000 WARREN_TEST_BINDINGS=100000
-  cluster-tests/runners/run-tests.sh --full
+  cluster-tests/tools/run-tests.sh --full
 }
 
 # The tests are found by the reason in their `ignore` attribute, so that none can be forgotten here.
@@ -43,28 +43,28 @@ step_ignored() {
   local names
   mapfile -t names < <(grep -rhA2 --include='*.rs' '^ *#\[ignore = ".*make test-full"\]' cluster-tests jepsen metastore node proto queues |
     sed -nE 's/.*fn ([a-z0-9_]+).*/\1/p')
-  WARREN_TEST_SEED=$seed WARREN_TEST_SECONDS=$(size 600 10) cluster-tests/runners/run-tests.sh --full --run-ignored only "${names[@]}"
+  WARREN_TEST_SEED=$seed WARREN_TEST_SECONDS=$(size 600 10) cluster-tests/tools/run-tests.sh --full --run-ignored only "${names[@]}"
 }
 
 # A faster node fills its buffers faster.
 step_memory() {
   build_binary
   [ -n "${SHORT:-}" ] || export WARREN_TEST_FULL_SIZE=1
-  WARREN_BIN=$binary cluster-tests/runners/run-tests.sh --full memory_budget:: growth::
+  WARREN_BIN=$binary cluster-tests/tools/run-tests.sh --full memory_budget:: growth::
 }
 
 step_power() {
   # Without root it prints a notice.
-  cluster-tests/cloud/run.sh check || return 0
+  cluster-tests/bench/cloud/run.sh check || return 0
   build_binary
-  cluster-tests/cloud/run.sh power_cuts "$binary" --seed "$seed" --cuts "$(size 20 2)"
+  cluster-tests/bench/cloud/run.sh power_cuts "$binary" --seed "$seed" --cuts "$(size 20 2)"
 }
 
 step_containers() {
   build_binary
-  cluster-tests/setup.sh containers
+  cluster-tests/tools/setup.sh containers
   # Status 77 means that it was skipped without root.
-  RABBITMQADMIN=$(size "${RABBITMQADMIN:-}" no) cluster-tests/containers/run.sh "$binary" || [ $? = 77 ]
+  RABBITMQADMIN=$(size "${RABBITMQADMIN:-}" no) cluster-tests/deploy/containers/run.sh "$binary" || [ $? = 77 ]
 }
 
 # The crates as they are shipped, without the test features. It is last, since it replaces the binary of the other steps.

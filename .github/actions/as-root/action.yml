@@ -12,7 +12,7 @@ runs:
         path: |
           ~/.cache/warren-rocksdb
           ~/.cache/warren-tools
-        key: tools-${{ github.workflow }}-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'cluster-tests/*.sh', 'cluster-tests/setup/*.sh') }}
+        key: tools-${{ github.workflow }}-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'cluster-tests/rocksdb.sh', 'cluster-tests/tools/*.sh') }}
     # It installs RocksDB, the Rust tools, Consul and the RabbitMQ that some tests compare with.
     - uses: mamba-org/setup-micromamba@v2
       with:

@@ -1,6 +1,6 @@
 """Measures three nodes that have a modelled network disk each, and 1 ms between them.
 
-It reads BENCH_SECONDS, BENCH_ROUNDS, BENCH_SCALE and BENCH_RESULTS, and leaves its results as bench.sh does.
+It reads BENCH_SECONDS, BENCH_ROUNDS, BENCH_SCALE and BENCH_RESULTS, and leaves its results as bench/run.sh does.
 """
 
 import argparse

@@ -20,7 +20,7 @@ AMQP_PORTS = [15701, 15702, 15703]
 PEER_PORTS = [15711, 15712, 15713]
 EPMD_PORT = 15710
 START_SECONDS = 120
-RABBITMQ_SH = Path(__file__).resolve().parents[1] / "setup/rabbitmq.sh"
+RABBITMQ_SH = Path(__file__).resolve().parents[2] / "tools/rabbitmq.sh"
 
 
 def uri(node: int) -> str:

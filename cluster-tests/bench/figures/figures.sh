@@ -6,14 +6,14 @@
 set -euo pipefail
 [[ $# = [12] && -x $1 ]] || { sed -n 2,5p "$0" >&2; exit 64; }
 warren=$(realpath "$1")
-tests=$(cd "$(dirname "$0")/.." && pwd)
+tests=$(cd "$(dirname "$0")/../.." && pwd)
 export BENCH_RESULTS=${2:-$(dirname "$tests")/bench-results/$(date +%Y%m%d-%H%M%S)}
 [ ! -e "$BENCH_RESULTS" ] || { echo "figures.sh: $BENCH_RESULTS exists; results of two runs must not mix" >&2; exit 64; }
 unset BENCH_URL BENCH_STREAM_URL BENCH_MQTT
 trap 'exit 130' INT TERM
 
-"$tests/setup.sh" clients figures
-rabbitmq=$(BENCH_RABBITMQ_DATA=$BENCH_RESULTS "$tests/setup/rabbitmq.sh" version rabbit1)
+"$tests/tools/setup.sh" clients figures
+rabbitmq=$(BENCH_RABBITMQ_DATA=$BENCH_RESULTS "$tests/tools/rabbitmq.sh" version rabbit1)
 export BENCH_SECONDS=${BENCH_SECONDS:-5} BENCH_ROUNDS=${BENCH_ROUNDS:-3} BENCH_WARMUP=1 BENCH_SCALE=${BENCH_SCALE:-100}
 export BENCH_TIMEOUT=${BENCH_TIMEOUT:-300} BENCH_DEADLINE=$((EPOCHSECONDS + ${FIGURES_SECONDS:-5400}))
 # No figure shows the syncs, and tracing them slows both brokers down.
@@ -23,7 +23,7 @@ drill_mb=${FIGURES_DRILL_MB:-2000}
 lone_seconds=$(awk "BEGIN { print 2 * $BENCH_SECONDS }")
 # Without root it prints a notice, and the page says that those rows are missing.
 cloud=yes
-"$tests/cloud/run.sh" check || cloud=no
+"$tests/bench/cloud/run.sh" check || cloud=no
 
 mkdir -p "$BENCH_RESULTS"
 cat >"$BENCH_RESULTS/run.txt" <<END
@@ -43,7 +43,7 @@ END
 
 # bench WARREN_NODES RABBITMQ CASE...: the last step reports the failures
 bench() {
-  BENCH_NODES=$1 BENCH_PEERS=$2 BENCH_CASES=${*:3} "$tests/bench.sh" "$warren" || true
+  BENCH_NODES=$1 BENCH_PEERS=$2 BENCH_CASES=${*:3} "$tests/bench/run.sh" "$warren" || true
   echo "figures.sh: $SECONDS s so far"
 }
 
@@ -63,19 +63,19 @@ bench 1 rabbit1 amqp091-idle amqp10-idle mqtt-idle fill-quorum fill-classic shov
 cloud() {
   local left=$((BENCH_DEADLINE - EPOCHSECONDS))
   [[ $cloud = yes && $left -gt 0 ]] || return 0
-  timeout --foreground "$left" "$tests/cloud/run.sh" bench "$warren" "$@" || true
+  timeout --foreground "$left" "$tests/bench/cloud/run.sh" bench "$warren" "$@" || true
   echo "figures.sh: $SECONDS s so far"
 }
 cloud warren3
 cloud rabbit3
 
-# drill NAME BROKER: leaves its result as bench.sh does
+# drill NAME BROKER: leaves its result as bench/run.sh does
 drill() {
   local results=$BENCH_RESULTS/$1/drill left=$((BENCH_DEADLINE - EPOCHSECONDS))
   mkdir -p "$results"
   if ((left <= 0)); then
     echo "no time left" >"$results/stderr"
-  elif timeout --foreground "$left" "$tests/drill.sh" "$2" --backlog-mb $((drill_mb * BENCH_SCALE / 100)) 2>"$results/stderr" |
+  elif timeout --foreground "$left" "$tests/bench/drill.sh" "$2" --backlog-mb $((drill_mb * BENCH_SCALE / 100)) 2>"$results/stderr" |
     tee "$results/1.jsonl"; then
     touch "$results/finished"
   fi
@@ -87,7 +87,7 @@ drill rabbit3 rabbitmq
 # One failure should not cost the whole run, so each case without a result gets a second attempt. The page names them.
 for directory in "$BENCH_RESULTS"/{warren,rabbit}[13]/*; do
   ((EPOCHSECONDS < BENCH_DEADLINE)) || break
-  python3 -B "$tests/figures/summary.py" "$directory" >/dev/null && continue
+  python3 -B "$tests/bench/figures/summary.py" "$directory" >/dev/null && continue
   broker=$(basename "$(dirname "$directory")")
   case=$(basename "$directory")
   echo "figures.sh: repeating $broker/$case"
@@ -106,4 +106,4 @@ for directory in "$BENCH_RESULTS"/{warren,rabbit}[13]/*; do
 done
 
 echo "figures.sh: raw results are in $BENCH_RESULTS"
-"${WARREN_TOOLS:-$HOME/.cache/warren-tools}/figures/bin/python" -B "$tests/figures/render.py" "$BENCH_RESULTS"
+"${WARREN_TOOLS:-$HOME/.cache/warren-tools}/figures/bin/python" -B "$tests/bench/figures/render.py" "$BENCH_RESULTS"

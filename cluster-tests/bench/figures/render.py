@@ -121,7 +121,7 @@ def main() -> int:
     directory = parser.parse_args().results
     if not (directory / "run.txt").is_file():
         parser.error(f"{directory} holds no results of figures.sh")
-    run, root = Run(directory), Path(__file__).resolve().parents[2]
+    run, root = Run(directory), Path(__file__).resolve().parents[3]
     replace_generated(root / "docs/reference/performance.md", page(run))
     replace_generated(root / "README.md", headlines(run))
     chart.draw(run, root / "docs/reference" / CHART)

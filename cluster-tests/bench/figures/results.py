@@ -1,4 +1,4 @@
-"""Reads what bench.sh leaves in BROKER/CASE: ROUND.jsonl, stderr, and the file `finished` if every round ran to its end."""
+"""Reads what bench/run.sh leaves in BROKER/CASE: ROUND.jsonl, stderr, and the file `finished` if every round ran to its end."""
 
 import json
 from pathlib import Path

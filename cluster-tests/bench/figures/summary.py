@@ -1,4 +1,4 @@
-"""Prints a case's line in the table of bench.sh, given its directory. Exits with status 1 if the case failed."""
+"""Prints a case's line in the table of bench/run.sh, given its directory. Exits with status 1 if the case failed."""
 
 import sys
 from pathlib import Path

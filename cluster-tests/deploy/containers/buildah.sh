@@ -15,5 +15,5 @@ if [ -z "${BASE:-}" ]; then
   buildah commit --quiet --rm "$container" "$BASE" >/dev/null
 fi
 
-make -s -C "$containers/../.." image ENGINE=buildah IMAGE=localhost/warren BINARY="$(realpath "$1")" >"$2/build.log" 2>&1 ||
+make -s -C "$containers/../../.." image ENGINE=buildah IMAGE=localhost/warren BINARY="$(realpath "$1")" >"$2/build.log" 2>&1 ||
   { cat "$2/build.log"; exit 1; }

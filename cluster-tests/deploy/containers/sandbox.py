@@ -13,7 +13,7 @@ from pathlib import Path
 
 from commands import TIMEOUT, run, until
 
-PACKAGING = Path(__file__).resolve().parents[2] / "node/packaging"
+PACKAGING = Path(__file__).resolve().parents[3] / "node/packaging"
 IMAGE = Path(os.environ["WARREN_TEST_IMAGE"])
 CONFIG = json.loads((IMAGE / "inspect.json").read_text())["Docker"]["config"]
 RABBITMQ = 999

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import yaml
 
-CHART = Path(__file__).resolve().parents[2] / "node/packaging/helm/warren"
+CHART = Path(__file__).resolve().parents[3] / "node/packaging/helm/warren"
 
 
 def render(values, chart=CHART):

@@ -11,7 +11,7 @@ from commands import TIMEOUT, run
 from kubernetes_cluster import Manifest, attempt, poll, query
 from traffic import QUEUE
 
-CHART = Path(__file__).resolve().parents[2] / "node/packaging/helm/warren"
+CHART = Path(__file__).resolve().parents[3] / "node/packaging/helm/warren"
 # Five pods must fit on the guest. Probes, hooks, limits and security contexts are the chart's defaults.
 VALUES = "image.repository=localhost/warren,resources.requests.cpu=100m,resources.requests.memory=256Mi"
 

@@ -13,7 +13,7 @@ read -r -a steps <<<"${STEPS:-alerts systemd docker kubernetes}"
 for step in "${steps[@]}"; do [[ $step =~ ^(alerts|systemd|docker|kubernetes)$ ]] || die "there is no step $step"; done
 
 here=$(cd "$(dirname "$0")" && pwd)
-root=$here/../..
+root=$here/../../..
 venv=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/hosts
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -89,13 +89,13 @@ step_kubernetes() {
 }
 
 run_guest() {
-  (cd "$root" && cp -r --parents docs/guides/containers.md cluster-tests/{containers,hosts} node/packaging/compose "$job")
+  (cd "$root" && cp -r --parents docs/guides/containers.md cluster-tests/deploy node/packaging/compose "$job")
   # These packages do without their extension modules, so they also work with the guest's Python.
   tar -C "$venv"/lib/python* --exclude={__pycache__,pip,setuptools} -c site-packages | tar -C "$job" -x
   cat >"$job/job" <<END
 set -e
 [ ! -f image.tar ] || docker load --quiet --input image.tar
-export PYTHONPATH=cluster-tests/hosts:cluster-tests/containers:site-packages
+export PYTHONPATH=cluster-tests/deploy/hosts:cluster-tests/deploy/containers:site-packages
 export WARREN_IMAGE=$WARREN_IMAGE WARREN_TEST_PACKAGE=warren.deb WARREN_TEST_TIMEOUT=900
 python3 -m unittest -v ${in_guest[*]}
 END

@@ -15,7 +15,7 @@ import pika
 import yaml
 from commands import run, until
 
-CHART = Path(__file__).resolve().parents[2] / "node/packaging/helm/warren"
+CHART = Path(__file__).resolve().parents[3] / "node/packaging/helm/warren"
 BINARY = os.environ["WARREN_TEST_BINARY"]
 NUMBERS = range(3)
 

@@ -18,7 +18,7 @@ from testcontainers.community.rabbitmq import RabbitMqContainer
 from testcontainers.core.config import testcontainers_config
 from traffic import Traffic, loopback
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 IMAGE = os.environ["WARREN_IMAGE"]
 UP = ["up", "--no-build", "--wait", "--wait-timeout", str(TIMEOUT)]
 Compose = Callable[..., str]

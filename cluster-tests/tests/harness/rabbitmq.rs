@@ -32,7 +32,7 @@ impl RabbitMq {
     }
 
     fn script(&self, verb: &str) -> Command {
-        let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/setup/rabbitmq.sh"));
+        let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/rabbitmq.sh"));
         command
             .args([verb, self.cluster])
             .env("BENCH_RABBITMQ_VERSION", self.version)

@@ -1,4 +1,4 @@
-//! What Testcontainers, the cluster operator and start scripts wait for. The image itself is tested in `../../containers`.
+//! What Testcontainers, the cluster operator and start scripts wait for. The image is tested in `deploy/containers`.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -152,7 +152,7 @@ fn a_node_is_ready_on_every_port_once_its_amqp_port_is_open() {
 #[test]
 fn commands_reach_a_node_whose_directory_cannot_hold_a_private_socket() {
     let mut cluster = Setup::new().lay_out(1);
-    let library = compile_preload("faults/shared_folder.c", &cluster.directory());
+    let library = compile_preload("src/faults/shared_folder.c", &cluster.directory());
     let node = &mut cluster[0];
     node.set_variable("LD_PRELOAD", library.to_str().unwrap());
     node.set_variable("SHARED_FOLDER", node.data_dir().to_str().unwrap());

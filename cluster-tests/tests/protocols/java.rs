@@ -13,7 +13,7 @@ const POLL: Duration = Duration::from_millis(100);
 #[test]
 #[ignore = "installs Java libraries, and takes minutes: part of make test-full"]
 fn java_programs_keep_consuming_through_kills_and_a_rolling_restart() {
-    let setup = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/setup.sh")).arg("maven").status();
+    let setup = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/setup.sh")).arg("maven").status();
     assert!(setup.unwrap().success(), "the Java libraries cannot be installed");
 
     let ports = PortBlock::new();

@@ -32,7 +32,7 @@ fn each_result_arrives_once_while_nodes_and_workers_are_killed() {
 #[test]
 #[ignore = "installs Java, and takes minutes: part of make test-full"]
 fn pika_and_java_take_twenty_thousand_jobs_through_forty_kills() {
-    let setup = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/setup.sh")).arg("java").status();
+    let setup = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/setup.sh")).arg("java").status();
     assert!(setup.unwrap().success(), "the Java client cannot be installed");
     run_two_stages("pika,java", 20_000, 20);
 }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::{DiskFault, tool};
 
 /// The library's source, which the cluster tests use too.
-const SOURCE: &str = include_str!("../../../cluster-tests/faults/disk.c");
+const SOURCE: &str = include_str!("../../../cluster-tests/src/faults/disk.c");
 
 /// Compiles the library into a directory. An error of kind `NotFound` where there is no C compiler.
 pub fn compile(directory: &Path) -> io::Result<PathBuf> {

@@ -1,14 +1,14 @@
 #!/bin/bash
 # Type-checks the web UI, and verifies that public/vendor has exactly the files in vendor.txt, as package-lock.json pins them.
 #   check.sh [--update-vendor]
-# `cluster-tests/setup.sh linters` installs the packages.
+# `cluster-tests/tools/setup.sh linters` installs the packages.
 set -euo pipefail
 cd "$(dirname "$0")"
 installed=${WARREN_TOOLS:-$HOME/.cache/warren-tools}/ui
 
 die() { echo "web UI: $*" >&2; exit 1; }
 
-cmp -s package-lock.json "$installed/package-lock.json" || die "packages are out of date: run cluster-tests/setup.sh linters"
+cmp -s package-lock.json "$installed/package-lock.json" || die "packages are out of date: run cluster-tests/tools/setup.sh linters"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
