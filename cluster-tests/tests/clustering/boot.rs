@@ -47,8 +47,7 @@ fn nodes_started_at_once_form_one_cluster_which_outlives_a_restart_of_all() {
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[1]).await.unwrap();
         amqp::declare_quorum(&channel, "kept").await.unwrap();
-        let confirmed = amqp::publish(&channel, "kept", b"kept", amqp::REPLY_TIMEOUT).await;
-        assert_eq!(confirmed.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, "kept", b"kept").await;
     });
     for node in cluster.iter_mut() {
         assert!(node.stop(Stop::Terminate).success());
@@ -68,8 +67,7 @@ fn one_node_alone_is_a_cluster_of_one() {
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "alone").await.unwrap();
-        let confirmed = amqp::publish(&channel, "alone", b"alone", amqp::REPLY_TIMEOUT).await;
-        assert_eq!(confirmed.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, "alone", b"alone").await;
     });
     cluster[0].stop(Stop::Kill);
     cluster.restart(0);

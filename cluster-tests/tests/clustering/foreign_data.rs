@@ -8,11 +8,6 @@ use warren_cluster_tests::{Cluster, Setup, Stop, amqp, runtime, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
 
-async fn publish(channel: &lapin::Channel, queue: &str, body: &str) {
-    let confirmed = amqp::publish(channel, queue, body.as_bytes(), amqp::REPLY_TIMEOUT).await;
-    assert_eq!(confirmed.unwrap(), Some(true));
-}
-
 /// Whether the node serves clients in a cluster of that many running nodes.
 fn sees(cluster: &Cluster, index: usize, count: usize) -> Option<()> {
     let rows = cluster[index].ctl_rows(&["cluster_status"])?;
@@ -30,7 +25,7 @@ fn data_of_a_queue_that_the_metadata_does_not_know_is_set_aside() {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         for queue in [gone, kept] {
             amqp::declare_quorum(&channel, queue).await.unwrap();
-            publish(&channel, queue, "a message that nobody has read").await;
+            amqp::publish_confirmed(&channel, queue, b"a message that nobody has read").await;
         }
     });
     // Its metadata is lost, so it never hears that the queue was there and was deleted.
@@ -85,7 +80,7 @@ fn a_removed_node_that_returns_with_its_old_data_refuses_to_start_and_says_so() 
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
-        publish(&channel, queue, "first").await;
+        amqp::publish_confirmed(&channel, queue, b"first").await;
     });
     // Its data is taken away, and it joins as another member.
     cluster[2].stop(Stop::Kill);
@@ -100,7 +95,7 @@ fn a_removed_node_that_returns_with_its_old_data_refuses_to_start_and_says_so() 
     });
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        publish(&channel, queue, "second").await;
+        amqp::publish_confirmed(&channel, queue, b"second").await;
     });
 
     // The old data comes back.
@@ -116,7 +111,7 @@ fn a_removed_node_that_returns_with_its_old_data_refuses_to_start_and_says_so() 
     assert!(!log[said_before..].contains(" started "), "it served clients");
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        publish(&channel, queue, "third").await;
+        amqp::publish_confirmed(&channel, queue, b"third").await;
         let bodies = amqp::drain(&channel, queue).await.unwrap();
         assert_eq!(bodies, [b"first".to_vec(), b"second".to_vec(), b"third".to_vec()]);
     });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use lapin::options::{BasicConsumeOptions, QueueBindOptions, QueueDeclareOptions};
-use lapin::types::{AMQPValue, FieldTable};
+use lapin::types::FieldTable;
 use serde_json::Value;
 use warren_cluster_tests::{Cluster, Load, Node, Setup, Stop, amqp, runtime, wait_for};
 
@@ -59,24 +59,6 @@ fn refuses_to_start(cluster: &mut Cluster, index: usize) {
     assert!(!log[said_before..].contains(" started "), "it served clients");
 }
 
-fn quorum_of(size: i32) -> FieldTable {
-    let mut arguments = FieldTable::default();
-    arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-    arguments.insert("x-quorum-initial-group-size".into(), AMQPValue::LongInt(size));
-    arguments
-}
-
-/// Quorum queues with so many members, one of them on the node, and a message in each.
-async fn declare_filled(node: &Node, queues: &[String], members: i32) {
-    let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
-    for queue in queues {
-        let options = QueueDeclareOptions::durable();
-        channel.queue_declare(queue.as_str().into(), options, quorum_of(members)).await.unwrap();
-        let confirmed = amqp::publish(&channel, queue, b"kept", amqp::REPLY_TIMEOUT).await;
-        assert_eq!(confirmed.unwrap(), Some(true));
-    }
-}
-
 /// A cluster of `size` nodes has one of them replaced while clients publish and consume.
 fn a_node_is_replaced_under_load(size: usize) {
     let mut cluster = Setup::new().lay_out_with_one_to_come(size);
@@ -85,7 +67,7 @@ fn a_node_is_replaced_under_load(size: usize) {
     let ports: Vec<String> = cluster[1..size].iter().map(|node| node.amqp_port().to_string()).collect();
     let load = Load::start_on(&cluster, "served", &ports.join(","));
     let others: Vec<String> = (0..10).map(|n| format!("other{n}")).collect();
-    runtime().block_on(declare_filled(&cluster[0], &others, 1));
+    runtime().block_on(amqp::declare_filled(&cluster[0], &others, 1));
     let names: Vec<String> = cluster.iter().map(|node| node.name().to_owned()).collect();
     let old = names[0].as_str();
     let new = names[size].as_str();
@@ -166,8 +148,8 @@ fn a_node_is_not_forgotten_where_that_would_lose_something_or_cannot_be_known() 
 
     let only = ["only".to_owned()];
     let shared = ["shared".to_owned()];
-    runtime().block_on(declare_filled(&cluster[2], &only, 1));
-    runtime().block_on(declare_filled(&cluster[2], &shared, 3));
+    runtime().block_on(amqp::declare_filled(&cluster[2], &only, 1));
+    runtime().block_on(amqp::declare_filled(&cluster[2], &shared, 3));
     cluster[2].stop(Stop::Kill);
     wait_for("the node to be seen as down", SOON, || {
         let (code, why) = forget(&cluster[0], &[gone]);
@@ -212,7 +194,7 @@ fn what_hangs_on_a_forgotten_node_goes_with_it() {
     // Connections that last until their node ends, and one that outlives it.
     let held = runtime.block_on(async {
         let (lost, on_lost) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-        declare_filled(&cluster[0], &["held".to_owned()], 3).await;
+        amqp::declare_filled(&cluster[0], &["held"], 3).await;
         let classic = QueueDeclareOptions::durable();
         on_lost.queue_declare("classic".into(), classic, FieldTable::default()).await.unwrap();
         let bound = QueueBindOptions::default();
@@ -231,7 +213,7 @@ fn what_hangs_on_a_forgotten_node_goes_with_it() {
         assert_eq!(delivery.data, b"kept");
 
         let (stays, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        channel.queue_declare("near".into(), QueueDeclareOptions::durable(), FieldTable::default()).await.unwrap();
+        amqp::try_declare(&channel, "near", &[]).await.unwrap();
         let far = channel.basic_consume("classic".into(), "far".into(), consume, FieldTable::default()).await.unwrap();
         ((lost, on_lost, consumer), stays, channel, far)
     });

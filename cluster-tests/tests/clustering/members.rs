@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use lapin::options::{BasicGetOptions, QueueDeclareOptions};
-use lapin::types::{AMQPValue, FieldTable};
+use lapin::options::BasicGetOptions;
 use serde_json::Value;
-use warren_cluster_tests::{Cluster, Load, Node, Setup, Stop, amqp, scaled, wait_for};
+use warren_cluster_tests::{Cluster, Load, Node, Setup, Stop, amqp, runtime, scaled, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -32,21 +31,6 @@ fn wait_settled(node: &Node, queue: &str, count: usize) {
 
 fn exit(node: &Node, arguments: &[&str]) -> i32 {
     node.ctl(arguments).status.code().expect("it ends by itself")
-}
-
-fn declare_with_one_member(node: &Node, queues: &[String]) {
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
-        for queue in queues {
-            let mut arguments = FieldTable::default();
-            arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-            arguments.insert("x-quorum-initial-group-size".into(), AMQPValue::LongInt(1));
-            let options = QueueDeclareOptions::durable();
-            channel.queue_declare(queue.as_str().into(), options, arguments).await.unwrap();
-            let confirmed = amqp::publish(&channel, queue, b"kept", amqp::REPLY_TIMEOUT).await;
-            assert_eq!(confirmed.unwrap(), Some(true));
-        }
-    });
 }
 
 #[test]
@@ -77,7 +61,7 @@ fn a_queue_moves_from_node_to_node_under_load_without_losing_anything() {
 fn queues_on_five_nodes_outlive_two_of_them() {
     let mut cluster = Cluster::start(5);
     let names: Vec<String> = (0..10).map(|n| format!("five{n}")).collect();
-    declare_with_one_member(&cluster[0], &names);
+    runtime().block_on(amqp::declare_filled(&cluster[0], &names, 1));
     let grown = cluster[1].ctl_rows(&["grow_to_count", "5", "all"]).expect("the verb succeeds");
     assert!(grown.len() == 10 && grown.iter().all(|row| row["result"] == "ok"), "{grown:?}");
     for name in &names {
@@ -112,7 +96,7 @@ fn queues_on_five_nodes_outlive_two_of_them() {
 fn queues_grow_shrink_and_are_rebalanced() {
     let mut cluster = Cluster::start(3);
     let names: Vec<String> = (0..6).flat_map(|n| [format!("a{n}"), format!("b{n}")]).collect();
-    declare_with_one_member(&cluster[0], &names);
+    runtime().block_on(amqp::declare_filled(&cluster[0], &names, 1));
     let second = cluster[1].name().to_owned();
     let third = cluster[2].name().to_owned();
     let rows = |node: &Node, arguments: &[&str]| node.ctl_rows(arguments).expect("the verb succeeds");
@@ -185,7 +169,7 @@ fn a_node_is_added_to_a_cluster_under_load_and_an_old_one_leaves_without_a_faile
     let ports = format!("{},{}", cluster[1].amqp_port(), cluster[2].amqp_port());
     let load = Load::start_on(&cluster, "served", &ports);
     let others: Vec<String> = (0..20).map(|n| format!("other{n}")).collect();
-    declare_with_one_member(&cluster[0], &others);
+    runtime().block_on(amqp::declare_filled(&cluster[0], &others, 1));
     let [old, new] = [0, 3].map(|index| cluster[index].name().to_owned());
 
     cluster.restart(3);
@@ -224,7 +208,7 @@ fn queues_with_too_few_members_get_more_by_themselves_where_that_is_asked_for() 
         .line("quorum_queue.continuous_membership_reconciliation.trigger_interval = 500ms")
         .start(3);
     let names: Vec<String> = (0..4).map(|n| format!("few{n}")).collect();
-    declare_with_one_member(&cluster[0], &names);
+    runtime().block_on(amqp::declare_filled(&cluster[0], &names, 1));
     for name in &names {
         wait_settled(&cluster[1], name, 3);
     }
@@ -243,7 +227,7 @@ fn a_new_member_gets_a_backlog_without_traffic_and_serves_it_alone() {
     let count: u32 = scaled(10_000, 50_000);
     let numbered = |number: u32| format!("{number:0500}").into_bytes();
     let mut cluster = Cluster::start(3);
-    declare_with_one_member(&cluster[0], &["backlog".to_owned()]);
+    runtime().block_on(amqp::declare_filled(&cluster[0], &["backlog"], 1));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
@@ -282,7 +266,7 @@ fn a_member_of_a_deleted_queue_neither_votes_nor_serves_what_it_had() {
         runtime.block_on(async {
             let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
             amqp::declare_quorum(&channel, "again").await.unwrap();
-            assert_eq!(amqp::publish(&channel, "again", body, amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, "again", body).await;
         });
     };
     publish(&cluster[0], b"old");
@@ -306,7 +290,7 @@ fn removals_at_once_leave_a_queue_that_works_and_one_without_a_majority_is_not_r
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "shrunk").await.unwrap();
-        assert_eq!(amqp::publish(&channel, "shrunk", b"m", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, "shrunk", b"m").await;
     });
     let here = nodes_of(&cluster[0], "shrunk");
     // All three at once, from three nodes: whatever the order, one member stays.
@@ -335,7 +319,7 @@ fn removals_at_once_leave_a_queue_that_works_and_one_without_a_majority_is_not_r
 fn a_node_that_lost_the_only_copy_of_queues_runs_and_they_can_be_deleted() {
     let mut cluster = Cluster::start(3);
     let queues: Vec<String> = (0..4).map(|number| format!("alone-{number}")).collect();
-    declare_with_one_member(&cluster[2], &queues);
+    runtime().block_on(amqp::declare_filled(&cluster[2], &queues, 1));
     cluster[2].stop(Stop::Kill);
     cluster[2].wipe();
     cluster.restart(2);
@@ -350,14 +334,14 @@ fn a_node_that_lost_the_only_copy_of_queues_runs_and_they_can_be_deleted() {
         assert!(output.status.success(), "{output:?}");
     }
     assert!(cluster[2].exited().is_none());
-    declare_with_one_member(&cluster[2], &queues[..1]);
+    runtime().block_on(amqp::declare_filled(&cluster[2], &queues[..1], 1));
 }
 
 #[test]
 fn a_member_that_was_removed_does_not_come_back_with_a_restart() {
     let mut cluster = Cluster::start(3);
     let queue = "moved";
-    declare_with_one_member(&cluster[0], &[queue.to_owned()]);
+    runtime().block_on(amqp::declare_filled(&cluster[0], &[queue], 1));
     let [first, second] = [0, 1].map(|index: usize| cluster[index].name().to_owned());
     cluster[0].ctl_ok(&["add_member", queue, &second]);
     wait_settled(&cluster[0], queue, 2);
@@ -381,7 +365,7 @@ fn a_member_that_was_removed_does_not_come_back_with_a_restart() {
 fn only_voters_decide_whether_a_queue_is_listed_as_running() {
     let mut cluster = Cluster::start(3);
     for (voter, non_voter, queue) in [(0, 2, "kept"), (2, 0, "lost")] {
-        declare_with_one_member(&cluster[voter], &[queue.to_owned()]);
+        runtime().block_on(amqp::declare_filled(&cluster[voter], &[queue], 1));
         cluster[voter].ctl_ok(&["add_member", queue, cluster[non_voter].name(), "--membership", "non_voter"]);
     }
     cluster[2].stop(Stop::Kill);

@@ -4,8 +4,6 @@ use std::fs;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use lapin::options::QueueDeclareOptions;
-use lapin::types::{AMQPValue, FieldTable};
 use serde_json::{Value, json};
 use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, runtime, wait_for};
 
@@ -146,20 +144,10 @@ fn vhosts(node: &Node) -> Vec<String> {
     names
 }
 
-async fn declare_of_size(node: &Node, queue: &str, members: i32) {
-    let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
-    let mut arguments = FieldTable::default();
-    arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-    arguments.insert("x-quorum-initial-group-size".into(), AMQPValue::LongInt(members));
-    channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments).await.unwrap();
-    let confirmed = amqp::publish(&channel, queue, b"kept", amqp::REPLY_TIMEOUT).await;
-    assert_eq!(confirmed.unwrap(), Some(true));
-}
-
 #[test]
 fn an_app_is_stopped_and_started_again_in_one_process() {
     let mut cluster = Cluster::start(3);
-    runtime().block_on(declare_of_size(&cluster[2], "kept", 3));
+    runtime().block_on(amqp::declare_filled(&cluster[2], &["kept"], 3));
     let pid = cluster[2].pid();
     let port = cluster[2].amqp_port();
     for _ in 0..2 {
@@ -213,7 +201,7 @@ fn a_node_joins_a_cluster_and_gives_up_what_it_had() {
         node.ctl_ok(&["add_vhost", &format!("of{number}")]);
         node.ctl_ok(&["add_user", &format!("user{number}"), "secret"]);
     }
-    runtime().block_on(declare_of_size(&cluster[1], "lost", 1));
+    runtime().block_on(amqp::declare_filled(&cluster[1], &["lost"], 1));
     let pid = cluster[1].pid();
     let own = reached_at(&cluster[1]);
     let (code, why) = refused(&cluster[1], &["join_cluster", &own]);
@@ -277,7 +265,7 @@ fn a_node_joins_a_cluster_and_gives_up_what_it_had() {
     wait_cluster(&cluster.iter().collect::<Vec<_>>());
 
     // It is a node like any other: it has members of queues, and comes back from a restart.
-    runtime().block_on(declare_of_size(&cluster[2], "shared", 3));
+    runtime().block_on(amqp::declare_filled(&cluster[2], &["shared"], 3));
     cluster[2].stop(Stop::Kill);
     cluster.restart(2);
     wait_cluster(&cluster.iter().collect::<Vec<_>>());
@@ -298,8 +286,8 @@ fn a_node_that_is_reset_leaves_its_cluster_and_is_blank() {
     wait_cluster(&cluster.iter().collect::<Vec<_>>());
     cluster[0].ctl_ok(&["add_vhost", "shared"]);
     runtime().block_on(async {
-        declare_of_size(&cluster[2], "alone", 1).await;
-        declare_of_size(&cluster[2], "common", 3).await;
+        amqp::declare_filled(&cluster[2], &["alone"], 1).await;
+        amqp::declare_filled(&cluster[2], &["common"], 3).await;
     });
     wait_for("all members to vote", SOON, || {
         let rows = cluster[0].ctl_rows(&["quorum_status", "common"])?;

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Cluster, Node, Setup, amqp, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Setup, amqp, runtime, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// The zone of each node. Without a tag, the two idle nodes of zone `a` would be chosen as often as the others.
@@ -27,13 +27,6 @@ fn zones(cluster: &Cluster, queue: &str) -> String {
 
 fn await_spread(cluster: &Cluster, queue: &str) {
     wait_for(&format!("a replica of {queue} in each zone"), LIMIT, || (zones(cluster, queue) == "abc").then_some(()));
-}
-
-fn publish(node: &Node, queue: &str) {
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
-        assert_eq!(amqp::publish(&channel, queue, b"kept", LIMIT).await.unwrap(), Some(true));
-    });
 }
 
 #[test]
@@ -76,7 +69,7 @@ fn replicas_are_spread_when_declared_grown_and_rebalanced() {
     declare(&cluster, 0, "crowded-quorum", single);
     declare(&cluster, 0, "crowded-stream", json!({"x-queue-type": "stream", "x-initial-cluster-size": 1}));
     for (queue, add) in [("crowded-quorum", "add_member"), ("crowded-stream", "add_replica")] {
-        publish(node, queue);
+        amqp::with_channel(node, async |channel| amqp::publish_confirmed(&channel, queue, b"kept").await);
         for index in [1, 2] {
             node.ctl_ok(&[add, queue, cluster[index].name()]);
         }

@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt as _;
-use lapin::options::QueueDeclareOptions;
-use lapin::types::{AMQPValue, FieldTable};
+use lapin::types::AMQPValue;
 use serde_json::Value;
+use warren_cluster_tests::amqp::text;
 use warren_cluster_tests::{Cluster, Node, PortBlock, Setup, Stop, amqp, compile_preload, runtime, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
@@ -49,37 +49,27 @@ fn power_off(node: &mut Node) {
     fs::write(file, reading.to_string()).unwrap();
 }
 
-fn table(arguments: &[(&str, AMQPValue)]) -> FieldTable {
-    let mut table = FieldTable::default();
-    arguments.iter().for_each(|(name, value)| _ = table.insert((*name).into(), value.clone()));
-    table
-}
-
 /// Declares a queue of each type with limits of an hour, and publishes a message to each. It fills a segment of the
 /// stream.
 fn publish(node: &Node, number: u8) {
-    let text = |value: &str| AMQPValue::LongString(value.into());
     let hour = || AMQPValue::LongLongInt(HOUR_MS);
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+    amqp::with_channel(node, async |channel| {
         for kind in ["classic", "quorum", "stream"] {
             let limits = match kind {
                 "stream" => [("x-max-age", text("1h")), ("x-stream-max-segment-size-bytes", 500.into())],
                 _ => [("x-message-ttl", hour()), ("x-expires", hour())],
             };
-            let arguments = table(&[&limits[..], &[("x-queue-type", text(kind))]].concat());
-            channel.queue_declare(kind.into(), QueueDeclareOptions::durable(), arguments).await.unwrap();
-            assert_eq!(amqp::publish(&channel, kind, &[number; 600], SOON).await.unwrap(), Some(true), "{kind}");
+            amqp::declare(&channel, kind, kind, &limits).await;
+            amqp::publish_confirmed(&channel, kind, &[number; 600]).await;
         }
     });
 }
 
 /// The number of the first message that the stream delivers from an offset.
 fn first_from(node: &Node, offset: AMQPValue) -> u8 {
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+    amqp::with_channel(node, async |channel| {
         channel.basic_qos(1, Default::default()).await.unwrap();
-        let arguments = table(&[("x-stream-offset", offset)]);
+        let arguments = amqp::table(&[("x-stream-offset", offset)]);
         let mut consumer =
             channel.basic_consume("stream".into(), "".into(), Default::default(), arguments).await.unwrap();
         tokio::time::timeout(SOON, consumer.next()).await.unwrap().unwrap().unwrap().data[0]
@@ -94,8 +84,7 @@ fn half_an_hour_ago() -> AMQPValue {
 fn expect_all(node: &Node, last: u8) {
     publish(node, last);
     assert_eq!(first_from(node, AMQPValue::LongString("first".into())), 0);
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+    amqp::with_channel(node, async |channel| {
         for queue in ["classic", "quorum"] {
             let numbers: Vec<u8> = amqp::drain(&channel, queue).await.unwrap().iter().map(|body| body[0]).collect();
             assert_eq!(numbers, Vec::from_iter(0..=last), "{queue}");
@@ -184,9 +173,8 @@ fn steps_of_a_nodes_clock_expire_nothing_early_and_timestamps_follow_them() {
     // Limits still apply after a boot with a clock that is years behind.
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        let arguments = table(&[("x-message-ttl", 2000.into())]);
-        channel.queue_declare("brief".into(), QueueDeclareOptions::durable(), arguments).await.unwrap();
-        assert_eq!(amqp::publish(&channel, "brief", b"m", SOON).await.unwrap(), Some(true));
+        amqp::try_declare(&channel, "brief", &[("x-message-ttl", 2000.into())]).await.unwrap();
+        amqp::publish_confirmed(&channel, "brief", b"m").await;
     });
     power_off(&mut cluster[0]);
     set_clock(&cluster[0], -20_000);

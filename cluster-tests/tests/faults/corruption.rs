@@ -150,7 +150,7 @@ fn a_missing_or_shortened_write_ahead_log_is_reported_with_its_queues() {
             let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
             let queue = format!("orders-{round}");
             amqp::declare_quorum(&channel, &queue).await.unwrap();
-            assert_eq!(amqp::publish(&channel, &queue, b"m", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, &queue, b"m").await;
         });
         cluster[0].stop(how);
         let before = reports(&cluster[0]);
@@ -179,8 +179,7 @@ fn a_bit_in_entries_that_a_start_replays_is_repaired_from_a_peer() {
     cluster[0].stop(Stop::Kill);
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-        let confirmed = amqp::publish(&channel, queue, body(count).as_bytes(), SOON).await;
-        assert_eq!(confirmed.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, queue, body(count).as_bytes()).await;
         drain(&channel, queue, count + 1).await;
     });
 }

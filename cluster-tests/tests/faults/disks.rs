@@ -84,7 +84,7 @@ fn a_large_message_is_synced_in_its_blob_file_before_the_log_points_to_it() {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
         for number in 0..10 {
-            assert_eq!(amqp::publish(&channel, queue, &body(number), amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, queue, &body(number)).await;
         }
         cluster[0].break_disk(DiskFault::FailOneSync);
         let outcome = amqp::publish(&channel, queue, &body(10), amqp::REPLY_TIMEOUT).await;

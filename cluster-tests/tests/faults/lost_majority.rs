@@ -8,11 +8,7 @@ const SOON: Duration = Duration::from_secs(60);
 
 async fn publish_numbers(node: &Node, queue: &str, numbers: std::ops::Range<u32>) {
     let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
-    for number in numbers {
-        let body = number.to_string();
-        let confirmed = amqp::publish(&channel, queue, body.as_bytes(), amqp::REPLY_TIMEOUT).await;
-        assert_eq!(confirmed.unwrap(), Some(true), "{number}");
-    }
+    amqp::publish_numbers(&channel, queue, numbers, amqp::REPLY_TIMEOUT).await;
 }
 
 async fn holds_numbers(node: &Node, queue: &str, count: u32) {

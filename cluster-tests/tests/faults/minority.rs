@@ -235,7 +235,7 @@ fn what_a_connection_leaves_behind_in_a_minority_goes_when_the_majority_is_back(
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         for queue in ["mine", "transient"] {
-            assert_eq!(amqp::publish(&channel, queue, b"late", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, queue, b"late").await;
         }
     });
     wait_for("both to be empty", SOON, || {

@@ -71,8 +71,7 @@ fn without_a_majority_nothing_is_confirmed_and_on_its_return_everything_once() {
     let (_connection, known) = runtime.block_on(async {
         let (connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
-        let confirmed = amqp::publish(&channel, queue, b"before", amqp::REPLY_TIMEOUT).await;
-        assert_eq!(confirmed.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, queue, b"before").await;
         (connection, channel)
     });
     cluster[1].stop(Stop::Kill);
@@ -151,8 +150,7 @@ fn a_node_whose_disk_was_replaced_joins_again_and_never_votes_as_its_old_self() 
         amqp::declare_quorum(&channel, queue).await.unwrap();
         for n in 0..200u32 {
             let body = n.to_string();
-            let confirmed = amqp::publish(&channel, queue, body.as_bytes(), amqp::REPLY_TIMEOUT);
-            assert_eq!(confirmed.await.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, queue, body.as_bytes()).await;
         }
     });
     cluster[2].stop(Stop::Kill);
@@ -166,8 +164,7 @@ fn a_node_whose_disk_was_replaced_joins_again_and_never_votes_as_its_old_self() 
     });
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-        let confirmed = amqp::publish(&channel, queue, b"after", amqp::REPLY_TIMEOUT).await;
-        assert_eq!(confirmed.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, queue, b"after").await;
         assert_eq!(amqp::ready(&channel, queue).await.unwrap(), 201);
     });
 
@@ -180,8 +177,7 @@ fn a_node_whose_disk_was_replaced_joins_again_and_never_votes_as_its_old_self() 
     cluster[0].stop(Stop::Kill);
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[1]).await.unwrap();
-        let confirmed = amqp::publish(&channel, queue, b"by two", amqp::REPLY_TIMEOUT).await;
-        assert_eq!(confirmed.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, queue, b"by two").await;
     });
     cluster.restart(0);
     runtime.block_on(async {
@@ -220,7 +216,7 @@ fn a_node_that_dies_while_a_queue_is_made_leaves_one_that_works_or_none_and_it_c
         runtime().block_on(async {
             let (_connection, channel) = amqp::confirm_channel(&cluster[asked]).await.unwrap();
             amqp::declare_quorum(&channel, &queue).await.unwrap();
-            assert_eq!(amqp::publish(&channel, &queue, b"m", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, &queue, b"m").await;
         });
         wait_for("one leader and its followers", Duration::from_secs(60), || {
             let rows = cluster[asked].ctl_rows(&["quorum_status", &queue])?;

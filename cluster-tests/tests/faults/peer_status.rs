@@ -10,7 +10,7 @@ use lapin::{BasicProperties, Channel, Connection, Consumer};
 use serde_json::Value;
 use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, runtime, wait_for};
 
-use crate::queues::message_safety::{self, wait_ready};
+use crate::queues::message_safety::wait_ready;
 
 const SOON: Duration = Duration::from_secs(60);
 const REPLY_TO: &str = "amq.rabbitmq.reply-to";
@@ -21,12 +21,6 @@ fn start(net_ticktime: u32) -> Cluster {
     let cluster = Setup::new().line(&format!("net_ticktime = {net_ticktime}")).start(3);
     cluster[0].ctl_ok(&["set_policy", "ha", "^mirrored", r#"{"ha-mode": "all"}"#]);
     cluster
-}
-
-async fn declare(channel: &Channel, queue: &str, argument: &str, value: AMQPValue) {
-    let mut arguments = FieldTable::default();
-    arguments.insert(argument.into(), value);
-    channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments).await.unwrap();
 }
 
 async fn consume(channel: &Channel, queue: &str) -> Consumer {
@@ -54,10 +48,10 @@ struct Rivals {
 }
 
 async fn rivals(home: &Channel, far: &Node, queue: &str) -> Rivals {
-    declare(home, queue, "x-single-active-consumer", AMQPValue::Boolean(true)).await;
+    amqp::try_declare(home, queue, &[("x-single-active-consumer", AMQPValue::Boolean(true))]).await.unwrap();
     let client = amqp::confirm_channel(far).await.unwrap();
     let mut active = consume(&client.1, queue).await;
-    assert_eq!(amqp::publish(home, queue, b"held", SOON).await.unwrap(), Some(true));
+    amqp::publish_confirmed(home, queue, b"held").await;
     assert_eq!(next(&mut active).await.data, b"held");
     Rivals { client, active, waiting: consume(home, queue).await }
 }
@@ -76,7 +70,7 @@ fn a_suspected_node_keeps_what_its_clients_own_and_gets_what_was_sent_to_it() {
         let (_near, near) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         let consumers = [rivals(&near, &cluster[2], QUEUES[0]).await, rivals(&near, &cluster[2], QUEUES[1]).await];
         let (_owner, owner) = lock(&cluster[2], "lock").await.unwrap();
-        declare(&owner, "expiring", "x-expires", AMQPValue::LongInt(5000)).await;
+        amqp::try_declare(&owner, "expiring", &[("x-expires", AMQPValue::LongInt(5000))]).await.unwrap();
 
         suspend_until_suspected(&cluster[2], &cluster[0]);
         let confirm = amqp::publish_for_confirm(&near, "expiring", b"waits").await.unwrap();
@@ -87,7 +81,7 @@ fn a_suspected_node_keeps_what_its_clients_own_and_gets_what_was_sent_to_it() {
         assert!(confirm.await.unwrap().is_ack());
         assert_eq!(amqp::drain(&owner, "expiring").await.unwrap(), [b"waits"]);
         for (queue, mut rivals) in QUEUES.into_iter().zip(consumers) {
-            assert_eq!(amqp::publish(&near, queue, b"later", SOON).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&near, queue, b"later").await;
             assert_eq!(next(&mut rivals.active).await.data, b"later", "{queue}");
         }
     });
@@ -113,11 +107,11 @@ fn direct_replies_to_a_suspected_node_hold_up_only_their_publisher_and_are_count
         let to = address.clone();
         let replying = tokio::spawn(async move {
             for number in 0..REPLIES {
-                assert_eq!(amqp::publish(&server, &to, &vec![number; 100_000], SOON).await.unwrap(), Some(true));
+                amqp::publish_confirmed(&server, &to, &vec![number; 100_000]).await;
             }
         });
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert_eq!(amqp::publish(&other, "requests", b"", SOON).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&other, "requests", b"").await;
         assert!(!replying.is_finished(), "its publisher is held up");
 
         cluster[2].resume();
@@ -146,7 +140,7 @@ fn a_node_that_was_declared_gone_closes_the_clients_that_lost_something() {
         let mut consumers = [rivals(&near, &cluster[2], QUEUES[0]).await, rivals(&near, &cluster[2], QUEUES[1]).await];
         let (owner, _channel) = lock(&cluster[2], "lock").await.unwrap();
         let (_bystander, bystander) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-        message_safety::declare(&bystander, "kept", "classic", &[]).await;
+        amqp::declare(&bystander, "kept", "classic", &[]).await;
 
         cluster[2].suspend();
         let (to_exclusive, to_durable) =
@@ -161,7 +155,7 @@ fn a_node_that_was_declared_gone_closes_the_clients_that_lost_something() {
         for connection in [&owner, &consumers[0].client.0, &consumers[1].client.0] {
             wait_for("the client to be closed", SOON, || (!connection.status().connected()).then_some(()));
         }
-        assert_eq!(amqp::publish(&bystander, "kept", b"", SOON).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&bystander, "kept", b"").await;
     });
 }
 
@@ -194,7 +188,7 @@ fn the_consumers_of_a_crashed_node_keep_no_queue_alive() {
             let auto_delete = QueueDeclareOptions { auto_delete: true, ..QueueDeclareOptions::durable() };
             near.queue_declare(queue.into(), auto_delete, FieldTable::default()).await.unwrap();
             let expiring = format!("{queue}-expiring");
-            declare(&near, &expiring, "x-expires", AMQPValue::LongInt(3000)).await;
+            amqp::try_declare(&near, &expiring, &[("x-expires", AMQPValue::LongInt(3000))]).await.unwrap();
             consumers.extend([consume(&far, &expiring).await, consume(&far, queue).await]);
         }
         cluster[2].stop(Stop::Kill);
@@ -221,18 +215,14 @@ fn a_replaced_consumer_is_closed_although_the_leader_is_down_and_the_other_repli
     });
 }
 
-async fn publish_unconfirmed(channel: &Channel, queue: &str, body: &[u8]) {
-    channel.basic_publish("".into(), queue.into(), Default::default(), body, BasicProperties::default()).await.unwrap();
-}
-
 #[test]
 fn a_channel_that_closes_during_a_pause_loses_neither_publishes_nor_acknowledgements() {
     let cluster = start(600);
     runtime().block_on(async {
         let (_far, far) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-        message_safety::declare(&far, "plain", "classic", &[]).await;
+        amqp::declare(&far, "plain", "classic", &[]).await;
         for body in ["settled", "held"] {
-            assert_eq!(amqp::publish(&far, "plain", body.as_bytes(), SOON).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&far, "plain", body.as_bytes()).await;
         }
         let connection = amqp::connect(&cluster[0]).await.unwrap();
         let channel = connection.create_channel().await.unwrap();
@@ -240,9 +230,9 @@ fn a_channel_that_closes_during_a_pause_loses_neither_publishes_nor_acknowledgem
         let _held = channel.basic_get("plain".into(), Default::default()).await.unwrap().unwrap();
 
         suspend_until_suspected(&cluster[2], &cluster[0]);
-        publish_unconfirmed(&channel, "plain", b"first").await;
+        amqp::publish_unconfirmed(&channel, "plain", b"first").await;
         settled.delivery.acker.ack(Default::default()).await.unwrap();
-        publish_unconfirmed(&channel, "plain", b"second").await;
+        amqp::publish_unconfirmed(&channel, "plain", b"second").await;
         channel.close(200, "".into()).await.unwrap();
         connection.close(200, "".into()).await.unwrap();
         cluster[2].resume();
@@ -268,7 +258,7 @@ fn publishes_for_a_suspected_node_share_one_bound_and_hold_up_only_their_publish
         let (_other, other) = lock(&cluster[0], "near").await.unwrap();
         let (_far, far) = amqp::confirm_channel(&cluster[2]).await.unwrap();
         for queue in 0..QUEUE_COUNT {
-            message_safety::declare(&far, &queue.to_string(), "classic", &[]).await;
+            amqp::declare(&far, &queue.to_string(), "classic", &[]).await;
         }
         let connection = amqp::connect(&cluster[0]).await.unwrap();
         let channel = connection.create_channel().await.unwrap();
@@ -276,7 +266,7 @@ fn publishes_for_a_suspected_node_share_one_bound_and_hold_up_only_their_publish
         suspend_until_suspected(&cluster[2], &cluster[0]);
         let publishing = tokio::spawn(async move {
             for number in 0..QUEUE_COUNT * MESSAGES {
-                publish_unconfirmed(&channel, &(number % QUEUE_COUNT).to_string(), &vec![0; 100_000]).await;
+                amqp::publish_unconfirmed(&channel, &(number % QUEUE_COUNT).to_string(), &vec![0; 100_000]).await;
             }
             channel
         });
@@ -285,7 +275,7 @@ fn publishes_for_a_suspected_node_share_one_bound_and_hold_up_only_their_publish
             (used >= limit).then_some(())
         });
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(amqp::publish(&other, "near", b"", SOON).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&other, "near", b"").await;
         let [used, limit] = held_publishes(&cluster[0]);
         assert!(used < limit + limit / 4, "{used} bytes of {limit}");
 

@@ -8,18 +8,8 @@ use lapin::Channel;
 use lapin::types::AMQPValue;
 use warren_cluster_tests::{Cluster, Load, Setup, amqp, rounds, runtime, wait_for};
 
-use crate::queues::message_safety::declare;
-
 /// The exit status of a node that stopped since its log cannot be written.
 const LOG_FAILED: i32 = 74;
-
-/// Publishes the numbers of a range, each of which must be confirmed within the time.
-async fn publish(channel: &Channel, queue: &str, numbers: std::ops::Range<u32>, limit: Duration) {
-    for number in numbers {
-        let confirmed = amqp::publish(channel, queue, number.to_string().as_bytes(), limit).await;
-        assert!(matches!(confirmed, Ok(Some(true))), "{number}: {confirmed:?}");
-    }
-}
 
 /// Takes everything out of the queue: the numbers up to `count`, each once and in order.
 async fn drain(channel: &Channel, queue: &str, count: u32) {
@@ -45,16 +35,16 @@ fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_t
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
-        publish(&channel, queue, 0..20, amqp::REPLY_TIMEOUT).await;
+        amqp::publish_numbers(&channel, queue, 0..20, amqp::REPLY_TIMEOUT).await;
     });
     let frozen = cluster.wait_leader(queue);
     cluster.freeze_disk(frozen);
     let began = Instant::now();
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[(frozen + 1) % 3]).await.unwrap();
-        publish(&channel, queue, 20..21, Duration::from_secs(60)).await;
+        amqp::publish_numbers(&channel, queue, 20..21, Duration::from_secs(60)).await;
         println!("the queue confirmed {:?} after the freeze", began.elapsed());
-        publish(&channel, queue, 21..100, amqp::REPLY_TIMEOUT).await;
+        amqp::publish_numbers(&channel, queue, 21..100, amqp::REPLY_TIMEOUT).await;
     });
     // The followers' disks make a majority, so the confirms come before the leadership moves.
     wait_for("another leader", Duration::from_secs(25), || (cluster.wait_leader(queue) != frozen).then_some(()));
@@ -67,11 +57,11 @@ fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_t
     });
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[frozen]).await.unwrap();
-        publish(&channel, queue, 100..101, amqp::REPLY_TIMEOUT).await;
+        amqp::publish_numbers(&channel, queue, 100..101, amqp::REPLY_TIMEOUT).await;
         println!("it took part again {:?} after the thaw", thawed.elapsed());
         // It counts: without it there is no majority once another one is gone.
         cluster[(frozen + 1) % 3].stop(warren_cluster_tests::Stop::Kill);
-        publish(&channel, queue, 101..102, Duration::from_secs(60)).await;
+        amqp::publish_numbers(&channel, queue, 101..102, Duration::from_secs(60)).await;
         drain(&channel, queue, 102).await;
     });
 }
@@ -85,7 +75,7 @@ fn a_freeze_that_lasts_ends_the_node_which_serves_nobody_until_the_thaw() {
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
-        publish(&channel, queue, 0..20, amqp::REPLY_TIMEOUT).await;
+        amqp::publish_numbers(&channel, queue, 0..20, amqp::REPLY_TIMEOUT).await;
     });
     let frozen = cluster.wait_leader(queue);
     let client = runtime.block_on(amqp::connect(&cluster[frozen])).unwrap();
@@ -93,7 +83,7 @@ fn a_freeze_that_lasts_ends_the_node_which_serves_nobody_until_the_thaw() {
     let began = Instant::now();
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[(frozen + 1) % 3]).await.unwrap();
-        publish(&channel, queue, 20..100, Duration::from_secs(60)).await;
+        amqp::publish_numbers(&channel, queue, 20..100, Duration::from_secs(60)).await;
     });
     // The kernel ends no thread that waits for a frozen file system, so the process stays; but it has left the network.
     let address = SocketAddr::from(([127, 0, 0, 1], cluster[frozen].amqp_port()));
@@ -130,7 +120,7 @@ fn a_disk_that_has_little_room_left_stops_publishers_everywhere_until_there_is_m
     let (_connection, channel) = runtime.block_on(async {
         let (connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
-        publish(&channel, queue, 0..20, amqp::REPLY_TIMEOUT).await;
+        amqp::publish_numbers(&channel, queue, 0..20, amqp::REPLY_TIMEOUT).await;
         (connection, channel)
     });
     // Below the default limit of 50 MB, and enough for all that is under way.
@@ -148,7 +138,7 @@ fn a_disk_that_has_little_room_left_stops_publishers_everywhere_until_there_is_m
     runtime.block_on(async {
         let replied = tokio::time::timeout(Duration::from_secs(60), held).await;
         assert!(replied.expect("it goes on by itself").unwrap().is_ack());
-        publish(&channel, queue, 21..40, amqp::REPLY_TIMEOUT).await;
+        amqp::publish_numbers(&channel, queue, 21..40, amqp::REPLY_TIMEOUT).await;
         drain(&channel, queue, 40).await;
     });
     assert!(cluster.iter_mut().all(|node| node.exited().is_none()), "no node ended");
@@ -228,7 +218,7 @@ fn a_backlog_sets_the_alarm_in_time_and_is_drained_after_a_start_on_a_full_disk(
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         assert!(amqp::drain(&channel, queue).await.unwrap().len() >= confirmed);
-        publish(&channel, queue, 0..1, Duration::from_secs(120)).await;
+        amqp::publish_numbers(&channel, queue, 0..1, Duration::from_secs(120)).await;
     });
 }
 
@@ -239,7 +229,7 @@ fn a_stream_replica_copies_no_history_onto_a_full_disk_and_completes_once_there_
     let mut cluster = Setup::new().line("disk_free_limit.absolute = 10MB").own_disks(256).start(2);
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        declare(&channel, "history", "stream", &[("x-initial-cluster-size", AMQPValue::LongInt(1))]).await;
+        amqp::declare(&channel, "history", "stream", &[("x-initial-cluster-size", AMQPValue::LongInt(1))]).await;
         let body = vec![7; LARGE];
         for _ in 0..HISTORY_BYTES / LARGE {
             assert_eq!(amqp::publish(&channel, "history", &body, SOON).await.unwrap(), Some(true));

@@ -143,8 +143,7 @@ fn members_have_equal_digests_until_one_leaves_a_command_out() {
         amqp::declare_quorum(&channel, "orders").await.unwrap();
         for number in 0..20 {
             let body = format!("{number}");
-            let confirmed = amqp::publish(&channel, "orders", body.as_bytes(), amqp::REPLY_TIMEOUT).await.unwrap();
-            assert_eq!(confirmed, Some(true));
+            amqp::publish_confirmed(&channel, "orders", body.as_bytes()).await;
         }
         let mut all = services(&cluster).await;
         for name in ["metadata", "//orders"] {
@@ -279,7 +278,7 @@ fn a_leader_alone_confirms_only_where_it_breaks_its_promise() {
             amqp::declare_quorum(&channel, "q").await.unwrap();
             let leader = cluster.wait_leader("q");
             let (_other, channel) = amqp::confirm_channel(&cluster[leader]).await.unwrap();
-            assert_eq!(amqp::publish(&channel, "q", b"first", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, "q", b"first").await;
             let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
             others.iter().for_each(|index| cluster[*index].suspend());
             let limit = if unsafely { amqp::REPLY_TIMEOUT } else { Duration::from_millis(500) };

@@ -40,11 +40,7 @@ impl<'a> Vhost<'a> {
     }
 
     async fn declare(&self, queue: &str, argument: Option<(&str, AMQPValue)>) -> lapin::Result<lapin::Queue> {
-        let mut table = FieldTable::default();
-        if let Some((name, value)) = argument {
-            table.insert(name.into(), value);
-        }
-        self.channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), table).await
+        amqp::try_declare(&self.channel, queue, argument.as_slice()).await
     }
 
     /// How many of twelve messages a new queue keeps.

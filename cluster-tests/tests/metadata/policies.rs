@@ -21,8 +21,7 @@ fn runtime() -> tokio::runtime::Runtime {
 
 /// How often a message is delivered that is rejected every time.
 async fn deliveries(channel: &Channel, queue: &str) -> usize {
-    let confirmed = amqp::publish(channel, queue, b"poison", amqp::REPLY_TIMEOUT).await;
-    assert_eq!(confirmed.unwrap(), Some(true));
+    amqp::publish_confirmed(channel, queue, b"poison").await;
     let mut count = 0;
     while let Some(message) = channel.basic_get(queue.into(), BasicGetOptions::default()).await.unwrap() {
         count += 1;
@@ -47,8 +46,7 @@ fn runtime_channel(node: &Node) -> (Connection, (tokio::runtime::Runtime, Channe
 }
 
 fn declare(node: &Node, queue: &str) {
-    let (_connection, channel) = runtime_channel(node);
-    channel.0.block_on(amqp::declare_quorum(&channel.1, queue)).unwrap();
+    amqp::with_channel(node, async |channel| amqp::declare(&channel, queue, "quorum", &[]).await);
 }
 
 /// What `list_queues` shows of a queue's policies.

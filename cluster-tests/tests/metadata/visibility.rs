@@ -123,14 +123,14 @@ fn a_new_leader_that_is_behind_does_not_bring_back_a_cleared_limit() {
         quick.ctl_ok(&["clear_policy", "short"]);
         let fill = async {
             while amqp::ready(&channel, "jobs").await.unwrap() < 20 {
-                assert_eq!(amqp::publish(&channel, "jobs", b"job", SOON).await.unwrap(), Some(true));
+                amqp::publish_confirmed(&channel, "jobs", b"job").await;
             }
         };
         tokio::time::timeout(SOON, fill).await.expect("the limit is lifted");
 
         // The node that is behind still takes publishes.
         quick.ctl_ok(&["transfer_leadership", "jobs", slow.name()]);
-        assert_eq!(amqp::publish(&far, "jobs", b"job", SOON).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&far, "jobs", b"job").await;
         failpoints.failpoint(action("")).await.unwrap();
         assert_eq!(amqp::ready(&far, "jobs").await.unwrap(), 21);
     });

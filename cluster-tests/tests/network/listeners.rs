@@ -105,7 +105,7 @@ fn clients_cannot_take_the_descriptors_of_storage_and_the_command_line() {
     runtime.block_on(async {
         amqp::declare_quorum(&channel, "q").await.unwrap();
         for _ in 0..40 {
-            assert_eq!(amqp::publish(&channel, "q", &vec![7; 2 << 20], TIMEOUT).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, "q", &vec![7; 2 << 20]).await;
         }
     });
     assert_exit(&node.ctl(&["check_port_connectivity"]), 69, "file descriptors for clients are in use");

@@ -1,19 +1,18 @@
 //! Mutual TLS between nodes and for the command line.
 
-use warren_cluster_tests::{Node, Setup, Stop, amqp, runtime};
+use warren_cluster_tests::{Node, Setup, Stop, amqp};
 
 use super::pki::Pki;
 use super::tap::Tap;
-use super::{TIMEOUT, assert_exit, await_log};
+use super::{assert_exit, await_log};
 
 const REQUIRED: &str = "peer.tls.required = true\n";
 
 /// Publishes 110 KB to a replicated queue, and returns how many messages that holds.
 fn publish(node: &Node) -> u32 {
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+    amqp::with_channel(node, async |channel| {
         amqp::declare_quorum(&channel, "q").await.unwrap();
-        assert_eq!(amqp::publish(&channel, "q", &b"secret-body".repeat(10_000), TIMEOUT).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, "q", &b"secret-body".repeat(10_000)).await;
         amqp::ready(&channel, "q").await.unwrap()
     })
 }

@@ -291,8 +291,7 @@ fn a_log_is_read_followed_and_opened_anew_from_elsewhere() {
 fn figures_of_sockets_and_memory_are_those_of_what_clients_did() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+    amqp::with_channel(node, async |channel| {
         amqp::declare_quorum(&channel, "logged").await.unwrap();
         let exclusive = QueueDeclareOptions { exclusive: true, ..Default::default() };
         channel.queue_declare("held".into(), exclusive, Default::default()).await.unwrap();
@@ -394,7 +393,7 @@ fn messages_and_policies_of_a_queue_are_inspected_from_another_node() {
         let (_connection, channel) = amqp::confirm_channel(&cluster[1]).await.unwrap();
         amqp::declare_quorum(&channel, "q").await.unwrap();
         for body in [&b"first"[..], &[b'x'; 200]] {
-            assert_eq!(amqp::publish(&channel, "q", body, SOON).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, "q", body).await;
         }
     });
     let node = &cluster[0];

@@ -33,8 +33,7 @@ fn wait_led_elsewhere(asked: &Node, count: usize, not: &str) {
 }
 
 fn declare(node: &Node, names: impl Iterator<Item = String>) {
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+    amqp::with_channel(node, async |channel| {
         for name in names {
             amqp::declare_quorum(&channel, &name).await.unwrap();
         }

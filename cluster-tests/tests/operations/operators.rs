@@ -4,9 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use lapin::options::QueueDeclareOptions;
-use lapin::types::{AMQPValue, FieldTable};
-use warren_cluster_tests::{Cluster, Node, Stop, amqp, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Node, Stop, amqp, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -16,18 +14,9 @@ fn stderr(output: &Output) -> String {
 
 /// Has a message confirmed by the quorum queue `orders`.
 fn place_order(node: &Node) {
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+    amqp::with_channel(node, async |channel| {
         amqp::declare_quorum(&channel, "orders").await.unwrap();
-        assert_eq!(amqp::publish(&channel, "orders", b"order", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
-    });
-}
-
-fn declare_durable(node: &Node, queue: &str, arguments: FieldTable) {
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
-        let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
-        channel.queue_declare(queue.into(), durable, arguments).await.unwrap();
+        amqp::publish_confirmed(&channel, "orders", b"order").await;
     });
 }
 
@@ -35,9 +24,7 @@ fn declare_durable(node: &Node, queue: &str, arguments: FieldTable) {
 fn a_replica_that_its_queue_needs_is_removed_only_by_force() {
     let mut cluster = Cluster::start(3);
     place_order(&cluster[0]);
-    let mut stream = FieldTable::default();
-    stream.insert("x-queue-type".into(), AMQPValue::LongString("stream".into()));
-    declare_durable(&cluster[0], "events", stream);
+    amqp::with_channel(&cluster[0], async |channel| amqp::declare(&channel, "events", "stream", &[]).await);
     cluster[2].stop(Stop::Kill);
     place_order(&cluster[0]);
     let needed = cluster[1].name();
@@ -83,7 +70,7 @@ fn a_stop_hook_waits_beside_a_drained_node_until_all_nodes_stop() {
 fn commands_that_remove_a_node_or_its_data_name_its_durable_queues() {
     let mut cluster = Cluster::start(3);
     for (node, queue) in cluster.iter().zip(["first", "second", "third"]) {
-        declare_durable(node, queue, FieldTable::default());
+        amqp::with_channel(node, async |channel| amqp::try_declare(&channel, queue, &[]).await.unwrap());
     }
     let names_only = |output: Output, queue: &str, verb: &str| {
         let said = stderr(&output);

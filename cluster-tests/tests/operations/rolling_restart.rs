@@ -61,9 +61,8 @@ fn assert_fails(node: &Node, options: &[&str], status: i32, words: &str) {
 
 /// Passes a message through the shovel, and a new policy from the primary to its standby.
 fn assert_links_work(node: &Node, primary: &Node, name: &str) {
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
-        assert_eq!(amqp::publish(&channel, "from", name.as_bytes(), SOON).await.unwrap(), Some(true));
+    amqp::with_channel(node, async |channel| {
+        amqp::publish_confirmed(&channel, "from", name.as_bytes()).await;
     });
     wait_for("the shovel", SOON, || {
         runtime().block_on(async {
@@ -80,8 +79,7 @@ fn assert_links_work(node: &Node, primary: &Node, name: &str) {
 
 /// Gives the cluster a shovel, and makes it the standby of a new one, which it returns.
 fn start_links(node: &Node) -> Cluster {
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+    amqp::with_channel(node, async |channel| {
         for queue in ["from", "to"] {
             amqp::declare_quorum(&channel, queue).await.unwrap();
         }
@@ -160,20 +158,12 @@ fn loaded_nodes_take_a_new_setting_binary_and_secret() {
     load.finish();
 }
 
-fn declare_classic(node: &Node) {
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
-        let durable = lapin::options::QueueDeclareOptions { durable: true, ..Default::default() };
-        channel.queue_declare("lone".into(), durable, Default::default()).await.unwrap();
-    });
-}
-
 #[test]
 fn a_lone_node_restarts_with_consent_and_names_the_flags_to_enable() {
     let mut cluster = Setup::new().lay_out(1);
     cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.7.0");
     cluster.start_all();
-    declare_classic(&cluster[0]);
+    amqp::with_channel(&cluster[0], async |channel| amqp::try_declare(&channel, "lone", &[]).await.unwrap());
 
     assert_fails(&cluster[0], &["--dry-run"], 69, "--accept-pause");
     let done: Value = cluster[0].ctl_ok(&["rolling_restart", "--accept-pause", "--formatter", "json"]).parse().unwrap();
@@ -415,7 +405,7 @@ fn the_warnings_say_whether_messages_wait_for_a_restarting_node() {
     }
     cluster.start_all();
     let node = &cluster[0];
-    declare_classic(node);
+    amqp::with_channel(node, async |channel| amqp::try_declare(&channel, "lone", &[]).await.unwrap());
     let warnings = |words: &[&str]| {
         let output = node.ctl(words);
         assert!(output.status.success(), "{output:?}");

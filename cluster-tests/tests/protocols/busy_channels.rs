@@ -50,7 +50,7 @@ fn a_channel_that_waits_for_a_queue_without_a_majority_keeps_no_other_waiting() 
         let mut deliveries = consume(working.clone(), "local").await.unwrap();
         for number in 0..100u32 {
             let body = number.to_string();
-            assert_eq!(amqp::publish(&working, "local", body.as_bytes(), SOON).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&working, "local", body.as_bytes()).await;
             let delivery = tokio::time::timeout(SOON, deliveries.next()).await.expect("a delivery").unwrap().unwrap();
             assert_eq!(delivery.data, body.as_bytes());
             delivery.ack(BasicAckOptions::default()).await.unwrap();
@@ -60,7 +60,7 @@ fn a_channel_that_waits_for_a_queue_without_a_majority_keeps_no_other_waiting() 
 
         reconnect(&cluster);
         let mut consumer = consumer.await.unwrap().expect("the queue has its majority again");
-        assert_eq!(amqp::publish(&waiting, "stuck", b"hello", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&waiting, "stuck", b"hello").await;
         let delivery = tokio::time::timeout(amqp::REPLY_TIMEOUT, consumer.next()).await.expect("a delivery");
         assert_eq!(delivery.unwrap().unwrap().data, b"hello");
     });
@@ -77,7 +77,7 @@ fn closing_a_channel_that_its_queue_does_not_hear_of_keeps_no_other_waiting() {
         let closing = tokio::spawn(async move { leaving.close(200, "done".into()).await });
         tokio::time::sleep(Duration::from_millis(200)).await;
         for _ in 0..100 {
-            assert_eq!(amqp::publish(&working, "local", b"hello", SOON).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&working, "local", b"hello").await;
         }
         assert!(!closing.is_finished(), "the queue has not heard of it");
         reconnect(&cluster);
@@ -142,7 +142,7 @@ fn a_connection_ends_while_a_channel_of_it_waits_and_leaves_no_consumer() {
 
         reconnect(&cluster);
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        assert_eq!(amqp::publish(&channel, "stuck", b"hello", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, "stuck", b"hello").await;
     });
     wait_for("nobody to consume", SOON, || {
         let rows = cluster[0].ctl_rows(&["list_queues", "name", "consumers", "messages_ready"])?;
@@ -164,7 +164,7 @@ fn the_get_of_a_client_that_left_is_given_up_and_its_message_stays() {
     };
     runtime().block_on(async {
         let (_connection, channel) = connect(&cluster).await;
-        assert_eq!(amqp::publish(&channel, "stuck", b"kept", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, "stuck", b"kept").await;
         cut_off(&cluster);
         let leaves = Program::python("leave_while_waiting.py").arg("--ports", cluster.ports());
         leaves.arg("--method", "get").arg("--waits-for", "stuck").arg("--queue", "local").pass();

@@ -30,8 +30,7 @@ fn lapin_publishes_and_consumes_through_every_node() {
                 amqp::declare_quorum(&out, &queue).await.unwrap();
                 let bodies: Vec<Vec<u8>> = (0..100u32).map(|n| n.to_string().into()).collect();
                 for body in &bodies {
-                    let confirmed = amqp::publish(&out, &queue, body, amqp::REPLY_TIMEOUT).await;
-                    assert_eq!(confirmed.unwrap(), Some(true));
+                    amqp::publish_confirmed(&out, &queue, body).await;
                 }
                 let (_in_connection, into) = amqp::confirm_channel(consumer).await.unwrap();
                 assert_eq!(amqp::drain(&into, &queue).await.unwrap(), bodies);

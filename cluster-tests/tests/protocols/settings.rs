@@ -138,8 +138,7 @@ fn list_channels_shows_every_channel_of_every_node() {
         let (_publishing, publisher) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&publisher, "listed").await.unwrap();
         for _ in 0..5 {
-            let confirmed = amqp::publish(&publisher, "listed", b"x", amqp::REPLY_TIMEOUT).await;
-            assert_eq!(confirmed.unwrap(), Some(true));
+            amqp::publish_confirmed(&publisher, "listed", b"x").await;
         }
         let consuming = amqp::connect(&cluster[2]).await.unwrap();
         let consumer = consuming.create_channel().await.unwrap();

@@ -80,7 +80,7 @@ fn a_consumer_on_another_node_outlives_a_restart_of_the_queues_node_and_its_old_
     let runtime = runtime();
     let (connection, far, mut consumer, old) = runtime.block_on(async {
         let (_home, home) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        home.queue_declare("q".into(), QueueDeclareOptions::durable(), FieldTable::default()).await.unwrap();
+        amqp::try_declare(&home, "q", &[]).await.unwrap();
         let (connection, far) = amqp::confirm_channel(&cluster[1]).await.unwrap();
         let mut consumer = consume(&far, "q").await;
         publish(&far, "q", "old").await;
@@ -111,7 +111,7 @@ fn a_client_that_leaves_while_it_waits_for_a_crashed_node_takes_no_messages() {
     let mut cluster = Cluster::start(3);
     runtime().block_on(async {
         let (_home, home) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-        home.queue_declare("far".into(), QueueDeclareOptions::durable(), FieldTable::default()).await.unwrap();
+        amqp::try_declare(&home, "far", &[]).await.unwrap();
         publish(&home, "far", "kept").await;
     });
     cluster[2].stop(Stop::Kill);
@@ -225,7 +225,7 @@ fn a_closed_channel_requeues_what_it_holds_although_another_queue_has_lost_its_m
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "stuck").await.unwrap();
-        channel.queue_declare("fine".into(), QueueDeclareOptions::durable(), FieldTable::default()).await.unwrap();
+        amqp::try_declare(&channel, "fine", &[]).await.unwrap();
         publish(&channel, "fine", "held").await;
         let mut consumer = consume(&channel, "fine").await;
         assert_eq!(next(&mut consumer).await.data, b"held");

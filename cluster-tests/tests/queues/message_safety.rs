@@ -3,26 +3,13 @@
 use std::time::Duration;
 
 use lapin::Channel;
-use lapin::options::QueueDeclareOptions;
-use lapin::types::{AMQPValue, FieldTable};
+use lapin::types::AMQPValue;
+use warren_cluster_tests::amqp::{declare, publish_batch, text};
 use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, amqp, runtime, wait_for};
 use warren_jepsen::client::meta_kv::MetaKv;
 use warren_proto::test_service::FailpointRequest;
 
 const SOON: Duration = Duration::from_secs(60);
-
-pub fn text(value: &str) -> AMQPValue {
-    AMQPValue::LongString(value.into())
-}
-
-pub async fn declare(channel: &Channel, queue: &str, kind: &str, arguments: &[(&str, AMQPValue)]) -> u32 {
-    let mut table = FieldTable::default();
-    table.insert("x-queue-type".into(), text(kind));
-    for (name, value) in arguments {
-        table.insert((*name).into(), value.clone());
-    }
-    channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), table).await.unwrap().message_count()
-}
 
 async fn declare_delay(channel: &Channel, queue: &str, ttl_ms: i32, exchange: &str, key: &str) {
     let arguments = [
@@ -31,16 +18,6 @@ async fn declare_delay(channel: &Channel, queue: &str, ttl_ms: i32, exchange: &s
         ("x-dead-letter-routing-key", text(key)),
     ];
     declare(channel, queue, "quorum", &arguments).await;
-}
-
-async fn publish(channel: &Channel, queue: &str, count: usize) {
-    let mut confirms = Vec::new();
-    for _ in 0..count {
-        confirms.push(amqp::publish_for_confirm(channel, queue, b"m").await.unwrap());
-    }
-    for confirm in confirms {
-        assert!(confirm.await.unwrap().is_ack());
-    }
 }
 
 pub fn wait_ready(node: &Node, queue: &str, count: usize) {
@@ -73,11 +50,11 @@ async fn a_purge_whose_reply_is_lost_is_applied_once(cluster: &Cluster, kind: &'
     let (_first, at_leader) = amqp::confirm_channel(&cluster[0]).await.unwrap();
     let (_second, remote) = amqp::confirm_channel(&cluster[2]).await.unwrap();
     declare(&at_leader, kind, kind, &[]).await;
-    publish(&at_leader, kind, 5).await;
+    publish_batch(&at_leader, kind, 5).await;
     set_failpoint(&cluster[2], "queue.event", "return").await;
     let purge = tokio::spawn(async move { remote.queue_purge(kind.into(), Default::default()).await });
     wait_ready(&cluster[0], kind, 0);
-    publish(&at_leader, kind, 2).await;
+    publish_batch(&at_leader, kind, 2).await;
     set_failpoint(&cluster[2], "queue.event", "").await;
     assert_eq!(purge.await.unwrap().unwrap(), 5);
     assert_eq!(amqp::ready(&at_leader, kind).await.unwrap(), 2);
@@ -88,7 +65,7 @@ async fn a_declare_replaces_an_expired_queue_whose_delete_is_slow(node: &Node) {
     let single = ("x-quorum-initial-group-size", AMQPValue::LongInt(1));
     let arguments = [("x-expires", AMQPValue::LongInt(2000)), single];
     declare(&channel, "expiring", "quorum", &arguments).await;
-    publish(&channel, "expiring", 1).await;
+    publish_batch(&channel, "expiring", 1).await;
     set_failpoint(node, "queue.expire", "return").await;
     let probe = connection.create_channel().await.unwrap();
     let expired = async {
@@ -99,7 +76,7 @@ async fn a_declare_replaces_an_expired_queue_whose_delete_is_slow(node: &Node) {
     };
     tokio::time::timeout(SOON, expired).await.unwrap();
     assert_eq!(declare(&channel, "expiring", "quorum", &arguments).await, 0);
-    publish(&channel, "expiring", 2).await;
+    publish_batch(&channel, "expiring", 2).await;
     assert_eq!(amqp::ready(&channel, "expiring").await.unwrap(), 2);
 }
 
@@ -111,7 +88,7 @@ fn messages_that_expire_during_a_restart_are_dead_lettered_and_drops_are_counted
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         declare_delay(&channel, "a", 1000, "", "z").await;
         declare(&channel, "z", "quorum", &[]).await;
-        publish(&channel, "a", 1000).await;
+        publish_batch(&channel, "a", 1000).await;
     });
     cluster[0].stop(Stop::Terminate);
     // The messages expire while the metadata is being replayed.
@@ -123,7 +100,7 @@ fn messages_that_expire_during_a_restart_are_dead_lettered_and_drops_are_counted
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         let limit = [("x-max-length", AMQPValue::LongInt(0)), ("x-overflow", text("reject-publish"))];
         declare(&channel, "full", "quorum", &limit).await;
-        publish(&channel, "full", 1).await;
+        publish_batch(&channel, "full", 1).await;
         for (cause, exchange, key) in [
             ("no_exchange", "missing", ""),
             ("unroutable", "", "missing"),
@@ -131,7 +108,7 @@ fn messages_that_expire_during_a_restart_are_dead_lettered_and_drops_are_counted
             ("refused", "", "full"),
         ] {
             declare_delay(&channel, cause, 0, exchange, key).await;
-            publish(&channel, cause, 3).await;
+            publish_batch(&channel, cause, 3).await;
             let sample = format!("warren_dead_letters_dropped_total{{cause=\"{cause}\"}} 3\n");
             wait_for(&sample, SOON, || cluster[0].ctl_ok(&["metrics"]).contains(&sample).then_some(()));
         }
@@ -148,7 +125,7 @@ fn a_classic_queue_keeps_dead_letters_until_a_target_without_a_majority_has_them
         declare(&channel, "dead", "quorum", &[]).await;
         let arguments = [("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text("dead"))];
         declare(&channel, "work", "classic", &arguments).await;
-        publish(&channel, "work", 5).await;
+        publish_batch(&channel, "work", 5).await;
     });
     cluster[1].stop(Stop::Kill);
     cluster[2].stop(Stop::Kill);

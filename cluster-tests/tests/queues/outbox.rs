@@ -6,9 +6,10 @@ use futures_util::StreamExt as _;
 use lapin::options::BasicNackOptions;
 use lapin::types::AMQPValue;
 use lapin::{Channel, ExchangeKind};
+use warren_cluster_tests::amqp::{declare, text};
 use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, amqp, runtime, wait_for};
 
-use crate::queues::message_safety::{declare, set_failpoint, text, wait_ready};
+use crate::queues::message_safety::{set_failpoint, wait_ready};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -30,7 +31,7 @@ fn a_machine_version_without_an_outbox_dead_letters_and_its_upgrade_repeats_noth
     runtime.block_on(async {
         declare_source(&cluster[0], &[("x-message-ttl", AMQPValue::LongInt(1))]).await;
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        assert_eq!(amqp::publish(&channel, "source", b"kept", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, "source", b"kept").await;
     });
     wait_dead(&cluster[0], 1);
 
@@ -69,7 +70,7 @@ fn each_type_of_target_gets_each_letter_once_after_a_deletion_and_a_failover() {
 
         set_failpoint(&cluster[0], "queue.event", "return").await;
         for body in &bodies {
-            assert_eq!(amqp::publish(&channel, "source", body, amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, "source", body).await;
         }
 
         // All die at once, since a silent target soon gets no more.

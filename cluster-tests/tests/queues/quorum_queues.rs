@@ -6,6 +6,7 @@ use std::time::Duration;
 use lapin::options::{BasicGetOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Channel, Connection};
+use warren_cluster_tests::amqp::{declare, text};
 use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, amqp, runtime, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
@@ -70,20 +71,6 @@ fn fair_mode_gives_high_priorities_two_turns_of_three() {
     Program::python("fair_share.py").arg("--ports", cluster.ports()).arg("--mode", "fair").pass();
 }
 
-async fn declare(channel: &Channel, queue: &str, arguments: &[(&str, AMQPValue)]) {
-    let mut table = FieldTable::default();
-    table.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-    for (name, value) in arguments {
-        table.insert((*name).into(), value.clone());
-    }
-    let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
-    channel.queue_declare(queue.into(), durable, table).await.unwrap();
-}
-
-fn text(value: &str) -> AMQPValue {
-    AMQPValue::LongString(value.into())
-}
-
 async fn channel(node: &Node) -> (Connection, Channel) {
     amqp::confirm_channel(node).await.unwrap()
 }
@@ -93,7 +80,7 @@ fn a_policy_that_limits_a_queue_refuses_publishes_until_it_is_cleared() {
     let cluster = Cluster::shared(3);
     runtime().block_on(async {
         let (_connection, channel) = channel(&cluster[0]).await;
-        declare(&channel, "limited", &[]).await;
+        declare(&channel, "limited", "quorum", &[]).await;
         let publish = || amqp::publish(&channel, "limited", b"x", amqp::REPLY_TIMEOUT);
         assert_eq!(publish().await.unwrap(), Some(true));
         let limit = r#"{"max-length": 1, "overflow": "reject-publish"}"#;
@@ -123,9 +110,9 @@ fn an_unused_queue_lives_by_the_shorter_of_its_own_time_and_its_policys() {
     cluster[0].ctl_ok(&["set_policy", "long", "^own", r#"{"expires": 100000}"#]);
     runtime().block_on(async {
         let (_connection, channel) = channel(&cluster[0]).await;
-        declare(&channel, "short", &[("x-expires", AMQPValue::LongInt(100_000))]).await;
-        declare(&channel, "own", &[("x-expires", AMQPValue::LongInt(1_000))]).await;
-        declare(&channel, "none", &[]).await;
+        declare(&channel, "short", "quorum", &[("x-expires", AMQPValue::LongInt(100_000))]).await;
+        declare(&channel, "own", "quorum", &[("x-expires", AMQPValue::LongInt(1_000))]).await;
+        declare(&channel, "none", "quorum", &[]).await;
     });
     wait_for("both to be gone", SOON, || {
         let rows = cluster[1].ctl_rows(&["list_queues", "name"])?;
@@ -140,7 +127,7 @@ fn at_least_once_loses_no_dead_letter_when_the_target_is_down_and_the_leader_die
     let mut cluster = Cluster::start(3);
     runtime().block_on(async {
         let (_c2, far) = channel(&cluster[2]).await;
-        declare(&far, "dead", &[("x-quorum-initial-group-size", AMQPValue::LongInt(1))]).await;
+        declare(&far, "dead", "quorum", &[("x-quorum-initial-group-size", AMQPValue::LongInt(1))]).await;
         let (_c0, near) = channel(&cluster[0]).await;
         let arguments = [
             ("x-dead-letter-exchange", text("")),
@@ -149,15 +136,14 @@ fn at_least_once_loses_no_dead_letter_when_the_target_is_down_and_the_leader_die
             ("x-overflow", text("reject-publish")),
             ("x-message-ttl", AMQPValue::LongInt(500)),
         ];
-        declare(&near, "source", &arguments).await;
+        declare(&near, "source", "quorum", &arguments).await;
     });
     cluster[2].stop(Stop::Kill);
     runtime().block_on(async {
         let (_c0, near) = channel(&cluster[0]).await;
         for n in 0..MESSAGES {
             let body = n.to_string();
-            let confirmed = amqp::publish(&near, "source", body.as_bytes(), amqp::REPLY_TIMEOUT).await;
-            assert_eq!(confirmed.unwrap(), Some(true));
+            amqp::publish_confirmed(&near, "source", body.as_bytes()).await;
         }
     });
     let kept = |cluster: &Cluster, node: usize| {
@@ -208,21 +194,20 @@ fn kept_dead_letters_follow_the_policy_and_go_with_a_purge() {
     };
     runtime().block_on(async {
         let (_connection, channel) = channel(&cluster[0]).await;
-        declare(&channel, "kept", &[]).await;
-        declare(&channel, "found", &[]).await;
+        declare(&channel, "kept", "quorum", &[]).await;
+        declare(&channel, "found", "quorum", &[]).await;
         let misspelt = r#"{"dead-letter-exchange": "nowhere", "dead-letter-strategy": "at-least-once",
             "overflow": "reject-publish", "message-ttl": 1}"#;
         policy(misspelt);
         // The policy is there when a message dies and stays.
         while kept().is_none_or(|count| count == 0) {
             amqp::drain(&channel, "kept").await.unwrap();
-            assert_eq!(amqp::publish(&channel, "kept", b"first", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, "kept", b"first").await;
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         cluster[0].ctl_ok(&["purge_queue", "kept"]);
         for n in 0..MESSAGES {
-            let confirmed = amqp::publish(&channel, "kept", n.to_string().as_bytes(), amqp::REPLY_TIMEOUT).await;
-            assert_eq!(confirmed.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, "kept", n.to_string().as_bytes()).await;
         }
         wait_for("all to be dead and kept", SOON, || (kept()? == MESSAGES as u64).then_some(()));
         let corrected = misspelt.replace("\"nowhere\"", "\"\", \"dead-letter-routing-key\": \"found\"");
@@ -245,7 +230,7 @@ fn a_node_without_a_replica_lists_the_leader() {
     let cluster = Cluster::shared(3);
     runtime().block_on(async {
         let (_connection, far) = channel(&cluster[2]).await;
-        declare(&far, "single", &[("x-quorum-initial-group-size", AMQPValue::LongInt(1))]).await;
+        declare(&far, "single", "quorum", &[("x-quorum-initial-group-size", AMQPValue::LongInt(1))]).await;
     });
     wait_for("the leader's name", SOON, || {
         let rows = cluster[0].ctl_rows(&["list_queues", "name", "leader"])?;

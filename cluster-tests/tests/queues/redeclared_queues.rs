@@ -1,7 +1,6 @@
 //! Publishes on a node that has not heard yet that their queue was deleted and declared again.
 
-use lapin::options::{BasicPublishOptions, QueueDeclareOptions};
-use lapin::types::{AMQPValue, FieldTable};
+use lapin::options::BasicPublishOptions;
 use lapin::{Channel, Confirmation, PublisherConfirm};
 use warren_cluster_tests::{Cluster, Node, Setup, amqp, runtime, wait_for};
 use warren_jepsen::client::meta_kv::MetaKv;
@@ -28,12 +27,6 @@ async fn before_writing(node: &Node, action: &str) {
     service(node).await.failpoint(request).await.unwrap();
 }
 
-async fn declare(channel: &Channel, queue: &str, kind: &str) {
-    let mut arguments = FieldTable::default();
-    arguments.insert("x-queue-type".into(), AMQPValue::LongString(kind.into()));
-    channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments).await.unwrap();
-}
-
 async fn delete(channel: &Channel, queue: &str) {
     channel.queue_delete(queue.into(), Default::default()).await.unwrap();
 }
@@ -58,7 +51,7 @@ fn a_publish_for_a_deleted_queue_is_routed_again() {
         transactional.tx_select().await.unwrap();
         let kinds = ["classic", "quorum", "stream"];
         for (queue, kind) in kinds.into_iter().zip(kinds).chain([("transaction", "classic"), ("gone", "classic")]) {
-            declare(&admin, queue, kind).await;
+            amqp::declare(&admin, queue, kind, &[]).await;
             amqp::ready(&publisher, queue).await.unwrap();
             assert!(outcome(amqp::publish_for_confirm(&publisher, queue, b"old").await.unwrap()).await.is_ack());
         }
@@ -66,7 +59,7 @@ fn a_publish_for_a_deleted_queue_is_routed_again() {
         before_writing(lagging, "pause").await;
         for (queue, kind) in kinds.into_iter().zip(kinds).chain([("transaction", "classic")]) {
             delete(&admin, queue).await;
-            declare(&admin, queue, kind).await;
+            amqp::declare(&admin, queue, kind, &[]).await;
         }
         delete(&admin, "gone").await;
         let mut confirms = Vec::new();
@@ -111,12 +104,12 @@ async fn a_successor_of_another_name_gets_messages_in_order(current: &Node, lagg
             channel.queue_bind(queue.into(), "amq.fanout".into(), "".into(), Default::default(), Default::default());
         binding.await.unwrap();
     };
-    declare(&admin, "blue", "classic").await;
+    amqp::declare(&admin, "blue", "classic", &[]).await;
     bind(&publisher, "blue").await;
 
     before_writing(lagging, "pause").await;
     delete(&admin, "blue").await;
-    declare(&admin, "green", "classic").await;
+    amqp::declare(&admin, "green", "classic", &[]).await;
     bind(&admin, "green").await;
     let mut confirms = Vec::new();
     let mut publish = async |number: u8| {
@@ -143,7 +136,7 @@ async fn a_successor_of_another_name_gets_messages_in_order(current: &Node, lagg
 async fn a_resumed_node_confirms_nothing_into_its_deleted_queue(other: &Node, home: &Node) {
     let (_admin, admin) = amqp::confirm_channel(other).await.unwrap();
     let (_publisher, publisher) = amqp::confirm_channel(home).await.unwrap();
-    declare(&publisher, "moved", "classic").await;
+    amqp::declare(&publisher, "moved", "classic", &[]).await;
     before_writing(home, "pause").await;
     home.suspend();
     wait_for("the node to be seen as down", amqp::REPLY_TIMEOUT, || {
@@ -151,7 +144,7 @@ async fn a_resumed_node_confirms_nothing_into_its_deleted_queue(other: &Node, ho
         (rows.first()?["running_nodes"].as_array()?.len() == 2).then_some(())
     });
     delete(&admin, "moved").await;
-    declare(&admin, "moved", "classic").await;
+    amqp::declare(&admin, "moved", "classic", &[]).await;
     let confirm = amqp::publish_for_confirm(&publisher, "moved", b"m").await.unwrap();
     home.resume();
     publisher.basic_qos(1, Default::default()).await.unwrap();

@@ -40,8 +40,7 @@ fn bytes_in(directory: &Path) -> u64 {
 async fn hold_the_first(node: &Node, queue: &str) -> (Connection, Channel, Consumer) {
     let (connection, channel) = amqp::confirm_channel(node).await.unwrap();
     amqp::declare_quorum(&channel, queue).await.unwrap();
-    let confirmed = amqp::publish(&channel, queue, b"the first", amqp::REPLY_TIMEOUT).await;
-    assert_eq!(confirmed.unwrap(), Some(true));
+    amqp::publish_confirmed(&channel, queue, b"the first").await;
     channel.basic_qos(1, BasicQosOptions::default()).await.unwrap();
     let options = BasicConsumeOptions::default();
     let mut consumer = channel.basic_consume(queue.into(), "h".into(), options, FieldTable::default()).await.unwrap();
@@ -133,8 +132,7 @@ fn messages_that_are_returned_again_and_again_do_not_fill_the_disk() {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
         for _ in 0..100 {
-            let confirmed = amqp::publish(&channel, queue, &[7; 1000], amqp::REPLY_TIMEOUT).await;
-            assert_eq!(confirmed.unwrap(), Some(true));
+            amqp::publish_confirmed(&channel, queue, &[7; 1000]).await;
         }
         let options = BasicConsumeOptions::default();
         let mut consumer =

@@ -146,7 +146,7 @@ fn follow_creates_and_deletes_every_kind_but_spares_what_clients_use() {
     let runtime = runtime();
     let (connection, _channel, message) = runtime.block_on(async {
         let (connection, channel) = amqp::confirm_channel(node).await.unwrap();
-        assert_eq!(amqp::publish(&channel, "busy", b"kept", TIMEOUT).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, "busy", b"kept").await;
         let message = channel.basic_get("busy".into(), Default::default()).await.unwrap().unwrap();
         let exclusive = QueueDeclareOptions { exclusive: true, ..Default::default() };
         channel.queue_declare("own".into(), exclusive, Default::default()).await.unwrap();

@@ -100,14 +100,6 @@ fn gate(cluster: &Cluster, name: &str) -> PathBuf {
     path
 }
 
-fn publish(node: &Node, queue: &str) {
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
-        amqp::declare_quorum(&channel, queue).await.unwrap();
-        assert_eq!(amqp::publish(&channel, queue, b"m", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
-    });
-}
-
 #[test]
 fn a_new_node_has_every_stable_flag_and_its_file_lists_those() {
     let mut cluster = Setup::new().lay_out(1);
@@ -291,7 +283,7 @@ fn while_a_flag_changes_clients_are_served_and_others_wait_their_turn() {
         let slow = scope.spawn(|| enable(&cluster[0], "slow"));
         wait_state(&all(&cluster), "slow", "state_changing");
         let other = scope.spawn(|| enable(&cluster[1], "other"));
-        publish(&cluster[2], "served");
+        amqp::declare_and_publish(&cluster[2], "served");
         let told = cluster[0].ctl_rows(&["feature_flag_status", "slow"]).unwrap();
         assert!(told.len() == 3 && told.iter().all(|row| row["step"] == "callback"), "{told:?}");
         assert_eq!(state(&cluster[1], "other"), "disabled");
@@ -401,7 +393,7 @@ fn a_node_that_lacks_a_flag_of_the_cluster_is_not_taken_in_and_one_that_has_it_r
     (0..3).for_each(|index| define(&cluster, index, &flags));
     cluster.start_first(3);
     wait_state(&[&cluster[0], &cluster[1], &cluster[2]], "new", "enabled");
-    publish(&cluster[0], "kept");
+    amqp::declare_and_publish(&cluster[0], "kept");
 
     let (code, log) = cluster[3].refused_start(READY);
     assert!(code == Some(69) && log.contains("incompatible_feature_flags") && log.contains("'new'"), "{code:?}: {log}");
@@ -444,7 +436,7 @@ fn a_node_that_joins_waits_while_a_flag_changes() {
         let phase = cluster[3].ctl(&["is_booting"]);
         String::from_utf8_lossy(&phase.stdout).contains("looking for the cluster").then_some(())
     });
-    publish(&cluster[1], "served");
+    amqp::declare_and_publish(&cluster[1], "served");
     assert_eq!(cluster[0].ctl_rows(&["cluster_status"]).unwrap()[0]["disk_nodes"].as_array().unwrap().len(), 3);
     fs::remove_file(&gate).unwrap();
     assert!(ctl.wait_with_output().unwrap().status.success());
@@ -538,7 +530,7 @@ fn a_flag_that_promises_queue_behaviour_waits_for_the_last_old_member() {
     let mut cluster = Setup::new().lay_out(3);
     cluster[2].configure(|text| text + OLD);
     cluster.start_all();
-    publish(&cluster[0], "promised");
+    amqp::declare_and_publish(&cluster[0], "promised");
     // A cluster of old and new nodes begins without it.
     assert!(cluster.iter().all(|node| state(node, FLAG) == "disabled"));
     let named = ["queue 'promised'", "w3@localhost"];
@@ -551,7 +543,7 @@ fn a_flag_that_promises_queue_behaviour_waits_for_the_last_old_member() {
         (output.status.code() == Some(69) && missed).then_some(())
     });
     assert!(cluster[..2].iter().all(|node| state(node, FLAG) == "disabled"));
-    publish(&cluster[1], "promised");
+    amqp::declare_and_publish(&cluster[1], "promised");
 
     // It works once the member is upgraded.
     cluster[2].configure(|text| text.replace(OLD, ""));
@@ -575,13 +567,13 @@ fn a_flag_that_promises_queue_behaviour_works_once_the_old_member_is_removed() {
     let mut cluster = Setup::new().lay_out(3);
     cluster[2].configure(|text| text + OLD);
     cluster.start_all();
-    publish(&cluster[0], "released");
+    amqp::declare_and_publish(&cluster[0], "released");
     refused(&enable(&cluster[1], FLAG), 69, &["queue 'released'", "w3@localhost"]);
     cluster[2].stop(Stop::Kill);
     cluster[0].ctl_ok(&["forget_cluster_node", "w3@localhost"]);
     wait_for("the queue to be released", SOON, || enable(&cluster[1], FLAG).status.success().then_some(()));
     assert_eq!(agreed(&[&cluster[0], &cluster[1]], FLAG), "enabled");
-    publish(&cluster[1], "released");
+    amqp::declare_and_publish(&cluster[1], "released");
 }
 
 fn version(text: String, version: &str) -> String {
@@ -640,7 +632,7 @@ fn nodes_are_upgraded_one_by_one_under_load_and_the_way_back_is_open_until_the_f
     cluster[2].configure(|text| version(text, "1.3.0"));
     let (code, log) = cluster[2].refused_start(READY);
     assert!(code == Some(69) && log.contains("incompatible_version"), "{code:?}: {log}");
-    publish(&cluster[0], "upgraded");
+    amqp::declare_and_publish(&cluster[0], "upgraded");
 }
 
 fn upgrade_again(cluster: &mut Cluster, new: &Value) {
@@ -804,19 +796,19 @@ fn a_node_that_denies_what_is_in_use_does_not_start() {
 /// settlement.
 async fn given(node: &Node) -> (usize, usize) {
     use futures_util::StreamExt as _;
-    use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicQosOptions, QueueDeclareOptions};
+    use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicQosOptions};
     let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
-    channel.queue_declare("shared".into(), QueueDeclareOptions::durable(), Default::default()).await.unwrap();
+    amqp::try_declare(&channel, "shared", &[]).await.unwrap();
     channel.basic_qos(1, BasicQosOptions { global: true }).await.unwrap();
     let options = BasicConsumeOptions::default();
     let mut one = channel.basic_consume("shared".into(), "one".into(), options, Default::default()).await.unwrap();
     let mut two = channel.basic_consume("shared".into(), "two".into(), options, Default::default()).await.unwrap();
     for body in 0..20_u8 {
-        assert_eq!(amqp::publish(&channel, "shared", &[body], amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+        amqp::publish_confirmed(&channel, "shared", &[body]).await;
     }
     // A delivery comes before the reply to what is asked after it.
     let settle = async || {
-        channel.queue_declare("shared".into(), QueueDeclareOptions::durable(), Default::default()).await.unwrap();
+        amqp::try_declare(&channel, "shared", &[]).await.unwrap();
     };
     let mut held = Vec::new();
     let mut gather = async |held: &mut Vec<lapin::message::Delivery>| {

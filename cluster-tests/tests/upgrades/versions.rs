@@ -27,14 +27,6 @@ fn wait_effective(node: &Node, queue: &str, versions: &[u64]) {
     wait_for("the queue's version", SOON, || (effective(node, queue) == versions).then_some(()));
 }
 
-fn declare(node: &Node, queue: &str) {
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
-        amqp::declare_quorum(&channel, queue).await.unwrap();
-        assert_eq!(amqp::publish(&channel, queue, b"m", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
-    });
-}
-
 fn lay_out() -> Cluster {
     let cluster = Setup::new().lay_out(3);
     cluster[2].configure(|text| text + OLD);
@@ -72,7 +64,7 @@ fn an_old_member_holds_its_queue_back_until_its_node_is_upgraded() {
 fn a_queue_is_released_when_the_old_member_is_removed_and_does_not_take_it_again() {
     let mut cluster = lay_out();
     cluster.start_all();
-    declare(&cluster[0], "released");
+    amqp::declare_and_publish(&cluster[0], "released");
     wait_effective(&cluster[0], "released", &[1, 1, 1]);
     cluster[2].stop(Stop::Kill);
     cluster[0].ctl_ok(&["delete_member", "released", "w3@localhost"]);
@@ -86,14 +78,14 @@ fn a_queue_is_released_when_the_old_member_is_removed_and_does_not_take_it_again
     );
     assert_eq!(effective(&cluster[1], "released"), [8, 8]);
     // New queues begin with what all of their nodes know.
-    declare(&cluster[1], "next");
+    amqp::declare_and_publish(&cluster[1], "next");
     wait_effective(&cluster[1], "next", &[1, 1, 1]);
 }
 
 #[test]
 fn a_node_that_was_downgraded_stops_its_members_alone_and_keeps_their_logs() {
     let mut cluster = Cluster::start(3);
-    declare(&cluster[0], "kept");
+    amqp::declare_and_publish(&cluster[0], "kept");
     wait_effective(&cluster[0], "kept", &[8, 8, 8]);
     cluster[2].stop(Stop::Terminate);
     cluster[2].configure(|text| text + OLD);
@@ -103,11 +95,11 @@ fn a_node_that_was_downgraded_stops_its_members_alone_and_keeps_their_logs() {
         let row = rows.into_iter().find(|row| row["Node Name"] == "w3@localhost")?;
         (row["Raft State"] == "blocked_on_version" && row["supported_machine_version"] == 1).then_some(())
     });
-    declare(&cluster[2], "kept");
+    amqp::declare_and_publish(&cluster[2], "kept");
     cluster[2].stop(Stop::Terminate);
     cluster[2].configure(|text| text.replace(OLD, ""));
     cluster.restart(2);
     wait_effective(&cluster[0], "kept", &[8, 8, 8]);
     cluster[0].stop(Stop::Kill);
-    declare(&cluster[1], "kept");
+    amqp::declare_and_publish(&cluster[1], "kept");
 }

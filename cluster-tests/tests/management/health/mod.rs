@@ -13,7 +13,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Cluster, Node, amqp, runtime};
+use warren_cluster_tests::{Cluster, Node, amqp};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -42,8 +42,7 @@ fn declare(cluster: &Cluster, node: usize, name: &str, kind: &str) {
 }
 
 fn publish(node: &Node, queue: &str, body: &[u8], count: usize) {
-    runtime().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+    amqp::with_channel(node, async |channel| {
         for _ in 0..count {
             assert_eq!(amqp::publish(&channel, queue, body, LIMIT).await.unwrap(), Some(true));
         }

@@ -9,10 +9,10 @@ use std::ops::Range;
 
 use futures_util::StreamExt as _;
 use lapin::message::Delivery;
-use lapin::options::QueueDeclareOptions;
-use lapin::types::{AMQPValue, FieldTable};
+use lapin::types::AMQPValue;
 use lapin::{BasicProperties, Channel, Connection};
 use tokio::runtime::Runtime;
+use warren_cluster_tests::amqp::text;
 use warren_cluster_tests::{Node, amqp, runtime};
 
 const TRANSIENT: u8 = 1;
@@ -36,10 +36,6 @@ fn number(delivery: &Delivery) -> u32 {
     number
 }
 
-fn text(value: &str) -> AMQPValue {
-    AMQPValue::LongString(value.into())
-}
-
 impl Client {
     fn of(node: &Node) -> Client {
         let runtime = runtime();
@@ -48,9 +44,7 @@ impl Client {
     }
 
     fn declare(&self, queue: &str, arguments: &[(&str, AMQPValue)]) {
-        let mut table = FieldTable::default();
-        arguments.iter().for_each(|(name, value)| _ = table.insert((*name).into(), value.clone()));
-        self.runtime.block_on(self.channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), table)).unwrap();
+        self.runtime.block_on(amqp::try_declare(&self.channel, queue, arguments)).unwrap();
     }
 
     fn bind(&self, queue: &str, exchange: &str) {
