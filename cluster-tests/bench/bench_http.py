@@ -4,11 +4,12 @@ Prints one JSON object per measurement.
 """
 
 import argparse
-import base64
 import json
 import statistics
 import time
-from urllib.request import Request, urlopen
+from urllib.parse import urlsplit
+
+from harness.api import expect
 
 VHOST = "bench-http"
 ROUNDS = 11
@@ -24,10 +25,9 @@ PATHS = {
 
 
 def call(method: str, url: str, body: object = None) -> bytes:
-    headers = {"authorization": b"Basic " + base64.b64encode(b"guest:guest"), "content-type": "application/json"}
-    data = None if body is None else json.dumps(body).encode()
-    with urlopen(Request(url, data, headers, method=method), timeout=600) as response:
-        return response.read()
+    address = urlsplit(url)
+    path = f"{address.path}?{address.query}" if address.query else address.path
+    return expect(address.port or 80, method, path, body, host=address.hostname, timeout=600).body
 
 
 def report(name: str, **values: float) -> None:

@@ -9,6 +9,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 seconds=${BENCH_SECONDS:-10}
 first=${addresses%%,*}
 python=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python
+export PYTHONPATH=$here/../clients/python
 
 scaled() { echo $((($1 * ${BENCH_SCALE:-100} + 99) / 100)); }
 
@@ -176,7 +177,7 @@ case $case in
   ordinary-idle) idle_cores ;;
   limit) "$warren" perf limit --json --duration "$seconds" --directory "${TMPDIR:-/tmp}" ;;
   amqp091-idle)
-    PYTHONPATH=$here/../clients/python "$python" -B -m memory.idle_connections \
+    "$python" -B -m memory.idle_connections \
       --ports "$(port 0)" --pid "$pids" --connections "$(scaled 5000)" ;;
   amqp10-idle)
     "$warren" perf amqp10-idle --uri "$first" --pids "$pids" --connections "$(scaled 5000)" |
@@ -198,7 +199,7 @@ case $case in
     "$here/shovel.sh" "$warren" "${first%/*}" "http://guest:guest@127.0.0.1:$(port 4)" "$(scaled 200000)" |
       awk '{ printf "{\"%s\": %d}\n", $1, $2 }' ;;
   http-classic | http-quorum)
-    python3 "$here/bench_http.py" "http://127.0.0.1:$(port 4)" --metrics "http://127.0.0.1:$(port 40)/metrics" \
+    python3 -B "$here/bench_http.py" "http://127.0.0.1:$(port 4)" --metrics "http://127.0.0.1:$(port 40)/metrics" \
       --type "${case#http-}" --queues "$(scaled 10000)" --keep ;;
   # The queues are on the first node, and all clients on the others.
   fanout-classic)

@@ -10,7 +10,7 @@ export BENCH_SECONDS=${BENCH_SECONDS:-10} LC_ALL=C.UTF-8
 rounds=${BENCH_ROUNDS:-3}
 cases=${BENCH_CASES:-amqp10-idle small large tls many confirm confirm-ack confirm-8k workers services huge mebibyte paced get classic-small classic-large amqp10-small amqp10-classic-small mqtt-qos0 mqtt-qos1 stomp-small stomp-classic-small}
 work=$(mktemp -d "${TMPDIR:-/tmp}/warren-bench-XXXXXX")
-running=()
+launcher=""
 results=${BENCH_RESULTS:-$work/results}
 peers=${PEERS_SH:-$here/../tools/rabbitmq.sh}
 peer=""
@@ -22,61 +22,30 @@ mkdir -p "$results"
 [ "$(ulimit -Sn)" -ge 16384 ] || ulimit -Sn 16384
 
 stop() {
-  local pid
   [ -z "$peer" ] || "$peers" wipe "$peer" || status=1
-  for pid in "${running[@]}"; do
-    kill -KILL "$pid" 2>/dev/null || continue
-    tail --pid="$pid" -s 0.05 -f /dev/null
-  done
+  if [ -n "$launcher" ]; then
+    kill "$launcher" 2>/dev/null || true
+    wait "$launcher" || true
+  fi
   rm -rf "$BENCH_WARREN_DIR"
-  peer="" running=() up=false
+  peer="" launcher="" up=false
 }
 trap 'jobs -p | xargs -r kill 2>/dev/null || true; stop; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 
 # warren_nodes COUNT: nodes on ports of their own, data in the work folder; sets $uris, $tls_uris and $pids
 warren_nodes() {
-  local count=$1 folder=$BENCH_WARREN_DIR host=${BENCH_PEER_HOST:-localhost} i j
-  mkdir -p "$folder/data"
-  (umask 077 && echo "bench-$RANDOM$RANDOM" >"$folder/data/.erlang.cookie")
-  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$folder/key.pem" -out "$folder/cert.pem" \
-    -subj /CN=bench -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE 2>/dev/null
-  uris="" tls_uris="" pids=""
-  for i in $(seq "$count"); do
-    {
-      echo "listeners.tcp.1 = 127.0.0.1:$((15680 + i))"
-      echo "listeners.ssl.1 = 127.0.0.1:$((15700 + i))"
-      echo "stream.listeners.tcp.1 = 127.0.0.1:$((15750 + i))"
-      echo "stomp.listeners.tcp.1 = 127.0.0.1:$((12480 + i))"
-      echo "mqtt.listeners.tcp.1 = 127.0.0.1:$((12680 + i))"
-      printf '%s.tcp.ip = 127.0.0.1\n' management prometheus
-      echo "management.tcp.port = $((15684 + i))"
-      echo "prometheus.tcp.port = $((15720 + i))"
-      echo "ssl_options.certfile = $folder/cert.pem"
-      echo "ssl_options.keyfile = $folder/key.pem"
-      echo "peer.ip = ${BENCH_PEER_IP:-127.0.0.1}"
-      echo "peer.port = $((15690 + i))"
-      echo "${BENCH_CONFIG:-}"
-      echo "cluster_formation.peer_discovery_backend = classic_config"
-      for j in $(seq "$count"); do echo "cluster_formation.classic_config.nodes.$j = b$j@$host:$((15690 + j))"; done
-    } >"$folder/b$i.conf"
-    env -u WARREN_DATA_DIR "$warren" server --config "$folder/b$i.conf" --data-dir "$folder/data" --node "b$i@$host" \
-      >"$folder/b$i.log" 2>&1 </dev/null &
-    running+=($!)
-    disown
-    pids+=${pids:+,}$!
-    uris+=${uris:+,}amqp://guest:guest@127.0.0.1:$((15680 + i))/%2f
-    tls_uris+="${tls_uris:+,}amqps://guest:guest@127.0.0.1:$((15700 + i))/%2f?cacertfile=$folder/cert.pem"
+  local ports port
+  mapfile -t ports < <(seq 15681 $((15680 + $1)))
+  uris="" tls_uris=""
+  for port in "${ports[@]}"; do
+    uris+=${uris:+,}amqp://guest:guest@127.0.0.1:$port/%2f
+    tls_uris+="${tls_uris:+,}amqps://guest:guest@127.0.0.1:$((port + 20))/%2f?cacertfile=$BENCH_WARREN_DIR/cert.pem"
   done
-  for i in $(seq "$count"); do
-    for _ in $(seq 600); do
-      kill -0 "${running[i - 1]}" 2>/dev/null || break
-      (exec 3<>"/dev/tcp/127.0.0.1/$((15680 + i))") 2>/dev/null && continue 2
-      sleep 0.1
-    done
-    tail -n 20 "$folder/b$i.log" >&2
-    return 1
-  done
+
+  coproc NODES { PYTHONPATH=$here/../clients/python exec python3 -B "$here/warren_nodes.py" "$warren" "$BENCH_WARREN_DIR" "${ports[@]}"; }
+  launcher=$!
+  read -r pids <&"${NODES[0]}"
 }
 
 # limited COMMAND...: ends it and its children at the timeout or the deadline
@@ -159,7 +128,7 @@ run_rounds() {
 
 # measure BROKER
 measure() {
-  local case directory
+  local case directory node
   for case in $cases; do
     applies "$1" "$case" || continue
     directory=$results/$1/$case
@@ -168,7 +137,8 @@ measure() {
     if run_rounds "$1" "$case" "$directory" 2>"$directory/stderr"; then touch "$directory/finished"; fi
     python3 -B "$here/figures/summary.py" "$directory" && continue
     status=1
-    cp "$BENCH_WARREN_DIR"/*.log "$work"/rabbit*/*/*.log "$directory" 2>/dev/null || true
+    for node in "$BENCH_WARREN_DIR"/b[0-9]*; do cp "$node/console" "$directory/${node##*/}.log" 2>/dev/null || true; done
+    cp "$work"/rabbit*/*/*.log "$directory" 2>/dev/null || true
     stop
   done
   stop

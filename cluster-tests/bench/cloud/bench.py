@@ -22,6 +22,7 @@ import brokers
 import declarations
 import pika
 from hardware import SMALL, STANDARD, UNLIMITED, Disk, Speed
+from harness import Failed
 
 SECONDS = float(os.environ.get("BENCH_SECONDS", "10"))
 ROUNDS = int(os.environ.get("BENCH_ROUNDS", "3"))
@@ -121,7 +122,7 @@ def measure(binary: Path, directory: Path, cluster: brokers.Cluster) -> bool:
                 result = run_round(binary, CASES[name], prefix, cluster.disks)
             (directory / f"{number}.jsonl").write_text(result)
         (directory / "finished").touch()
-    except (subprocess.SubprocessError, pika.exceptions.AMQPError, multiprocessing.TimeoutError) as error:
+    except (Failed, subprocess.SubprocessError, pika.exceptions.AMQPError, multiprocessing.TimeoutError) as error:
         (directory / "stderr").write_text(repr(error))
     return subprocess.run([sys.executable, "-B", SUMMARY, directory], check=False).returncode == 0
 

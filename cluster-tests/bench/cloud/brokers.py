@@ -2,17 +2,16 @@
 
 import json
 import os
-import secrets
-import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 import pika
 from hardware import Disk, cloud, run
+from harness.ctl import run_ctl
+from harness.nodes import Node, node_list, start_all
 
 NODES = (0, 1, 2)
 # Those of rabbitmq.sh. The network namespace is new, so they are free.
@@ -49,8 +48,8 @@ def delete(node: int, queues: list[str]) -> None:
 
 def find_metadata_leader(diagnostics: list[str], environment: dict[str, str], names: list[str]) -> int:
     """Runs a broker's diagnostics tool, and returns the leader's position among the node names."""
-    command = [*diagnostics, "--node", names[0], "metadata_store_status", "--formatter", "json"]
-    status = subprocess.check_output(command, env=environment, stdin=subprocess.DEVNULL, timeout=START_SECONDS)
+    words = ["--node", names[0], "metadata_store_status", "--formatter", "json"]
+    status = run_ctl(diagnostics, *words, environment=environment, timeout=START_SECONDS).stdout
     # RabbitMQ prints each row as a list of pairs.
     for row in map(dict, json.loads(status)):
         if row["Raft State"] == "leader":
@@ -59,63 +58,37 @@ def find_metadata_leader(diagnostics: list[str], environment: dict[str, str], na
 
 
 class Warren:
-    def __init__(self, server: list[str], directory: Path, disks: list[Disk]) -> None:
-        self.server = server
-        self.directory = directory
+    def __init__(self, binary: Path, options: Sequence[str], directory: Path, disks: list[Disk]) -> None:
         self.disks = disks
-        self.environment = {"HOME": str(directory), "RABBITMQ_ERLANG_COOKIE": secrets.token_hex()}
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.nodes = [
+            Node(binary, f"n{n}@127.0.0.1", directory / f"home{n}", amqp=AMQP_PORTS[n], peer=PEER_PORTS[n], data=disks[n].directory)
+            for n in NODES
+        ]
+        for node in self.nodes:
+            node.configure(*node_list(self.nodes))
+            node.server += options
 
     def start(self, nodes: Sequence[int]) -> None:
         """Returns when these nodes serve clients."""
-        for node in nodes:
-            self.spawn(node)
-
-        deadline = time.monotonic() + START_SECONDS
-        for node in nodes:
-            while not self.serves(node):
-                if self.processes[node].poll() is not None or time.monotonic() > deadline:
-                    raise RuntimeError(f"node {node} did not start")
-                time.sleep(0.1)
-
-    def spawn(self, node: int) -> None:
-        lines = [
-            f"listeners.tcp.1 = 127.0.0.1:{AMQP_PORTS[node]}",
-            "peer.ip = 127.0.0.1",
-            f"peer.port = {PEER_PORTS[node]}",
-            *(f"cluster_formation.classic_config.nodes.{peer + 1} = n{peer}@127.0.0.1:{PEER_PORTS[peer]}" for peer in NODES),
-        ]
-        config = self.directory / f"n{node}.conf"
-        config.write_text("\n".join(lines))
-
-        command = [*self.server, "--config", config, "--data-dir", self.disks[node].directory, "--node", f"n{node}@127.0.0.1"]
-        with (self.directory / f"n{node}.log").open("a") as log:
-            self.processes[node] = subprocess.Popen(command, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-    @staticmethod
-    def serves(node: int) -> bool:
-        try:
-            connect(node).close()
-        except pika.exceptions.AMQPConnectionError:
-            return False
-        return True
+        start_all([self.nodes[node] for node in nodes], START_SECONDS)
 
     def metadata_leader(self) -> int:
-        diagnostics = [self.server[0], "diagnostics", "--data-dir", str(self.disks[0].directory)]
-        return find_metadata_leader(diagnostics, self.environment, [f"n{node}@127.0.0.1" for node in NODES])
+        first = self.nodes[0]
+        return find_metadata_leader([first.binary, "diagnostics"], first.environment, [node.name for node in self.nodes])
 
     def power_off(self) -> None:
         # The nodes are killed first, so that none sees an error that a real power loss would not show it.
-        for process in self.processes.values():
-            process.kill()
+        for node in self.nodes:
+            if node.process:
+                node.process.kill()
         for disk in self.disks:
             disk.turn_off()
-        for process in self.processes.values():
-            process.wait()
+        for node in self.nodes:
+            node.close()
 
     def print_logs(self) -> None:
-        for log in sorted(self.directory.glob("*.log")):
-            print(f"== {log.name}", *log.read_text(errors="replace").splitlines()[-30:], sep="\n", file=sys.stderr)
+        for node in self.nodes:
+            print(f"== {node.name}", *node.console().splitlines()[-30:], sep="\n", file=sys.stderr)
 
 
 class RabbitMQ:
@@ -143,7 +116,7 @@ Cluster = Warren | RabbitMQ
 @contextmanager
 def warren(binary: Path, options: Sequence[str] = ()) -> Iterator[Warren]:
     with tempfile.TemporaryDirectory() as directory, cloud([Path(directory, f"n{node}") for node in NODES], PEER_PORTS) as disks:
-        cluster = Warren([str(binary.resolve()), "server", *options], Path(directory), disks)
+        cluster = Warren(binary.resolve(), options, Path(directory), disks)
         try:
             cluster.start(NODES)
             yield cluster

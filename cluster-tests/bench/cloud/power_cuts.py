@@ -115,7 +115,7 @@ def cut_under_load(cluster: Warren, ledger: Ledger, rng: random.Random) -> int:
         clients = [Client(loop, rng.choice(NODES), queue, ledger) for queue in QUEUES]
         run_until(loop, "every queue confirms", lambda: all(client.has_confirm for client in clients))
         run_for(loop, rng.uniform(0.2, 3))
-        assert all(process.poll() is None for process in cluster.processes.values()), "a node has ended by itself"
+        assert not any(node.has_exited() for node in cluster.nodes), "a node has ended by itself"
 
         # On a busy machine the disks are idle most of the time, and a cut would find nothing to lose.
         run_until(loop, "two disks are writing", lambda: sum(disk.has_unflushed_writes() for disk in cluster.disks) >= 2)

@@ -19,4 +19,5 @@ unshare --net --mount true 2>/dev/null || skip "network and mount namespaces"
 
 # The namespaces keep the routes, ports and mounts from the host.
 python=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python
-exec unshare --net --mount "$python" -B "$(dirname "$0")/$1.py" "${@:2}"
+here=$(cd "$(dirname "$0")" && pwd)
+PYTHONPATH=$here/../../clients/python exec unshare --net --mount "$python" -B "$here/$1.py" "${@:2}"

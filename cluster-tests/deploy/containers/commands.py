@@ -2,10 +2,11 @@
 
 import os
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
+
+from harness.wait import wait_for
 
 # In seconds. An emulated machine needs more.
 TIMEOUT = int(os.environ.get("WARREN_TEST_TIMEOUT", "120"))
@@ -20,8 +21,4 @@ def run(*command: str | Path) -> str:
 
 
 def until(what: str, find: Callable[[], T]) -> T:
-    deadline = time.monotonic() + TIMEOUT
-    while not (found := find()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.1)
-    return found
+    return wait_for(what, find, TIMEOUT)

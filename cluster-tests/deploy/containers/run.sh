@@ -21,5 +21,5 @@ buildah inspect --type image localhost/warren >"$work/image/inspect.json"
 
 # Nothing that the tests start or mount outlives these namespaces, and nothing in them reaches the machine's network.
 cd "$here"
-WARREN_TEST_IMAGE=$work/image PYTHONDONTWRITEBYTECODE=1 \
+WARREN_TEST_IMAGE=$work/image PYTHONPATH=$here/../../clients/python PYTHONDONTWRITEBYTECODE=1 \
   unshare --net --pid --fork --kill-child --mount-proc "$env_dir/containers/bin/python" -m unittest -v "${@:2}"

@@ -20,7 +20,8 @@ trap 'rm -rf "$work"' EXIT
 job=$work/job
 mkdir "$job"
 strip -o "$work/warren" "$1"
-export PYTHONPATH=$here:$here/../containers PYTHONDONTWRITEBYTECODE=1 WARREN_IMAGE=localhost/warren-test-hosts
+export PYTHONPATH=$here:$here/../containers:$here/../../clients/python
+export PYTHONDONTWRITEBYTECODE=1 WARREN_IMAGE=localhost/warren-test-hosts
 in_guest=() failed=() skipped=()
 previous_release=7eb3187f
 # The step docker may point BASE at an image that exists only in its own storage.
@@ -89,13 +90,13 @@ step_kubernetes() {
 }
 
 run_guest() {
-  (cd "$root" && cp -r --parents docs/guides/containers.md cluster-tests/deploy node/packaging/compose "$job")
+  (cd "$root" && cp -r --parents docs/guides/containers.md cluster-tests/{deploy,clients/python/harness} node/packaging/compose "$job")
   # These packages do without their extension modules, so they also work with the guest's Python.
   tar -C "$venv"/lib/python* --exclude={__pycache__,pip,setuptools} -c site-packages | tar -C "$job" -x
   cat >"$job/job" <<END
 set -e
 [ ! -f image.tar ] || docker load --quiet --input image.tar
-export PYTHONPATH=cluster-tests/deploy/hosts:cluster-tests/deploy/containers:site-packages
+export PYTHONPATH=cluster-tests/deploy/hosts:cluster-tests/deploy/containers:cluster-tests/clients/python:site-packages
 export WARREN_IMAGE=$WARREN_IMAGE WARREN_TEST_PACKAGE=warren.deb WARREN_TEST_TIMEOUT=900
 python3 -m unittest -v ${in_guest[*]}
 END

@@ -1,12 +1,10 @@
 """The chart's alert rules, in a Prometheus that scrapes three nodes. It runs in a network namespace of its own."""
 
-import json
 import os
 import resource
 import subprocess
 import tempfile
 import unittest
-from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -14,6 +12,8 @@ from urllib.parse import quote
 import pika
 import yaml
 from commands import run, until
+from harness.api import send
+from harness.nodes import Node, node_list
 
 CHART = Path(__file__).resolve().parents[3] / "node/packaging/helm/warren"
 BINARY = os.environ["WARREN_TEST_BINARY"]
@@ -27,15 +27,11 @@ def render(template: str) -> dict[str, Any]:
 
 def query(expression: str) -> list[dict[str, str]]:
     """The labels of each series. There is none until Prometheus is ready."""
-    connection = HTTPConnection("127.0.0.1", 9090)
     try:
-        connection.request("GET", f"/api/v1/query?query={quote(expression)}")
-        reply = connection.getresponse()
-        return [] if reply.status == 503 else [series["metric"] for series in json.load(reply)["data"]["result"]]
+        reply = send(9090, "GET", f"v1/query?query={quote(expression)}", login="")
     except ConnectionRefusedError:
         return []
-    finally:
-        connection.close()
+    return [] if reply.status == 503 else [series["metric"] for series in reply.json()["data"]["result"]]
 
 
 def firing() -> set[str]:
@@ -46,7 +42,11 @@ class Alerts(unittest.TestCase):
     def setUp(self) -> None:
         run("ip", "link", "set", "lo", "up")
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        self.nodes = [self.start_node(number) for number in NUMBERS]
+        self.nodes = [Node(BINARY, f"w{n}@localhost", self.directory / f"w{n}", amqp=5672 + n, peer=25672 + n) for n in NUMBERS]
+        for number, node in enumerate(self.nodes):
+            node.configure(*node_list(self.nodes), f"prometheus.tcp.port = {15692 + number}")
+            self.addCleanup(node.close)
+            node.start()
 
         [group] = render("prometheusrule")["spec"]["groups"]
         for rule in group["rules"]:
@@ -54,17 +54,6 @@ class Alerts(unittest.TestCase):
         self.unseen = {rule["alert"] for rule in group["rules"]}
         (self.directory / "rules.yaml").write_text(yaml.safe_dump({"groups": [group]}))
         self.start_prometheus()
-
-    def start(self, *command: str) -> subprocess.Popen[bytes]:
-        process = self.enterContext(subprocess.Popen(command, cwd=self.directory, stdout=subprocess.DEVNULL))
-        self.addCleanup(process.kill)
-        return process
-
-    def start_node(self, number: int) -> subprocess.Popen[bytes]:
-        lines = [f"cluster_formation.classic_config.nodes.{n} = w{n}@localhost:{25672 + n}" for n in NUMBERS]
-        lines += [f"listeners.tcp.1 = {5672 + number}", f"prometheus.tcp.port = {15692 + number}"]
-        (self.directory / f"w{number}.conf").write_text("\n".join(lines))
-        return self.start(BINARY, "server", "--config", f"w{number}.conf", "--data-dir", ".", "--node", f"w{number}@localhost")
 
     def start_prometheus(self) -> None:
         """Scrapes the ServiceMonitor's paths, with the labels that Prometheus' operator would add."""
@@ -78,11 +67,10 @@ class Alerts(unittest.TestCase):
         }
         (self.directory / "prometheus.yml").write_text(yaml.safe_dump(settings))
 
-        self.start("prometheus", "--log.level=warn", "--web.listen-address=127.0.0.1:9090")
+        command = ["prometheus", "--log.level=warn", "--web.listen-address=127.0.0.1:9090"]
+        prometheus = self.enterContext(subprocess.Popen(command, cwd=self.directory, stdout=subprocess.DEVNULL))
+        self.addCleanup(prometheus.kill)
         until("a scrape of every target", lambda: len(query("up == 1")) == len(paths) * len(targets))
-
-    def ctl(self, *arguments: str) -> None:
-        run(BINARY, "ctl", "--data-dir", self.directory, "--node", "w0@localhost", *arguments)
 
     def expect(self, *names: str) -> None:
         for name in names:
@@ -101,17 +89,17 @@ class Alerts(unittest.TestCase):
             channel.basic_reject(next(channel.consume("poisoned"))[0].delivery_tag)
         self.expect("WarrenUnroutableMessages", "WarrenDeliveryLimitDrops")
 
-        self.ctl("set_vm_memory_high_watermark", "0")
-        self.ctl("set_disk_free_limit", "900000GB")
+        self.nodes[0].run("ctl", "set_vm_memory_high_watermark", "0")
+        self.nodes[0].run("ctl", "set_disk_free_limit", "900000GB")
         self.expect("WarrenMemoryAlarm", "WarrenDiskAlarm", "WarrenDiskFilling", "WarrenHealthFinding")
 
-        process = self.nodes[2].pid
+        process = self.nodes[2].pid()
         limit = len(os.listdir(f"/proc/{process}/fd")) * 9 // 8
         resource.prlimit(process, resource.RLIMIT_NOFILE, (limit, limit))
         self.expect("WarrenFileDescriptorsNearLimit")
 
-        self.nodes[2].kill()
+        self.nodes[2].close()
         self.expect("WarrenNodeDown", "WarrenPeerUnreachable")
-        self.nodes[1].kill()
+        self.nodes[1].close()
         self.expect("WarrenNoMetadataLeader")
         self.assertEqual(self.unseen, set())

@@ -9,10 +9,11 @@ from typing import Any
 
 import pika
 import pytest
+from harness.wait import TIMEOUT, until
 from pika.adapters.blocking_connection import BlockingChannel
 from scenario import HOST
 
-from audit.nodes import TIMEOUT, Broker, wait
+from audit.nodes import Broker
 
 
 def open_channel(node: Broker, vhost: str = "/") -> BlockingChannel:
@@ -46,7 +47,7 @@ def metrics_port(node: Broker, pytestconfig: pytest.Config) -> int:
     """Boots the node."""
     port = pytestconfig.option.port + 9
     node.configure(f"prometheus.tcp.ip = {HOST}", f"prometheus.tcp.port = {port}")
-    (node.home / "plugins").write_text("[rabbitmq_management,rabbitmq_prometheus].\n")
+    node.set_plugins("management", "prometheus")
     node.boot()
     return port
 
@@ -71,7 +72,7 @@ def test_a_policy_drops_what_its_preview_says_and_the_record_outlasts_restarts(n
     assert node.history(category="admin") == before
 
     node.ctl(*command)
-    wait(lambda: drops(node) == {"in.quorum": 5, "in.classic": 3})
+    until(lambda: drops(node) == {"in.quorum": 5, "in.classic": 3})
     assert 'rabbitmq_queue_messages_dropped_total{vhost="/",queue="in.quorum",reason="maxlen"} 5' in scrape(metrics_port, "per-object")
 
     # A stop records the summaries that are not due yet, also those of a deleted queue.
@@ -94,7 +95,7 @@ def test_deletions_alarms_and_errors_have_their_details(node: Broker) -> None:
     channel = open_channel(node)
     declare(channel, "invoices", 3)
     node.api("POST", "queues/%2F/invoices/jobs", {"action": "delete", "count": 1})
-    wait(lambda: node.history(category="deletion"))
+    until(lambda: node.history(category="deletion"))
     channel.queue_delete("invoices")
     declare(channel, "last", 4)
     declare(channel, "unused.classic", 1)
@@ -107,7 +108,7 @@ def test_deletions_alarms_and_errors_have_their_details(node: Broker) -> None:
     channel.connection.close()
 
     node.ctl("set_policy", "tidy", "^unused", '{"expires": 1}')
-    wait(lambda: len(node.history(category="routine")) == 2)
+    until(lambda: len(node.history(category="routine")) == 2)
     expired = {entry["name"]: entry["details"].get("messages") for entry in node.history(category="routine")}
     assert expired == {"unused.classic": 1, "unused.quorum": 2}
 
@@ -120,7 +121,7 @@ def test_deletions_alarms_and_errors_have_their_details(node: Broker) -> None:
     ]
 
     node.ctl("set_vm_memory_high_watermark", "absolute", "1000")
-    wait(lambda: node.history(event="alarm.set"))
+    until(lambda: node.history(event="alarm.set"))
     alarm = node.history(event="alarm.set")[0]["details"]
     assert alarm["used_bytes"] > alarm["limit_bytes"] == 1000
 
@@ -144,22 +145,22 @@ def test_refused_connections_are_errors_that_name_their_client(node: Broker, pyt
     mqtt = pytestconfig.option.port + 8
     stomp = pytestconfig.option.port + 9
     node.configure("log.console.level = error", f"mqtt.listeners.tcp.1 = {HOST}:{mqtt}", f"stomp.listeners.tcp.1 = {HOST}:{stomp}")
-    (node.home / "plugins").write_text("[rabbitmq_management,rabbitmq_mqtt,rabbitmq_stomp].\n")
+    node.set_plugins("management", "mqtt", "stomp")
     node.boot()
     node.ctl("await_startup")
 
     with pytest.raises(pika.exceptions.ProbableAccessDeniedError):
         open_channel(node, "absent")
-    wait(lambda: 'user=guest name=billing error="NOT_ALLOWED - vhost absent' in node.console())
+    until(lambda: 'user=guest name=billing error="NOT_ALLOWED - vhost absent' in node.console())
 
     send_and_await_close(stomp, b"CONNECT\nhost:absent\nlogin:guest\npasscode:guest\n\n\0")
-    wait(lambda: "user=guest reason=\"Virtual host 'absent'" in node.console())
+    until(lambda: "user=guest reason=\"Virtual host 'absent'" in node.console())
 
     # This is a CONNECT of MQTT 3.1.1 with a client ID, a user and a password.
     send_and_await_close(mqtt, b"\x10\x1a\0\4MQTT\4\xc2\0\0\0\5meter\0\3ada\0\2no")
-    wait(lambda: "user=ada client_id=meter" in node.console())
+    until(lambda: "user=ada client_id=meter" in node.console())
     send_and_await_close(mqtt, b"GET / HTTP/1.0\r\n\r\n")
-    wait(lambda: "the client does not speak MQTT" in node.console())
+    until(lambda: "the client does not speak MQTT" in node.console())
 
 
 def test_only_endless_retries_are_a_loop(node: Broker, metrics_port: int) -> None:

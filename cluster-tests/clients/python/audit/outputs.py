@@ -8,9 +8,10 @@ from ipaddress import ip_address
 from itertools import count
 
 import pytest
+from harness.wait import until
 from scenario import HOST
 
-from audit.nodes import AWKWARD, wait
+from audit.nodes import AWKWARD
 from audit.rsyslog import Rsyslog, issue_certificates
 
 
@@ -74,7 +75,7 @@ def test_tls_verifies_both_ends(node, port, tmp_path):
     with Rsyslog(tmp_path, port, "tls") as server:
         # The certificate has the name, and not the address.
         node.boot(*syslog(port, transport="tls", **options))
-        wait(lambda: "not valid for name" in node.console())
+        until(lambda: "not valid for name" in node.console())
         node.stop(signal.SIGKILL)
         assert not server.messages(node.name)
 
@@ -92,7 +93,7 @@ def test_settings_that_cannot_work_are_refused(node, port):
         (["history.max_size = 1000"], "256KiB"),
     ]:
         node.configure(*lines)
-        done = node.ctl("check_config", check=False)
+        done = node.ctl("check_config", status=None)
         assert done.returncode != 0 and error in done.stderr, lines
 
 
@@ -101,7 +102,7 @@ def test_the_log_exchange_routes_by_level_and_returns_with_its_vhost(node, forma
     node.boot("log.exchange = true", f"log.exchange.formatter = {formatter}")
     node.api("DELETE", "vhosts/%2F")
     node.api("PUT", "vhosts/%2F", {})
-    wait(lambda: any(exchange["name"] == "amq.rabbitmq.log" for exchange in node.api("GET", "exchanges")))
+    until(lambda: any(exchange["name"] == "amq.rabbitmq.log" for exchange in node.api("GET", "exchanges")))
     with node.connect() as connection:
         channel = connection.channel()
         channel.queue_declare("warnings", exclusive=True)

@@ -7,9 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from harness.wait import until
 from scenario import HOST
-
-from audit.nodes import wait
 
 # Where setup.sh unpacks it, beside this Python environment. Other systems than Debian bring their own.
 UNPACKED = Path(sys.prefix).parent / "rsyslog"
@@ -67,5 +66,5 @@ class Rsyslog:
         return [message for message in parsed if text in message["msg"]]
 
     def await_message(self, text):
-        wait(lambda: self.messages(text))
+        until(lambda: self.messages(text))
         return self.messages(text)[0]

@@ -2,7 +2,9 @@
 
 import signal
 
-from audit.nodes import Broker, wait
+from harness.wait import until
+
+from audit.nodes import Broker
 
 
 def test_a_policy_that_misses_its_queues_is_set_with_a_warning_and_a_finding(node):
@@ -32,7 +34,7 @@ def test_an_applications_login_leaves_guest_and_says_so(node: Broker) -> None:
     node.boot("log.console = true")
     assert [user["name"] for user in node.api("GET", "users")] == ["guest"]
     assert [vhost["name"] for vhost in node.api("GET", "vhosts")] == ["/", "invoices"]
-    wait(lambda: "default user created" in node.console() and "user guest remains" in node.console())
+    until(lambda: "default user created" in node.console() and "user guest remains" in node.console())
 
 
 def test_two_containers_for_bitnamis_image_form_a_cluster_in_their_volumes(nodes):
@@ -53,7 +55,7 @@ def test_two_containers_for_bitnamis_image_form_a_cluster_in_their_volumes(nodes
         assert (node.home / "mnesia" / node.name).is_dir()
 
     second.api("GET", "whoami", status=401)
-    wait(lambda: [grant["vhost"] for grant in second.api("GET", "permissions", login=login)] == ["/", "a", "b"])
+    until(lambda: [grant["vhost"] for grant in second.api("GET", "permissions", login=login)] == ["/", "a", "b"])
     first.ctl("add_user", "user", "hunter2")
     first.ctl("delete_user", "guest")
 

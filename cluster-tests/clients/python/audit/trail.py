@@ -7,8 +7,10 @@ from unittest.mock import ANY
 
 import pika
 import pytest
+from harness.nodes import node_list, start_all
+from harness.wait import until
 
-from audit.nodes import AWKWARD, wait
+from audit.nodes import AWKWARD
 
 ADA = "ada:hunter2"
 ALL = {"configure": ".*", "write": ".*", "read": ".*"}
@@ -70,7 +72,7 @@ def test_changes_name_their_user_and_hold_no_secret(node):
 
     # The audit file and the command have the same entries, each on one line.
     everything = node.history()[::-1]
-    wait(lambda: len(audit.read_text().splitlines()) >= len(everything))
+    until(lambda: len(audit.read_text().splitlines()) >= len(everything))
     assert sorted(map(json.loads, audit.read_text().splitlines()), key=lambda entry: entry["time"]) == everything
     assert "hunter2" not in audit.read_text()
     assert audit.stat().st_mode & 0o137 == 0
@@ -111,7 +113,7 @@ def test_every_change_is_recorded_and_routine_has_room_of_its_own(node):
         channel.queue_purge("replies")
         channel.queue_delete("replies")
         channel.queue_declare("brief", durable=True, arguments={"x-expires": 1})
-    wait(lambda: "brief" in names(node.history(event="queue.deleted")))
+    until(lambda: "brief" in names(node.history(event="queue.deleted")))
     assert node.history(category="deletion") == []
     assert sorted(names(node.history(category="routine"))) == ["brief", "replies", "replies"]
 
@@ -184,22 +186,19 @@ def test_the_history_is_bounded_and_outlasts_a_crash_and_a_broken_directory(node
     assert node.api("GET", "history")["missing_nodes"] == [node.name]
     directory.unlink()
     node.api("DELETE", "vhosts/unrecorded")
-    wait(lambda: node.history(event="history.dropped"))
+    until(lambda: node.history(event="history.dropped"))
 
 
 def test_any_node_tells_of_flags_alarms_and_lost_nodes(nodes):
     first, second, third = nodes
-    seeds = [f"cluster_formation.classic_config.nodes.{n} = {node.name}:{node.peer}" for n, node in enumerate(nodes, 1)]
     for node in nodes:
-        node.configure(*seeds, "feature_flags.forced_on_init = -warren_0.4.0")
-        node.start()
-    for node in nodes:
-        node.await_listeners()
+        node.configure(*node_list(nodes), "feature_flags.forced_on_init = -warren_0.4.0")
+    start_all(nodes)
 
     def await_entry(event, name, **query):
-        wait(lambda: name in names(first.history(event=event, **query)))
+        until(lambda: name in names(first.history(event=event, **query)))
 
-    wait(lambda: ":feature_flags" in names(first.api("GET", "metadata", path="/:warren")["children"]))
+    until(lambda: ":feature_flags" in names(first.api("GET", "metadata", path="/:warren")["children"]))
     second.api("PUT", "feature-flags/warren_0.4.0/enable", {})
     await_entry("operation.enable_feature_flag", "warren_0.4.0", user="guest")
     await_entry("feature_flag.enabled", "warren_0.4.0")
@@ -217,7 +216,7 @@ def test_any_node_tells_of_flags_alarms_and_lost_nodes(nodes):
         node.stop(signal.SIGKILL)
         await_entry("node.suspected", node.name, node=first.name, since=now)
     await_entry("node.gone", second.name, since=now)
-    wait(lambda: sorted(first.api("GET", "history")["missing_nodes"]) == [second.name, third.name])
+    until(lambda: sorted(first.api("GET", "history")["missing_nodes"]) == [second.name, third.name])
     assert f"the entries of {third.name} are missing" in first.ctl("list_history").stderr
 
 
@@ -228,7 +227,7 @@ def test_a_primary_records_who_copied_it_and_made_it_yield(nodes):
     primary.api("PUT", "users/ada", {"password": "hunter2", "tags": "administrator"})
     urls = [[f"http://{ADA}@127.0.0.1:{node.http}"] for node in nodes]
     standby.api("PUT", "standby", {"urls": urls[0]})
-    wait(lambda: standby.api("GET", "standby")["state"] == "following")
+    until(lambda: standby.api("GET", "standby")["state"] == "following")
     standby.api("POST", "standby/promote", {"planned": True, "own_urls": urls[1]})
 
     events = [entry["event"] for entry in primary.history(user="ada")]

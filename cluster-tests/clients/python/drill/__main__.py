@@ -10,7 +10,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from drill.nodes import DrillFailed, Node, rabbitmq, warren
+from harness import Failed
+
+from drill.nodes import Node, rabbitmq, warren
 from drill.steps import Drill, Sizes
 
 
@@ -53,13 +55,13 @@ def main() -> None:
     if not all(size > 0 for size in dataclasses.astuple(sizes)):
         parser.error("sizes must be positive")
 
-    # The nodes have process groups of their own, so only unwinding ends them.
+    # Only unwinding ends the nodes.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("the drill was terminated"))
     start, path = (warren, options.warren) if options.warren else (rabbitmq, options.rabbitmq)
     try:
         with tempfile.TemporaryDirectory(prefix="drill-") as directory, start(path.absolute(), Path(directory), options.port) as nodes:
             print(json.dumps(measure(nodes, sizes)))
-    except (DrillFailed, OSError, subprocess.TimeoutExpired) as error:
+    except (Failed, OSError, subprocess.TimeoutExpired) as error:
         sys.exit(f"the drill failed: {error}")
 
 

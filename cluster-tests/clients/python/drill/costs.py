@@ -1,7 +1,6 @@
 """A small drill, which counts bytes and no time."""
 
 import pytest
-from http_api.case import Api
 
 from drill.nodes import warren
 from drill.steps import MB, Drill, Sizes, wait_for
@@ -25,7 +24,7 @@ def received_bytes(node):
     """From its peers, since it started."""
 
     def sample():
-        links = Api(node.http, "").get(f"nodes/{node.name}").get("cluster_links", [])
+        links = node.api("GET", f"nodes/{node.name}", status=200).get("cluster_links", [])
         return sum(link.get("stats", {}).get("recv_bytes", 0) for link in links)
 
     stale = sample()

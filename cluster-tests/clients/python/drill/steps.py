@@ -9,10 +9,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from http_api.case import Api
-from scenario import eventually
+from harness import Failed, wait
+from harness.api import UnexpectedStatus
+from harness.nodes import TIMEOUT
 
-from drill.nodes import NODES, TIMEOUT, DrillFailed, Node, RabbitNode
+from drill.nodes import NODES, Node, RabbitNode
 from drill.traffic import Traffic
 
 MB = 1_000_000
@@ -30,8 +31,7 @@ class Sizes:
 
 
 def wait_for(what: str, condition: Callable[[], bool], interval: float = 0.05) -> None:
-    if not eventually(condition, TIMEOUT, interval):
-        raise DrillFailed(f"timed out waiting for {what}")
+    wait.wait_for(what, condition, TIMEOUT, interval)
 
 
 class Drill:
@@ -80,7 +80,7 @@ class Drill:
         def has_grown() -> bool:
             try:
                 survivor.run("queues", "grow", node.name, "all")
-            except DrillFailed:
+            except Failed:
                 # RabbitMQ's command gives up when a busy queue is slow to reply, and its operator would repeat it.
                 if not isinstance(survivor, RabbitNode):
                     raise
@@ -135,8 +135,6 @@ class Drill:
 
 def members(node: Node, queue: str) -> list[dict[str, Any]]:
     """Empty if the node cannot tell."""
-    with suppress(OSError):
-        reply = Api(node.http, "%2F").send("GET", f"queues/quorum/$/{queue}/status")
-        if reply.status == 200:
-            return reply.json()
+    with suppress(OSError, UnexpectedStatus):
+        return node.api("GET", f"queues/quorum/%2F/{queue}/status", status=200)
     return []

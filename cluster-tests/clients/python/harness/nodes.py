@@ -117,7 +117,8 @@ class Node:
 
     def console(self) -> str:
         """What all of the node's processes have printed."""
-        return (self.home / "console").read_text(errors="replace")
+        file = self.home / "console"
+        return file.read_text(errors="replace") if file.exists() else ""
 
     def has_exited(self) -> bool:
         """Leaves the process for `stop` to reap, which needs its resource usage."""

@@ -1,21 +1,17 @@
 """Nodes that serve all protocols, and a virtual host for each case."""
 
-import base64
-import json
 import math
 import re
 import secrets
-import socket
 from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
 from typing import Any
-from urllib.request import Request, urlopen
 
 import pika
-from drill import nodes
-from scenario import HOST, eventually
+from harness import HOST, nodes, wait
+from harness.api import expect
 
 FIRST_PORT = 20_000
 # Seconds after which a request or a wait counts as stuck.
@@ -31,33 +27,30 @@ SUPERVISED = 1
 
 
 def wait_for(what: str, condition: Callable[[], object]) -> None:
-    assert eventually(condition, TIMEOUT, every=0.2), f"timed out waiting for {what}"
+    wait.wait_for(what, condition, TIMEOUT, every=0.2)
 
 
 class Node(nodes.Node):
-    prefix = "w"
-
-    def __init__(self, directory: Path, first_port: int, index: int) -> None:
-        super().__init__(directory, first_port, index)
+    def __init__(self, cluster: "Cluster", index: int) -> None:
+        name = f"w{index}@localhost"
+        ports = nodes.consecutive_ports(cluster.first_port, index)
+        super().__init__(cluster.binary, name, cluster.directory / name, secret=cluster.secret, **ports)
         self.mqtt, self.stomp, self.stream, self.metrics = (self.amqp + offset for offset in (100, 200, 300, 400))
+        self.set_plugins("management", "prometheus", "mqtt", "stomp", "stream")
 
-    def api(self, method: str, path: str, body: object = None) -> Any:
-        headers = {"Authorization": f"Basic {base64.b64encode(b'guest:guest').decode()}", "Content-Type": "application/json"}
-        data = None if body is None else json.dumps(body).encode()
-        with urlopen(Request(f"http://{HOST}:{self.http}/api/{path}", data, headers, method=method), timeout=TIMEOUT) as reply:
-            return json.loads(reply.read() or "null")
+    def api(self, method: str, path: str, body: object = None, **options: Any) -> Any:
+        return super().api(method, path, body, timeout=TIMEOUT, **options)
 
     def metric(self, name: str) -> int:
         """The sum of the metric's series."""
-        with urlopen(f"http://{HOST}:{self.metrics}/metrics", timeout=TIMEOUT) as reply:
-            return sum(map(int, re.findall(rf"^{name}\b.* (\d+)$", reply.read().decode(), re.MULTILINE)))
+        page = expect(self.metrics, "GET", "/metrics", login="", timeout=TIMEOUT).text
+        return sum(map(int, re.findall(rf"^{name}\b.* (\d+)$", page, re.MULTILINE)))
 
     def accepts_clients(self) -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex((HOST, self.amqp)) == 0
+        return self.listens(self.amqp)
 
     def log(self) -> list[str]:
-        return (self.home / "console").read_text().splitlines()
+        return self.console().splitlines()
 
     def times_of(self, message: str) -> list[float]:
         """The Unix times at which the node has logged this message."""
@@ -86,7 +79,7 @@ class Cluster(ExitStack):
         self.extra_settings: dict[int, list[str]] = {}
 
     def grow_to(self, size: int) -> None:
-        added = [Node(self.directory, self.first_port, index) for index in range(len(self.nodes), size)]
+        added = [Node(self, index) for index in range(len(self.nodes), size)]
         self.nodes += added
         for node in added:
             self.configure(node)
@@ -94,19 +87,15 @@ class Cluster(ExitStack):
         self.start(*added)
 
     def start(self, *stopped: Node) -> None:
+        nodes.start_all(stopped)
         for node in stopped:
-            node.start()
-        for node in stopped:
-            node.await_listeners()
             node.run("ctl", "await_startup")
         for node in self.nodes:
             node.run("ctl", "await_online_nodes", str(len(self.nodes)))
 
     def configure(self, node: Node) -> None:
         node.configure(
-            *(f"cluster_formation.classic_config.nodes.{n} = {seed.name}:{seed.peer}" for n, seed in enumerate(self.nodes, 1)),
-            f"peer.ip = {HOST}",
-            f"peer.port = {node.peer}",
+            *nodes.node_list(self.nodes),
             f"mqtt.listeners.tcp.1 = {HOST}:{node.mqtt}",
             f"stomp.listeners.tcp.1 = {HOST}:{node.stomp}",
             f"stream.listeners.tcp.1 = {HOST}:{node.stream}",
@@ -115,11 +104,6 @@ class Cluster(ExitStack):
             f"mqtt.durable_queue_type = {'quorum' if node is self.nodes[QUORUM_SESSIONS] else 'classic'}",
             *self.extra_settings.get(self.nodes.index(node), []),
         )
-        plugins = ",".join(f"rabbitmq_{name}" for name in ("management", "prometheus", "mqtt", "stomp", "stream"))
-        (node.home / "plugins").write_text(f"[{plugins}].\n")
-        node.server = [self.binary, "server", "--config", str(node.home / "node.conf"), "--node", node.name]
-        node.tools = {tool: [self.binary, tool] for tool in ("ctl", "queues", "standby", "upgrade")}
-        node.environment |= {"WARREN_DATA_DIR": str(node.data), "WARREN_ERLANG_COOKIE": self.secret}
 
 
 class Vhost:

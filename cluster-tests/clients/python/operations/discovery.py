@@ -10,7 +10,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from scenario import Scenario, eventually, run
+from harness.nodes import Node
+from harness.wait import eventually
+from scenario import Scenario, run
 
 TIMEOUT = 60
 ISOLATED = "WARREN_TEST_UNSHARED_PID"
@@ -23,7 +25,7 @@ class Pods(contextlib.ExitStack):
         super().__init__()
         self.s, self.formation = s, [f"cluster_formation.{line}" for line in formation]
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.nodes: dict[int, Node] = {}
         self.publish()
         subprocess.run(["mount", "--bind", self.directory / "hosts", "/etc/hosts"], check=True)
         self.callback(subprocess.run, ["umount", "--lazy", "/etc/hosts"], check=True)
@@ -32,40 +34,31 @@ class Pods(contextlib.ExitStack):
         """Sets the records of the pods, and of the service `mq.test`."""
         (self.directory / "hosts").write_text("".join(f"127.0.1.{n + 1} mq-{n}.mq.test mq.test\n" for n in pods))
 
-    def environment(self, pod: int) -> dict[str, str]:
-        home = str(self.directory / str(pod))
-        own = {"NODENAME": f"rabbit@mq-{pod}.mq.test", "USE_LONGNAME": "true", "ERLANG_COOKIE": "s" * 32, "DATA_DIR": home}
-        return {"HOME": home, "RESOLV_MULTI": "on"} | {f"WARREN_{name}": value for name, value in own.items()}
-
     def start(self, pod: int) -> None:
-        home, ip = self.directory / str(pod), f"127.0.1.{pod + 1}"
-        home.mkdir(exist_ok=True)
-        lines = [f"listeners.tcp.1 = {ip}:{self.s.ports[0]}", f"peer.ip = {ip}", f"management.tcp.ip = {ip}"]
-        (home / "warren.conf").write_text("\n".join(lines + self.formation))
-        with (home / "log").open("w") as log:
-            command = [self.s.options.binary, "server", "--config", home / "warren.conf"]
-            process = subprocess.Popen(command, env=self.environment(pod), stdout=log, stderr=log)
-        self.processes[pod] = self.enter_context(process)
-        self.callback(process.kill)
+        node = Node(self.s.options.binary, f"rabbit@mq-{pod}.mq.test", self.directory / str(pod), amqp=self.s.ports[0], host=f"127.0.1.{pod + 1}")
+        node.environment |= {"WARREN_USE_LONGNAME": "true", "RESOLV_MULTI": "on"}
+        node.configure(f"management.tcp.ip = {node.host}", *self.formation)
+        self.nodes[pod] = node
+        self.callback(node.close)
+        node.start()
 
     def kill(self, pod: int) -> None:
-        self.processes[pod].kill()
-        self.processes[pod].wait()
+        self.nodes[pod].close()
 
     def lose(self, pod: int) -> None:
         self.kill(pod)
         shutil.rmtree(self.directory / str(pod))
 
     def ctl(self, pod: int, *words: str) -> str:
-        return subprocess.check_output([self.s.options.binary, "ctl", *words], env=self.environment(pod), text=True)
+        return self.nodes[pod].run("ctl", *words)
 
     def voters(self) -> int:
         rows = json.loads(self.ctl(0, "metadata_store_status", "--formatter", "json"))
         return sum(row.get("Membership") == "voter" for row in rows)
 
     def await_log(self, pod: int, text: str, times: int = 1) -> None:
-        log = self.directory / str(pod) / "log"
-        self.s.check(f"pod {pod} logs {text!r}", eventually(lambda: log.read_text().count(text) >= times, TIMEOUT), log.read_text())
+        log = self.nodes[pod].console
+        self.s.check(f"pod {pod} logs {text!r}", eventually(lambda: log().count(text) >= times, TIMEOUT), log())
 
     def await_cluster(self, *pods: int) -> None:
         def members() -> list[str]:

@@ -41,8 +41,7 @@ class Site(Cluster):
         announce(f"the {self.directory.name} restarts with {release} {setting.strip()}")
         self.install(release)
         for node in self.nodes:
-            config = node.home / "node.conf"
-            config.write_text(config.read_text().replace(WAY_BACK, "") + setting)
+            node.config.write_text(node.config.read_text().replace(WAY_BACK, "") + setting)
 
         self.nodes[1].run("upgrade", "rolling_restart")
         assert all(Path(f"/proc/{node.pid()}/exe").samefile(self.binary) for node in self.nodes)
