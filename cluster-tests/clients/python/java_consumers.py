@@ -15,7 +15,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pika
-from scenario import QUORUM, Scenario, eventually, run
+from harness.ctl import run_ctl
+from harness.wait import eventually
+from scenario import QUORUM, Scenario, run
 
 SOURCES = Path(__file__).parents[1] / "java/consumers"
 # `setup.sh maven` puts the libraries beside the virtual environment.
@@ -40,7 +42,7 @@ def wait(scenario: Scenario, what: str, condition: Callable[[], bool]) -> None:
 
 
 def ctl(scenario: Scenario, node: int, *command: str) -> None:
-    subprocess.run([*scenario.options.nodes[node]["ctl"], *command], check=True, stdout=sys.stderr)
+    run_ctl(scenario.options.nodes[node]["ctl"], *command, show=True)
 
 
 def is_listening(port: int) -> bool:

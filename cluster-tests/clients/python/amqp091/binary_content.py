@@ -1,9 +1,10 @@
 """Routing keys, consumer tags, properties and header names that are not UTF-8. With --refused, the flag is off."""
 
 import pika
+from harness.wait import eventually
 from pika.exceptions import ChannelClosedByBroker
 from proton.utils import BlockingConnection
-from scenario import HOST, collect, eventually, get_within, run
+from scenario import HOST, collect, get_within, run
 
 RAW = bytes(range(240, 256))
 SHOWN = RAW.decode(errors="replace")

@@ -10,6 +10,7 @@ import tempfile
 from pathlib import Path
 
 import scenario
+from harness.wait import eventually
 
 
 @contextlib.contextmanager
@@ -29,7 +30,7 @@ def body(run):
     with worker("celery", "-A", "amqp091.default_tasks", "worker"):
         results = [tasks.add_at_third_attempt.delay(n, 1) for n in range(5)]
         run.equal("Celery's results", [result.get(timeout=90) for result in results], [[n + 1, 2] for n in range(5)])
-        run.check("Celery's remote control", scenario.eventually(lambda: tasks.app.control.ping(limit=1), 60))
+        run.check("Celery's remote control", eventually(lambda: tasks.app.control.ping(limit=1), 60))
 
     with tempfile.TemporaryDirectory() as directory, worker("dramatiq", "amqp091.default_tasks"):
         flaky, hopeless = Path(directory, "flaky"), Path(directory, "hopeless")
@@ -39,7 +40,7 @@ def body(run):
         dead = scenario.get_within(run.connect(0).channel(), "default.XQ", 90)
         run.check("Dramatiq dead-letters a task that keeps failing", dead and b"hopeless" in dead[2], dead)
         run.equal("after two retries", hopeless.read_text(), "xxx")
-        run.check("Dramatiq retries until it works", scenario.eventually(lambda: flaky.read_text() == "xxx", 60))
+        run.check("Dramatiq retries until it works", eventually(lambda: flaky.read_text() == "xxx", 60))
 
 
 if __name__ == "__main__":

@@ -3,24 +3,19 @@
 import contextlib
 import functools
 import json
-import subprocess
 
 import pytest
+from harness import wait
+from harness.ctl import run_ctl
 from proton.utils import BlockingConnection
-from scenario import eventually
 
 from amqp10.raw import TIMEOUT, Raw
 
 # Runs a test with classic queues and with quorum queues.
 both_types = pytest.mark.parametrize("kind", ["classic", "quorum"])
 
-
-def equal(got, expected):
-    assert got == expected, f"got {got!r}, expected {expected!r}"
-
-
-def becomes(read, expected):
-    assert eventually(lambda: read() == expected, TIMEOUT), f"got {read()!r}, expected {expected!r}"
+equal = wait.equal
+becomes = functools.partial(wait.becomes, seconds=TIMEOUT)
 
 
 class Case(contextlib.ExitStack):
@@ -34,8 +29,7 @@ class Case(contextlib.ExitStack):
         self.permit("guest")
 
     def ctl(self, *arguments, node=1):
-        command = self.nodes[node % len(self.nodes)]["ctl"] + list(arguments)
-        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+        return run_ctl(self.nodes[node % len(self.nodes)]["ctl"], *arguments).stdout
 
     def metric(self, name):
         return next(int(line.split()[1]) for line in self.ctl("metrics").splitlines() if line.startswith(name))

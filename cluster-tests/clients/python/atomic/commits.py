@@ -2,16 +2,17 @@
 
 import json
 import socket
-import subprocess
 from pathlib import Path
 from typing import Any
 
 import pika
 import pytest
 from gates.clients import bodies, http, is_withheld, quorum, refused
+from harness.ctl import run_ctl
+from harness.wait import eventually
 from mqtt.case import Case, becomes, equal
 from pika.adapters.blocking_connection import BlockingChannel
-from scenario import eventually, get_within
+from scenario import get_within
 from stomp_cases.raw import TIMEOUT, Raw
 
 MEBIBYTE = 1 << 20
@@ -200,7 +201,7 @@ def test_definitions_with_an_argument_that_release_0_6_ignored_are_imported(case
     definitions = tmp_path / "definitions.json"
     definitions.write_text(json.dumps({"queues": queues}))
 
-    ended = subprocess.run([*case.nodes[0]["ctl"], "import_definitions", definitions], check=True, capture_output=True, text=True)
+    ended = run_ctl(case.nodes[0]["ctl"], "import_definitions", definitions)
     equal((ended.stdout + ended.stderr).count("is imported, but x-atomic-commit has no effect"), len(values))
     becomes(case.queues, {kind: kind for kind in values})
 
@@ -234,8 +235,7 @@ def test_results_wait_for_a_full_target_where_operators_see_them(case: Case) -> 
     becomes(lambda: case.queues("results_waiting")["jobs"], 1)
     fields = ["messages", "results_waiting", "result_bytes_waiting"]
     becomes(lambda: list(map(http(case, "queues/{}/jobs").get, fields)), [0, 1, len("result")])
-    delete = [*case.nodes[1]["ctl"], "delete_queue", "-p", case.vhost, "jobs", "--if-empty"]
-    ended = subprocess.run(delete, check=False, capture_output=True, text=True)
+    ended = run_ctl(case.nodes[1]["ctl"], "delete_queue", "-p", case.vhost, "jobs", "--if-empty", status=None)
     assert ended.returncode != 0 and "not empty" in ended.stderr, ended
 
     case.ctl("set_vhost_limits", "-p", case.vhost, json.dumps({"max-bytes": MEBIBYTE}))

@@ -1,10 +1,10 @@
 """A node that lacks the flag warren_0.7.0, and is held at machine version 7."""
 
 import json
-import subprocess
 from pathlib import Path
 
 from gates.clients import refused
+from harness.ctl import run_ctl
 from mqtt.case import Case, equal
 from pika.adapters.blocking_connection import BlockingChannel
 
@@ -17,7 +17,7 @@ def assert_refused_everywhere(case: Case, definitions: Path, reason: str) -> Non
 
     set_policy = ["set_policy", "-p", case.vhost, "once", "jobs", json.dumps(DEFINITION)]
     for command in [set_policy, ["import_definitions", definitions]]:
-        ended = subprocess.run([*case.nodes[0]["ctl"], *command], check=False, capture_output=True, text=True)
+        ended = run_ctl(case.nodes[0]["ctl"], *command, status=None)
         assert ended.returncode != 0 and reason in ended.stderr, ended
     equal(case.rows("list_policies", "-p", case.vhost), [])
 

@@ -5,17 +5,17 @@ program creates the file `kill-INDEX` in its directory. The test removes the fil
 """
 
 import argparse
-import json
 import subprocess
 import sys
-import urllib.request
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
 import pika
+from harness.api import expect
+from harness.wait import eventually
 from pika.adapters.blocking_connection import BlockingChannel
-from scenario import QUORUM, Scenario, consume_within, eventually, run
+from scenario import QUORUM, Scenario, consume_within, run
 
 STAGES = [("jobs", "steps"), ("steps", "results")]
 WORKERS_PER_STAGE = 4
@@ -72,10 +72,7 @@ def run_round(scenario: Scenario, jobs: range, node: int, worker: Worker) -> Non
 
 
 def is_drained(scenario: Scenario, queue: str) -> bool:
-    url = f"http://127.0.0.1:{scenario.options.http}/api/queues/%2F/{queue}"
-    request = urllib.request.Request(url, headers={"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q="})
-    with urllib.request.urlopen(request, timeout=TIMEOUT_SECONDS) as response:
-        listed = json.load(response)
+    listed = expect(scenario.options.http, "GET", f"queues/%2F/{queue}", timeout=TIMEOUT_SECONDS).json()
     return listed.get("messages") == 0 and listed.get("results_waiting") == 0
 
 

@@ -4,11 +4,11 @@ import json
 import signal
 import socket
 from collections import Counter
-from http.client import HTTPConnection
 from typing import Any
 
 import pika
 import pytest
+from harness.api import send
 from harness.wait import TIMEOUT, until
 from pika.adapters.blocking_connection import BlockingChannel
 from scenario import HOST
@@ -37,9 +37,7 @@ def drops(node: Broker) -> Counter[str]:
 
 
 def scrape(port: int, path: str) -> str:
-    connection = HTTPConnection(HOST, port, timeout=TIMEOUT)
-    connection.request("GET", f"/metrics/{path}", headers={"connection": "close"})
-    return connection.getresponse().read().decode()
+    return send(port, "GET", f"/metrics/{path}", login="").text
 
 
 @pytest.fixture

@@ -4,8 +4,8 @@ import argparse
 import base64
 import hmac
 import json
-import subprocess
 
+from harness.ctl import run_ctl
 from scenario import Scenario, run
 
 from auth.server import PASSWORD, Server, arguments, login, refused
@@ -22,7 +22,7 @@ def token(secret: bytes) -> str:
 
 
 def ctl(s: Scenario, *words: str) -> int:
-    return subprocess.run([*json.loads(s.options.ctl), *words], capture_output=True, check=False).returncode
+    return run_ctl(json.loads(s.options.ctl), *words, status=None).returncode
 
 
 def body(s: Scenario) -> None:

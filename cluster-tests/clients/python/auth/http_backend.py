@@ -3,7 +3,8 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from scenario import Scenario, eventually, run
+from harness.wait import eventually
+from scenario import Scenario, run
 
 from auth.server import PASSWORD, Server, arguments, confirming, login, refused
 

@@ -1,23 +1,23 @@
 """The ldap backend against slapd. The node has the configuration directory/CASE.conf, and CASE.config if it exists."""
 
 import argparse
-import base64
 import json
 import queue
 import signal
 import ssl
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from http import HTTPStatus
-from http.client import HTTPConnection
 from pathlib import Path
 
 import paho.mqtt.client as mqtt
 import pika
 from freezing import freeze
+from harness.api import send
+from harness.ctl import run_ctl
+from harness.wait import eventually
 from mqtt import paho_thread
-from scenario import HOST, Scenario, eventually, run
+from scenario import HOST, Scenario, run
 
 from auth import server as auth_server
 from auth.directory.slapd import person, slapd, tls
@@ -27,7 +27,7 @@ SECOND_HOST = "127.0.0.2"
 
 
 def ctl(s: Scenario, *words: str) -> None:
-    subprocess.run([*json.loads(s.options.ctl), *words], capture_output=True, check=True)
+    run_ctl(json.loads(s.options.ctl), *words)
 
 
 def admits(s: Scenario, user: str, password: str = PASSWORD) -> bool:
@@ -40,11 +40,8 @@ def declares(connection: pika.BlockingConnection, name: str) -> bool:
 
 def tags(s: Scenario, user: str) -> set[str] | None:
     """The tags besides `management`, or None if the HTTP API refuses the user."""
-    credentials = base64.b64encode(f"{user}:{PASSWORD}".encode()).decode()
-    with closing(HTTPConnection(HOST, s.options.http)) as http:
-        http.request("GET", "/api/whoami", headers={"authorization": f"Basic {credentials}"})
-        reply = http.getresponse()
-        return None if reply.status == HTTPStatus.UNAUTHORIZED else set(json.load(reply)["tags"]) - {"management"}
+    reply = send(s.options.http, "GET", "whoami", login=f"{user}:{PASSWORD}")
+    return None if reply.status == HTTPStatus.UNAUTHORIZED else set(reply.json()["tags"]) - {"management"}
 
 
 def subscribes(s: Scenario, client_id: str, topic: str) -> bool:

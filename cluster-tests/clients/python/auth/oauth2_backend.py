@@ -7,15 +7,16 @@ import hmac
 import json
 import subprocess
 import time
-import urllib.request
 
 import pika
 import rabbitmq_amqp_python_client as client
 import rstream
 from amqp10.raw import AMQP, SASL, Pair, Raw
+from harness.api import expect
+from harness.wait import eventually
 from paho.mqtt import publish
 from proton import symbol
-from scenario import HOST, Scenario, collect, eventually, run
+from scenario import HOST, Scenario, collect, run
 
 from auth.server import Server, arguments, confirming, failure, login, refused
 
@@ -143,10 +144,8 @@ def large_token(s: Scenario, p: Provider) -> None:
 
 
 def jobs(s: Scenario, token: str, start: dict | None = None) -> list[dict]:
-    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-    request = urllib.request.Request(f"http://{HOST}:{s.options.http}/api/queues/%2F/backlog/jobs", start and json.dumps(start).encode(), headers)
-    with urllib.request.urlopen(request, timeout=60) as response:
-        return json.load(response)
+    headers = {"authorization": f"Bearer {token}"}
+    return expect(s.options.http, "POST" if start else "GET", "queues/%2F/backlog/jobs", start, headers=headers).json()
 
 
 def expiry(s: Scenario, p: Provider) -> None:

@@ -4,7 +4,7 @@ import json
 import subprocess
 from collections.abc import Callable
 
-from scenario import eventually
+from harness.wait import eventually
 
 from backup.site import Line, Site
 

@@ -15,8 +15,9 @@ import proton
 import proton.utils
 import pytest
 import rstream
+from harness.wait import eventually
 from mqtt import paho_thread
-from scenario import HOST, eventually, get_within
+from scenario import HOST, get_within
 
 from backup.site import HOUR, WAIT, Site
 

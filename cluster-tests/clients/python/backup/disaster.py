@@ -4,7 +4,7 @@ import os
 import signal
 import time
 
-from scenario import eventually
+from harness.wait import eventually
 
 from backup.bucket import DESTINATION, Bucket
 from backup.site import KINDS, WAIT, Line, Site

@@ -2,7 +2,7 @@
 
 import subprocess
 
-from scenario import eventually
+from harness.wait import eventually
 
 from backup.site import KINDS, WAIT, Site
 

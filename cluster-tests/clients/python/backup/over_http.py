@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from scenario import eventually
+from harness.wait import eventually
 
 from backup.site import WAIT, Line, Site, parse
 

@@ -1,18 +1,17 @@
 """A cluster, as an operator and an AMQP 0-9-1 client use it. Commands go to its last node, and clients to its first."""
 
-import base64
 import functools
 import json
-import subprocess
-import urllib.error
-import urllib.request
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 import pika
+from harness.api import expect
+from harness.ctl import run_ctl
+from harness.wait import eventually
 from pika.adapters.blocking_connection import BlockingChannel
-from scenario import Scenario, eventually
+from scenario import Scenario
 
 WAIT = 60
 HOUR = 3_600_000
@@ -41,9 +40,7 @@ class Site:
 
     def run(self, tool: str, *words: object, status: int = 0, says: str = "", given: str = "", node: int = -1) -> str:
         """Returns standard output. Standard error must contain `says`."""
-        done = subprocess.run(self.command(tool, *words, node=node), input=given, capture_output=True, text=True, check=False)
-        assert done.returncode == status and says in done.stderr, (words, done.returncode, done.stderr)
-        return done.stdout
+        return run_ctl(self.command(tool, *words, node=node), status=status, says=says, given=given).stdout
 
     def rows(self, *words: str) -> list[Line]:
         return json.loads(self.run("ctl", *words, "--formatter", "json"))
@@ -53,16 +50,7 @@ class Site:
 
     def http(self, method: str, path: str, status: int = 200, body: str = "", user: str = "guest") -> str:
         """A user's password is its name."""
-        headers = {"Authorization": "Basic " + base64.b64encode(f"{user}:{user}".encode()).decode(), "Content-Type": "application/json"}
-        url = f"http://127.0.0.1:{self.nodes[-1]['http']}/api/{path}"
-        try:
-            response = urllib.request.urlopen(urllib.request.Request(url, body.encode(), headers, method=method), timeout=WAIT)
-        except urllib.error.HTTPError as error:
-            response = error
-        with response:
-            text = response.read().decode()
-        assert response.status == status, (path, response.status, text[:500])
-        return text
+        return expect(self.nodes[-1]["http"], method, path, body.encode(), status, login=f"{user}:{user}").text
 
     def declare(self, queue: str, kind: str, **arguments: Any) -> str:
         """A keyword such as `max_length` stands for the argument `x-max-length`."""

@@ -7,7 +7,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from scenario import eventually
+from harness.wait import eventually
 
 from backup.bucket import SCHEDULE_WAIT, Bucket
 from backup.site import WAIT, Site

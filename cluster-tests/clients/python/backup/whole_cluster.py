@@ -10,7 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pika
-from scenario import eventually, get_within
+from harness.wait import eventually
+from scenario import get_within
 
 from backup import contents
 from backup.site import KINDS, UNAVAILABLE, WAIT, Line, Site, same

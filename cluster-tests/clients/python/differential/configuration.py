@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from harness.ctl import run_ctl
+
 HERE = Path(__file__).resolve().parent
 MANUAL = HERE.parents[3] / "docs/reference/configuration.md"
 
@@ -43,8 +45,7 @@ class Checker:
     def _check(self, line: str, variables: dict[str, str]) -> tuple[bool, str]:
         file = self.scratch / "checked.conf"
         file.write_text(line + "\n")
-        command = [self.warren, "ctl", "check_config", file]
-        done = subprocess.run(command, env=variables, check=False, capture_output=True, text=True)
+        done = run_ctl([self.warren, "ctl"], "check_config", file, status=None, environment=variables)
         return done.returncode == 0, " ".join(done.stderr.replace(str(file), "").split())
 
     def _key(self, key: str, values: list[str], free_text: bool) -> Refusal | None:

@@ -7,9 +7,10 @@ import time
 
 import pika
 import pytest
+from harness.wait import until
 
 from .moves import login, planned, transfer
-from .site import Site, alone, until
+from .site import Site, alone
 from .transfer import command, proxy
 
 HOUR = 3_600_000

@@ -9,8 +9,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pika
+from harness.wait import until
 
-from .site import Site, alone, until
+from .site import Site, alone
 from .transfer import pace
 
 MANUAL = Path(__file__).parents[4] / "docs/guides/migration.md"

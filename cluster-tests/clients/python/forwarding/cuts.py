@@ -5,8 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from harness.wait import until
 
-from .site import Site, alone, until
+from .site import Site, alone
 
 COUNT = 50
 

@@ -4,9 +4,10 @@ import os
 import signal
 
 from freezing import freeze
+from harness.wait import until
 
 from .moves import transfer
-from .site import Site, alone, until
+from .site import Site, alone
 
 
 def test_a_shovel_waits_at_the_quota(home: Site) -> None:

@@ -1,8 +1,9 @@
 """Federated exchanges and queues. The peer may be a RabbitMQ."""
 
+from harness.wait import until
 from scenario import HOST, collect
 
-from .site import TIMEOUT, Site, refusing_port, until
+from .site import TIMEOUT, Site, refusing_port
 
 
 def subscribe(site: Site, key: str) -> None:

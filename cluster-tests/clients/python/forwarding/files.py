@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pika
 import pytest
+from harness.wait import until
 
 from .accounting import dead_to
-from .site import Site, alone, until
+from .site import Site, alone
 
 
 @alone

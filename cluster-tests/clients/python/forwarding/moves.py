@@ -13,10 +13,11 @@ from typing import Any
 import pika
 import pytest
 from freezing import freeze
+from harness.wait import until
 from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import ChannelClosedByBroker
 
-from .site import Site, alone, until
+from .site import Site, alone
 from .transfer import command, pace, proxy
 
 PUT = "amq.warren.put"

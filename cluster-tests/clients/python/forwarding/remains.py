@@ -7,10 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness.wait import until
 
 from .moves import planned, transfer
 from .shop import mqtt, reject_all
-from .site import TIMEOUT, Site, alone, until
+from .site import TIMEOUT, Site, alone
 from .transfer import proxy
 
 TOPICS = ["updated", "cleared", "moved", "withdrawn", "both", "new"]

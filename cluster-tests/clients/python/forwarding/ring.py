@@ -6,10 +6,11 @@ from collections import Counter
 from contextlib import ExitStack
 
 import pika
+from harness.wait import until
 
 from .cutover import running
 from .moves import planned
-from .site import Site, until
+from .site import Site
 
 TTL_S = 30
 # Messages of one service that are in the ring at a time. Without a bound, they would expire on a machine that is too slow.

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pika
 import pytest
+from harness.wait import until
 from pika.exceptions import NackError
 
 from .moves import fields, planned, transfer
-from .site import TIMEOUT, Site, alone, until
+from .site import TIMEOUT, Site, alone
 
 # A deadline is passed on as the time that is left, so it moves by as long as its message is under way.
 MAX_DRIFT_MS = 1000 * TIMEOUT

@@ -10,12 +10,13 @@ from contextlib import contextmanager
 import paho.mqtt.client as paho
 import pika
 import rstream
+from harness.wait import until
 from mqtt import paho_thread
 from scenario import HOST
 
 from .cutover import running
 from .moves import fields, login, planned, take_all, varied
-from .site import TIMEOUT, Site, alone, until
+from .site import TIMEOUT, Site, alone
 
 
 @contextmanager

@@ -5,10 +5,11 @@ from datetime import UTC, datetime
 from decimal import Decimal
 
 import proton
+from harness.wait import until
 from proton.utils import BlockingConnection
 from scenario import HOST
 
-from .site import Site, alone, refusing_port, until
+from .site import Site, alone, refusing_port
 
 
 def test_delete_after_a_duration(home: Site) -> None:

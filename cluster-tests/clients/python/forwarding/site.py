@@ -1,11 +1,7 @@
 """One virtual host of a Warren or RabbitMQ cluster, as a case sees it."""
 
-import base64
-import http.client
 import json
 import socket
-import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Self
@@ -13,19 +9,14 @@ from urllib.parse import quote
 
 import pika
 import pytest
+from harness.api import expect, send
+from harness.ctl import run_ctl
+from harness.wait import until
 from scenario import HOST, consume_within
 
 TIMEOUT = 60
 
 alone = pytest.mark.alone
-
-
-def until(read: Callable[[], Any], holds: Callable[[Any], Any] = bool) -> Any:
-    deadline = time.monotonic() + TIMEOUT
-    while not holds(value := read()):
-        assert time.monotonic() < deadline, f"timed out at {value!r}"
-        time.sleep(0.1)
-    return value
 
 
 def dashed(keys: dict) -> dict:
@@ -68,20 +59,14 @@ class Site:
         return Site(self.nodes, self.vhost + suffix)
 
     def request(self, method: str, path: str, body: Any = None, user: str = "guest:guest") -> tuple[int, Any]:
-        connection = http.client.HTTPConnection(HOST, self.node["http"], timeout=TIMEOUT)
-        headers = {"authorization": b"Basic " + base64.b64encode(user.encode()), "content-type": "application/json"}
-        connection.request(method, f"/api/{path}", None if body is None else json.dumps(body), headers)
-        response = connection.getresponse()
-        return response.status, json.loads(response.read() or "null")
+        reply = send(self.node["http"], method, path, body, login=user)
+        return reply.status, reply.json()
 
     def api(self, method: str, path: str, body: Any = None) -> Any:
-        status, reply = self.request(method, path, body)
-        assert status < 300, (method, path, status, reply)
-        return reply
+        return expect(self.node["http"], method, path, body).json()
 
     def warren(self, *words: str, status: int = 0) -> str:
-        done = subprocess.run([*self.node["warren"], *words], capture_output=True, text=True, check=False)
-        assert done.returncode == status, (done.returncode, done.stdout[-3000:], done.stderr)
+        done = run_ctl(self.node["warren"], *words, status=status)
         assert "guest:guest" not in done.stdout + done.stderr
         return done.stdout + done.stderr
 
@@ -93,11 +78,8 @@ class Site:
 
     def export(self, queue: str) -> list[dict]:
         """All messages of a queue of Warren's."""
-        connection = http.client.HTTPConnection(HOST, self.node["http"], timeout=TIMEOUT)
-        connection.request("GET", f"/api/queues/{self.v}/{queue}/export", headers={"authorization": b"Basic " + base64.b64encode(b"guest:guest")})
-        response = connection.getresponse()
-        assert response.status == 200, response.read()
-        return [json.loads(line) for line in response]
+        lines = expect(self.node["http"], "GET", f"queues/{self.v}/{queue}/export", status=200).body.splitlines()
+        return [json.loads(line) for line in lines]
 
     def set(self, component: str, name: str, value: Any) -> None:
         self.api("PUT", f"parameters/{component}/{self.v}/{name}", {"value": value})

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 from freezing import freeze
+from harness.wait import until
 
 from .moves import planned, transfer
-from .site import Site, alone, until
+from .site import Site, alone
 from .transfer import command, proxy
 
 HOUR = 3_600_000

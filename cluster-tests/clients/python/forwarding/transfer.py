@@ -8,9 +8,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
+from harness.wait import until
 from scenario import HOST, consume_within
 
-from .site import TIMEOUT, Site, alone, refusing_port, until
+from .site import TIMEOUT, Site, alone, refusing_port
 
 
 def pace(source: Site) -> list[str]:

@@ -6,11 +6,12 @@ from pathlib import Path
 
 import pika
 import pytest
+from harness.wait import until
 from pika.adapters.blocking_connection import BlockingChannel
 
 from .moves import fields, login, planned, varied
 from .shop import read_log, stored_offset
-from .site import TIMEOUT, Site, until
+from .site import TIMEOUT, Site
 
 Command = Callable[..., str]
 CLIENTS_STAY = ("--accept", "consumers", "--accept", "publishers")

@@ -1,13 +1,12 @@
 """Node 1 has a slow disk. Whatever it routes follows a binding that node 0 has just confirmed."""
 
-import base64
 import functools
 import json
 import socket
-import urllib.request
 from collections.abc import Callable
 
 import stomp
+from harness.api import expect
 from mqtt.case import Case, equal
 from proton import Message
 
@@ -21,10 +20,8 @@ def is_followed(case: Case, key: str, publish: Callable[[], object]) -> None:
 
 
 def publish_over_http(case: Case, key: str) -> None:
-    url = f"http://127.0.0.1:{case.nodes[1]['http']}/api/exchanges/{case.vhost}/amq.topic/publish"
-    body = json.dumps({"routing_key": key, "properties": {}, "payload": "m", "payload_encoding": "string"}).encode()
-    headers = {"Authorization": "Basic " + base64.b64encode(b"guest:guest").decode(), "Content-Type": "application/json"}
-    urllib.request.urlopen(urllib.request.Request(url, body, headers), timeout=60).close()
+    body = {"routing_key": key, "properties": {}, "payload": "m", "payload_encoding": "string"}
+    expect(case.nodes[1]["http"], "POST", f"exchanges/{case.vhost}/amq.topic/publish", body)
 
 
 def test_clients_of_each_protocol(case: Case) -> None:

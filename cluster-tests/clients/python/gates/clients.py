@@ -1,12 +1,10 @@
 """Short forms of what the cases do with pika and the HTTP API."""
 
-import base64
-import json
-import urllib.request
 from collections.abc import Callable
 from typing import Any
 
 import pika
+from harness.api import expect
 from mqtt.case import Case
 from pika.adapters.blocking_connection import BlockingChannel
 from scenario import get_within
@@ -55,7 +53,4 @@ def refused(case: Case, code: int, word: str, act: Callable[..., Any], *values: 
 
 
 def http(case: Case, path: str) -> Any:
-    url = f"http://127.0.0.1:{case.nodes[-1]['http']}/api/{path.format(case.vhost)}"
-    login = {"Authorization": "Basic " + base64.b64encode(b"guest:guest").decode()}
-    with urllib.request.urlopen(urllib.request.Request(url, headers=login), timeout=60) as response:
-        return json.load(response)
+    return expect(case.nodes[-1]["http"], "GET", path.format(case.vhost)).json()

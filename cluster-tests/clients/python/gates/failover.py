@@ -1,7 +1,7 @@
 """Three steps in the default virtual host. Node 0 leads all queues, and is killed after the first."""
 
-import subprocess
 
+from harness.ctl import run_ctl
 from mqtt.case import Case, becomes, equal
 
 from gates.clients import (
@@ -35,8 +35,7 @@ def test_without_the_leader(case: Case) -> None:
     send(case, "again", deduplication_header="1")
     equal(take(case, auto_ack=False)[2], "2")
     assert is_withheld(case)
-    queues = ["queues" if word == "ctl" else word for word in case.nodes[0]["ctl"]]
-    subprocess.run([*queues, "force_checkpoint"], check=True, stdout=subprocess.PIPE)
+    run_ctl(case.nodes[0]["ctl"], "force_checkpoint", tool="queues")
 
 
 def test_after_the_restart(case: Case) -> None:

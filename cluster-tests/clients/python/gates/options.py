@@ -1,12 +1,12 @@
 """Fair groups, the delivery rate, schedule ids and reject-publish-dlx. Node 0 leads the queues."""
 
 import json
-import subprocess
-import urllib.request
 
 import pika
 import pytest
 import stomp
+from harness.api import expect
+from harness.ctl import run_ctl
 from mqtt.case import Case, becomes, equal
 from pika.adapters.blocking_connection import BlockingChannel
 from proton import Message
@@ -15,16 +15,11 @@ from gates.clients import HOUR, bodies, http, is_withheld, quorum, refused, send
 
 
 def cancel_over_http(case, path):
-    url = f"http://127.0.0.1:{case.nodes[-1]['http']}/api/{path.format(case.vhost)}"
-    request = urllib.request.Request(url, method="DELETE", headers={"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q="})
-    with urllib.request.urlopen(request, timeout=60) as response:
-        return json.load(response)["cancelled"]
+    return expect(case.nodes[-1]["http"], "DELETE", path.format(case.vhost)).json()["cancelled"]
 
 
 def cancel_by_command(case, queue, schedule_id):
-    queues = ["queues" if word == "ctl" else word for word in case.nodes[-1]["ctl"]]
-    command = [*queues, "cancel_scheduled", "-p", case.vhost, queue, schedule_id]
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+    return run_ctl(case.nodes[-1]["ctl"], "cancel_scheduled", "-p", case.vhost, queue, schedule_id, tool="queues").stdout
 
 
 def test_groups_take_turns_and_the_largest_are_listed(case: Case) -> None:

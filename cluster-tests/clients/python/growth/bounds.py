@@ -7,8 +7,9 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import pytest
+from harness.wait import eventually
 from pika import spec
-from scenario import Scenario, eventually
+from scenario import Scenario
 
 from growth.amqp import Amqp
 from growth.node import MIB, Node, Refused, report

@@ -8,6 +8,7 @@ import socket
 
 import scenario
 from freezing import freeze
+from harness.wait import eventually
 from mqtt import raw as mqtt
 from pika import spec
 from scenario import Scenario
@@ -34,7 +35,7 @@ def take(run: Scenario, queue: str, count: int) -> list[bytes]:
 
 
 def check_arrival(run: Scenario, client: Amqp, what: str, names: list[str]) -> None:
-    scenario.eventually(lambda: all(client.ready(name) >= MESSAGES for name in names), 120, every=0.2)
+    eventually(lambda: all(client.ready(name) >= MESSAGES for name in names), 120, every=0.2)
     run.equal(f"{what}: the lengths of the queues", {client.ready(name) for name in names}, {MESSAGES})
     run.check(f"{what}: the order", all(take(run, name, MESSAGES) == BODIES for name in (names[0], names[-1])))
     client.all(spec.Queue.Purge(queue=name) for name in names)

@@ -1,13 +1,12 @@
 """The node under test: its ports, and what it uses."""
 
-import base64
-import json
 import socket
 import sys
-import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+
+from harness.api import expect
 
 MIB = 1 << 20
 
@@ -38,11 +37,7 @@ class Node(ExitStack):
         return connection
 
     def api(self, method: str, path: str, body: Any = None) -> Any:
-        headers = {"authorization": "Basic " + base64.b64encode(b"guest:guest").decode(), "content-type": "application/json"}
-        data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(f"http://127.0.0.1:{self.ports['http']}/api/{path}", data, headers, method=method)
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=120) as response:
-            return json.loads(response.read() or "null")
+        return expect(self.ports["http"], method, path, body, timeout=120).json()
 
     def memory(self) -> dict[str, Any]:
         return self.api("GET", "nodes/w1@localhost/memory")["memory"]

@@ -9,14 +9,14 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import NamedTuple
-from urllib.error import HTTPError
 
 from amqp10 import raw as amqp10
+from harness import wait
+from harness.api import UnexpectedStatus
 from mqtt import raw as mqtt
 from paho.mqtt.packettypes import PacketTypes
 from pika import spec
 from proton import symbol
-from scenario import eventually
 from streams import frames as stream
 
 from . import stomp_rows
@@ -39,7 +39,7 @@ def padded(padding: str) -> dict[str, str]:
 
 
 def until(condition: Callable[[], bool]) -> None:
-    assert eventually(condition, 120, every=0.2)
+    wait.until(condition, seconds=120, every=0.2)
 
 
 def queues(kind: str, node: Node, count: int, padding: str) -> Steps:
@@ -66,8 +66,8 @@ def definitions(node: Node, count: int, padding: str) -> Steps:
         made = [{"vhost": "/", "name": f"q{n}", "arguments": padded(padding)} for n in range(first, first + 50)]
         try:
             node.api("POST", "definitions", {"queues": made})
-        except HTTPError as error:
-            raise Refused(error.read().decode()) from error
+        except UnexpectedStatus as error:
+            raise Refused(error.reply.text) from error
     yield "import"
 
 

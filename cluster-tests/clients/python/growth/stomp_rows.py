@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 
-from scenario import eventually
+from harness.wait import eventually
 from stomp_cases.raw import Raw, frame
 
 from .amqp import Amqp

@@ -4,13 +4,11 @@ The node must name the reason, go on delivering and sending heartbeats, and rele
 """
 
 import argparse
-import base64
 import json
 import re
 import socket
 import threading
 import time
-import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -19,6 +17,8 @@ from typing import NamedTuple
 import pika
 import scenario
 import wire
+from harness.api import expect
+from harness.wait import eventually
 
 from holds.workers import Amqp091, Amqp10, Mqtt, Stomp, Stream, Worker
 
@@ -41,7 +41,7 @@ class Node:
         self.channel.confirm_delivery()
 
     def until(self, what: str, condition: Callable[[], object]) -> None:
-        self.run.check(what, scenario.eventually(condition, 60, every=0.01))
+        self.run.check(what, eventually(condition, 60, every=0.01))
 
     def command(self, line: str) -> str:
         directory = self.run.options.directory
@@ -51,10 +51,7 @@ class Node:
         return (directory / "output").read_text()
 
     def get(self, listener: str, path: str) -> str:
-        headers = {"Authorization": "Basic " + base64.b64encode(b"guest:guest").decode()}
-        request = urllib.request.Request(f"http://127.0.0.1:{self.ports[listener]}/{path}", headers=headers)
-        with urllib.request.urlopen(request, timeout=30) as response:
-            return response.read().decode()
+        return expect(self.ports[listener], "GET", f"/{path}").text
 
     def reasons(self) -> dict[tuple[int, int], str | None]:
         """The reason of each connection, by its `ports_of`."""

@@ -4,9 +4,10 @@ import re
 from dataclasses import replace
 
 import pika
+from harness.api import basic
 from scenario import collect
 
-from .case import Case, basic, becomes, equal, has
+from .case import Case, becomes, equal, has
 
 REPLY_TO = "amq.rabbitmq.reply-to"
 TAGS = ["other", "management", "policymaker", "monitoring", "administrator"]
@@ -157,7 +158,7 @@ def test_refusals_say_why(case: Case) -> None:
     assert "www-authenticate" not in case.send("GET", "whoami", authorization="", x_requested_with="ui").headers
     attempts = f"auth/attempts/{case.nodes[0]['name']}"
     case.on(1).expect(204, f"DELETE {attempts}")
-    for wrong in [basic("guest", "x"), "Basic !", "Bearer warren.AAAA", "Bearer x"]:
+    for wrong in [basic("guest:x"), "Basic !", "Bearer warren.AAAA", "Bearer x"]:
         has(case.expect(401, "GET whoami", authorization=wrong), error="not_authorized", reason="Login failed")
     has(case.user("m", "management").expect(401, "GET users"), error="not_authorised", reason="Not administrator user")
     case.channel()
@@ -169,7 +170,7 @@ def test_logins_are_counted_by_source(case: Case) -> None:
     sources = f"auth/attempts/{case.nodes[1]['name']}/source"
     case.expect(204, f"DELETE {sources}")
     for user, password, status in [("guest", "guest", 200), ("guest", "x", 401), ("n" * 5000, "x", 401)]:
-        case.on(1).expect(status, "GET whoami", authorization=basic(user, password))
+        case.on(1).expect(status, "GET whoami", authorization=basic(f"{user}:{password}"))
     case.channel(1)
     fields = ["remote_address", "username", "protocol", "auth_attempts", "auth_attempts_failed"]
     equal(

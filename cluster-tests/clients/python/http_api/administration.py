@@ -4,9 +4,10 @@ import base64
 import hashlib
 from unittest import TestCase
 
+from harness.api import basic
 from pika.exceptions import AMQPConnectionError
 
-from .case import FULL, Case, basic, becomes, equal, has
+from .case import FULL, Case, becomes, equal, has
 
 
 def test_vhosts(case: Case) -> None:
@@ -44,7 +45,7 @@ def test_users_with_hashes(case: Case) -> None:
         ("", "", 401),
     ]:
         case.expect(204, "PUT users/$-u", {"password_hash": hash_, "tags": "management"})
-        case.expect(status, "GET whoami", authorization=basic(f"{case.vhost}-u", password))
+        case.expect(status, "GET whoami", authorization=basic(f"{case.vhost}-u:{password}"))
     case.expect(204, "POST users/bulk-delete", {"users": ["absent", f"{case.vhost}-u"]})
     case.expect(404, "GET users/$-u")
 

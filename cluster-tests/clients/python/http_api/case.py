@@ -1,49 +1,26 @@
 """An HTTP client, and the virtual host of one case."""
 
-import base64
+import functools
 import json
-import subprocess
-from collections.abc import Callable
-from contextlib import closing
 from dataclasses import dataclass, replace
-from http.client import HTTPConnection, HTTPMessage
 from typing import Any
 
 import pika
+from harness import wait
+from harness.api import Reply, basic, send
+from harness.ctl import run_ctl
 from pika.adapters.blocking_connection import BlockingChannel
-from scenario import Scenario, eventually
+from scenario import Scenario
 
 FULL = {"configure": ".*", "write": ".*", "read": ".*"}
+GUEST = basic("guest:guest")
 
-
-def equal(got: object, expected: object) -> None:
-    assert got == expected, f"got {got!r}, expected {expected!r}"
+equal = wait.equal
+becomes = functools.partial(wait.becomes, seconds=40, every=0.1)
 
 
 def has(got: dict, **expected: object) -> None:
     equal({key: got.get(key) for key in expected}, expected)
-
-
-def becomes(read: Callable[[], object], expected: object) -> None:
-    if not eventually(lambda: read() == expected, 40, 0.1):
-        equal(read(), expected)
-
-
-def basic(user: str, password: str) -> str:
-    return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
-
-
-GUEST = basic("guest", "guest")
-
-
-@dataclass
-class Reply:
-    status: int
-    headers: HTTPMessage
-    body: bytes
-
-    def json(self) -> Any:
-        return json.loads(self.body) if self.body else None
 
 
 @dataclass
@@ -57,13 +34,8 @@ class Api:
 
     def send(self, method: str, path: str, body: object = None, **headers: str) -> Reply:
         path = path if path.startswith("/") else f"{self.prefix}/api/{path}"
-        headers = {"authorization": self.authorization, "content_type": "application/json", **headers}
-        headers = {name.replace("_", "-"): value for name, value in headers.items() if value}
-        data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
-        with closing(HTTPConnection("127.0.0.1", self.port, timeout=60)) as connection:
-            connection.request(method, path.replace("$", self.vhost), data, headers)
-            response = connection.getresponse()
-            return Reply(response.status, response.headers, response.read())
+        dashed = {name.replace("_", "-"): value for name, value in {"authorization": self.authorization, **headers}.items()}
+        return send(self.port, method, path.replace("$", self.vhost), body, headers=dashed)
 
     def expect(self, status: int, request: str, body: object = None, **headers: str) -> Any:
         reply = self.send(*request.split(" "), body, **headers)
@@ -118,12 +90,11 @@ class Case(Api):
         self.expect(201, f"PUT users/$-{name}", {"password": "secret", "tags": tags})
         if permissions:
             self.expect(201, f"PUT permissions/$/$-{name}", permissions)
-        return replace(self.on(0), authorization=basic(f"{self.vhost}-{name}", "secret"))
+        return replace(self.on(0), authorization=basic(f"{self.vhost}-{name}:secret"))
 
     def channel(self, node: int = 0, user: str = "") -> BlockingChannel:
         credentials = pika.PlainCredentials(*((f"{self.vhost}-{user}", "secret") if user else ("guest", "guest")))
         return self.scenario.connect(node, virtual_host=self.vhost, credentials=credentials).channel()
 
     def ctl(self, node: int, *arguments: str) -> str:
-        command = [*self.nodes[node]["warren"], "ctl", "-q", "-n", self.nodes[node]["name"], *arguments]
-        return subprocess.check_output(command, text=True)
+        return run_ctl(self.nodes[node]["warren"], "ctl", "-q", "-n", self.nodes[node]["name"], *arguments).stdout

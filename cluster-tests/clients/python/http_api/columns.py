@@ -8,12 +8,12 @@ import re
 import socket
 import ssl
 import struct
-import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
 
 import pika
+from harness.ctl import run_ctl
 from mqtt.case import Paho
 from mqtt.raw import properties
 from paho.mqtt.packettypes import PacketTypes
@@ -44,7 +44,7 @@ def documented_as_empty(command: str) -> set[str]:
 
 
 def help_text(case: Case, *command: str) -> str:
-    return subprocess.check_output([*case.nodes[0]["warren"], "ctl", "help", *command], text=True)
+    return run_ctl(case.nodes[0]["warren"], "ctl", "help", *command).stdout
 
 
 def empty_columns(case: Case, command: str, columns: list[str]) -> set[str]:

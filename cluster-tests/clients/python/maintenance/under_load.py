@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from scenario import eventually
+from harness.wait import eventually
 
 from maintenance.cluster import HOME, TIMEOUT, Cluster, Node, Vhost, wait_for
 from maintenance.flow import Flow, Run

@@ -9,13 +9,14 @@ import random
 import signal
 import threading
 import time
-import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import scenario
 from freezing import freeze
+from harness.api import open_request
+from harness.wait import eventually
 from pika.adapters.blocking_connection import BlockingChannel
 from scenario import QUORUM, Scenario
 
@@ -104,7 +105,7 @@ def expire(run: Scenario) -> None:
     for _ in range(run.options.count):
         channel.basic_publish("", "source", body, pika.BasicProperties(expiration="1"))
     channel.basic_get("source", auto_ack=True)
-    run.check("all are dead-lettered", scenario.eventually(lambda: ready(channel, "q") == run.options.count, 300))
+    run.check("all are dead-lettered", eventually(lambda: ready(channel, "q") == run.options.count, 300))
 
 
 def reject(run: Scenario) -> None:
@@ -119,7 +120,7 @@ def reject(run: Scenario) -> None:
         for queue in queues:
             channel.basic_get(queue)
     channel.basic_nack(multiple=True, requeue=False)
-    run.check("all are dead-lettered", scenario.eventually(lambda: ready(channel, "q") == run.options.count, 300))
+    run.check("all are dead-lettered", eventually(lambda: ready(channel, "q") == run.options.count, 300))
 
 
 def keep(run: Scenario) -> None:
@@ -196,7 +197,7 @@ def mixed(run: Scenario) -> None:
     load.published.set()
     for publisher in publishers:
         publisher.result()
-    scenario.eventually(lambda: all(key in load.received for key in load.confirmed), 400)
+    eventually(lambda: all(key in load.received for key in load.confirmed), 400)
     load.consumed.set()
     for consumer in consumers:
         consumer.result()
@@ -236,12 +237,11 @@ def classic_keys(run: Scenario) -> None:
 
 def export(run: Scenario) -> None:
     """Downloads the queue `q` eight times at once, with clients that pause before they read."""
-    login = {"Authorization": "Basic " + base64.b64encode(b"guest:guest").decode()}
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     payload = base64.b64encode(body_of(run.options.size)).decode()
 
     def download(_: int) -> int:
-        with opener.open(urllib.request.Request(f"http://127.0.0.1:{run.options.http}/api/queues/%2F/q/export", headers=login)) as response:
+        with open_request(run.options.http, "GET", "queues/%2F/q/export", timeout=600) as response:
+            assert response.status == 200, response.read()
             time.sleep(1)
             return sum(json.loads(line)["payload"] == payload for line in response.read().splitlines())
 

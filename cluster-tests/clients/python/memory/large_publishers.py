@@ -1,9 +1,7 @@
 """Many clients send a large message at once, together more than the node's memory. The caller watches the node."""
 
 import argparse
-import base64
 import contextlib
-import http.client
 import json
 import socket
 import threading
@@ -15,6 +13,7 @@ import paho.mqtt.publish
 import scenario
 import wire
 from amqp10 import raw
+from harness.api import expect
 from scenario import HOST, QUORUM, Scenario
 from stomp_cases.raw import Raw
 
@@ -113,15 +112,9 @@ def over_stomp(port: int, key: str, body: bytes) -> None:
 def over_http(port: int, key: str, body: bytes) -> None:
     fields = json.dumps({"properties": {}, "routing_key": key, "payload_encoding": "string", "payload": "|"})
     before, after = fields.encode().split(b"|")
-    headers = {"Authorization": b"Basic " + base64.b64encode(b"guest:guest"), "Content-Type": "application/json"}
-    connection = http.client.HTTPConnection(HOST, port, timeout=TIMEOUT)
     # A body for an unknown virtual host is read but not parsed, which spares the processor.
     vhost, status = ("%2f", 200) if key == "q" else (key, 404)
-    with contextlib.closing(connection):
-        connection.request("POST", f"/api/exchanges/{vhost}/amq.topic/publish", [before, body, after], headers)
-        reply = connection.getresponse()
-        if reply.status != status:
-            raise scenario.CheckFailed(f"publishing over HTTP: {reply.status} {reply.read()!r}")
+    expect(port, "POST", f"exchanges/{vhost}/amq.topic/publish", iter([before, body, after]), status, timeout=TIMEOUT)
 
 
 def at_once(publish: Callable[[int, str, bytes], None], port: int, body: bytes) -> None:

@@ -1,10 +1,7 @@
 """Workloads of one virtual host that must not hold up a client of the default one. The caller watches the node's memory."""
 
 import argparse
-import base64
 import contextlib
-import http.client
-import json
 import resource
 import select
 import socket
@@ -16,6 +13,8 @@ from typing import Any
 
 import scenario
 import wire
+from harness.api import expect
+from harness.wait import eventually
 from mqtt import raw as mqtt
 from scenario import HOST, Scenario
 from stomp_cases import raw as stomp
@@ -28,13 +27,7 @@ TX_SELECT, TX_SELECT_OK, TX_COMMIT, TX_COMMIT_OK = (90, 10), (90, 11), (90, 20),
 
 
 def api(run: Scenario, method: str, path: str, body: object = None) -> Any:
-    headers = {"Authorization": b"Basic " + base64.b64encode(b"guest:guest"), "Content-Type": "application/json"}
-    with contextlib.closing(http.client.HTTPConnection(HOST, run.options.http, timeout=TIMEOUT)) as connection:
-        connection.request(method, f"/api/{path}", None if body is None else json.dumps(body), headers)
-        reply = connection.getresponse()
-        text = reply.read()
-    run.check(f"{method} {path}", reply.status < 300, text)
-    return json.loads(text or "null")
+    return expect(run.options.http, method, path, body, timeout=TIMEOUT).json()
 
 
 def connect(run: Scenario, vhost: str) -> wire.Wire:
@@ -223,7 +216,7 @@ def publishers(run: Scenario, vhost: str) -> None:
         loads.append((device.socket, medium))
 
     offer(loads)
-    run.check("the quota", scenario.eventually(lambda: api(run, "GET", f"vhosts/{vhost}")["quota_used_bytes"] >= 20 * MIB, TIMEOUT, 0.2))
+    run.check("the quota", eventually(lambda: api(run, "GET", f"vhosts/{vhost}")["quota_used_bytes"] >= 20 * MIB, TIMEOUT, 0.2))
     check_neighbour(run)
 
 

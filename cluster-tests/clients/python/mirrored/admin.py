@@ -1,12 +1,12 @@
 """What the cases do as an operator."""
 
 import json
-import subprocess
 from typing import Any
 
 from gates.clients import http
+from harness.ctl import run_ctl
+from harness.wait import eventually
 from mqtt.case import Case
-from scenario import eventually
 
 NODES = ["w1@localhost", "w2@localhost", "w3@localhost"]
 
@@ -41,6 +41,6 @@ def unmirror(case: Case) -> None:
 
 def failure(case: Case, *command: str, node: int = 0) -> str:
     """What a command that has to fail says."""
-    ran = subprocess.run([*case.nodes[node]["ctl"], *command], check=False, capture_output=True, text=True)
+    ran = run_ctl(case.nodes[node]["ctl"], *command, status=None)
     assert ran.returncode != 0, ran.stdout
     return ran.stdout + ran.stderr

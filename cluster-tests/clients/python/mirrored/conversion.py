@@ -6,9 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pika
 from gates.clients import bodies, http, refused, take
+from harness.wait import eventually
 from mqtt.case import Case, becomes, equal
 from pika.adapters.blocking_connection import BlockingChannel
-from scenario import collect, consume_within, eventually
+from scenario import collect, consume_within
 
 from mirrored.admin import NODES, await_members, mirror, set_policy, unmirror, view
 

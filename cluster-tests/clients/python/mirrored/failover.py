@@ -7,8 +7,8 @@ import tempfile
 from pathlib import Path
 
 from amqp091.default_workers import worker
+from harness.wait import eventually
 from mqtt.case import Case, becomes, equal
-from scenario import eventually
 
 from mirrored.admin import NODES, failure, set_policy, view
 

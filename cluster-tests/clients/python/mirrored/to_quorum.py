@@ -1,8 +1,8 @@
 """`queues convert --to quorum`, on nodes with relaxed checks on redeclaration."""
 
-import subprocess
 
 from gates.clients import bodies, refused, send, take
+from harness.ctl import run_ctl
 from mqtt.case import Case, becomes, equal
 from pika.adapters.blocking_connection import BlockingChannel
 
@@ -43,8 +43,7 @@ def test_what_will_behave_differently_is_named_beforehand(case: Case) -> None:
     case.channel.basic_consume("q", lambda *_: None, consumer_tag="billing")
 
     def unnamed(node: int, *options: str) -> list[str]:
-        command = [*case.nodes[node]["ctl"], "convert", "-p", case.vhost, "q", "--to", "quorum", *options]
-        said = subprocess.run(command, check=True, capture_output=True, text=True).stderr
+        said = run_ctl(case.nodes[node]["ctl"], "convert", "-p", case.vhost, "q", "--to", "quorum", *options).stderr
         differences = ["20 times", "x-queue-mode", "reject-publish", "'billing'", "global prefetch"]
         return [difference for difference in differences if difference not in said]
 

@@ -3,10 +3,9 @@
 import os
 import re
 import subprocess
-from contextlib import closing
-from http.client import HTTPConnection
 
 from amqp10.case import Case, becomes, both_types, equal
+from harness.api import send
 from streams.frames import DELIVER, Client
 
 SAMPLE = re.compile(r'(\w+(?:\{(?:\w+="(?:[^"\\\n]|\\["\\n])*",?)+\})?) (\d+(?:\.\d+)?)')
@@ -14,10 +13,8 @@ LINT_ONLY = 3
 
 
 def get(case: Case, path: str, node: int = 0, method: str = "GET") -> tuple[int, str]:
-    with closing(HTTPConnection("127.0.0.1", case.nodes[node]["metrics"], timeout=60)) as connection:
-        connection.request(method, f"/metrics{path}")
-        response = connection.getresponse()
-        return response.status, response.read().decode()
+    reply = send(case.nodes[node]["metrics"], method, f"/metrics{path}", login="")
+    return reply.status, reply.text
 
 
 def scrape(case: Case, path: str = "", node: int = 0) -> dict[str, float]:

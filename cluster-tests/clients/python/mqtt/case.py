@@ -4,11 +4,11 @@ import json
 import queue
 import socket
 import ssl
-import subprocess
 from typing import Any
 
 import amqp10.case
 import paho.mqtt.client as paho
+from harness.ctl import run_ctl
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
@@ -116,8 +116,7 @@ class Case(amqp10.case.Case):
         return json.loads(self.ctl(*command, "--formatter", "json"))
 
     def control_queue(self, action: str, name: str) -> None:
-        command = ["queues" if word == "ctl" else word for word in self.nodes[0]["ctl"]]
-        subprocess.run([*command, action, "-p", self.vhost, name], check=True)
+        run_ctl(self.nodes[0]["ctl"], action, "-p", self.vhost, name, tool="queues")
 
     def queues(self, column: str = "type") -> dict[str, Any]:
         return {row["name"]: row[column] for row in self.rows("list_queues", "-p", self.vhost, "name", column)}

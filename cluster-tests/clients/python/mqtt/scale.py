@@ -3,8 +3,9 @@
 import os
 import resource
 import time
-import urllib.request
 from pathlib import Path
+
+from harness.api import expect
 
 from mqtt.case import Case, becomes, equal
 from mqtt.raw import PUBACK, PUBREC, packet, text
@@ -18,9 +19,8 @@ resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_N
 
 
 def scrape(case: Case, *names: str) -> list[float]:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(f"http://127.0.0.1:{case.nodes[0]['extra']['prometheus']}/metrics") as page:
-        samples = dict(line.rpartition(" ")[::2] for line in page.read().decode().splitlines())
+    page = expect(case.nodes[0]["extra"]["prometheus"], "GET", "/metrics", login="").text
+    samples = dict(line.rpartition(" ")[::2] for line in page.splitlines())
     return [float(samples.get(name, 0)) for name in names]
 
 

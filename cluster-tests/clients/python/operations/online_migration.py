@@ -5,7 +5,6 @@ No call may fail and no client reconnects. Afterwards the definitions must equal
 
 import argparse
 import json
-import subprocess
 import sys
 import tempfile
 import threading
@@ -15,7 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from scenario import Scenario, eventually, run
+from harness.ctl import run_ctl
+from harness.wait import eventually
+from scenario import Scenario, run
 
 # Queue, routing key and the value of the argument "variant".
 Binding = tuple[str, str, int | None]
@@ -24,9 +25,8 @@ PREFIX = "load."
 
 def ctl(scenario: Scenario, *arguments: str, show: bool = False) -> str:
     """Runs `warren ctl` against the first node."""
-    options = scenario.options
-    command = [options.warren, "ctl", "--data-dir", options.data_dir, "-n", "w1@localhost", *arguments]
-    return subprocess.run(command, check=True, text=True, stdout=sys.stderr if show else subprocess.PIPE).stdout
+    command = [scenario.options.warren, "ctl", "--data-dir", scenario.options.data_dir, "-n", "w1@localhost"]
+    return run_ctl(command, *arguments, show=show).stdout
 
 
 class Client:

@@ -1,16 +1,13 @@
 """Short forms of what the cases do with the command line, the HTTP API and pika."""
 
-import base64
-import json
-import subprocess
-import urllib.error
 import urllib.parse
-import urllib.request
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 import pika
+from harness.api import expect
+from harness.ctl import run_ctl
 from mqtt.case import Case, becomes, equal
 
 KINDS = ["classic", "quorum"]
@@ -23,24 +20,15 @@ def command(case: Case, *words: str) -> list[str]:
 
 def ctl(case: Case, *words: str, fails: str = "") -> str:
     """Returns the output. With `fails`, the command must fail with that text."""
-    done = subprocess.run(command(case, *words), capture_output=True, text=True, check=False)
+    done = run_ctl(command(case, *words), status=None)
     assert bool(done.returncode) == bool(fails) and fails in done.stderr, done
     return done.stdout.strip()
 
 
 def api(case: Case, method: str, path: str, status: int = 200, user: str = "guest", **body: Any) -> Any:
     """Calls a path below the virtual host's queues. A user's password is its name."""
-    url = f"http://127.0.0.1:{case.nodes[-1]['http']}/api/queues/{urllib.parse.quote(case.vhost, safe='')}/{path}"
-    headers = {"Authorization": "Basic " + base64.b64encode(f"{user}:{user}".encode()).decode(), "Content-Type": "application/json"}
-    request = urllib.request.Request(url, json.dumps(body).encode() if body else None, headers, method=method)
-    try:
-        response = urllib.request.urlopen(request, timeout=60)
-    except urllib.error.HTTPError as error:
-        response = error
-    with response:
-        text = response.read()
-    assert response.status == status, (response.status, text)
-    return json.loads(text or "null")
+    below = f"queues/{urllib.parse.quote(case.vhost, safe='')}/{path}"
+    return expect(case.nodes[-1]["http"], method, below, body or None, status, login=f"{user}:{user}").json()
 
 
 def latest_job(case: Case, queue: str) -> dict[str, Any]:

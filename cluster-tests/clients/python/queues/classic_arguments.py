@@ -4,6 +4,7 @@ import time
 
 import pika
 import scenario
+from harness.wait import eventually
 
 
 class Client:
@@ -158,7 +159,7 @@ def queue_expiry(c):
     used = (consumed, declared, polled)
     c.run.equal("queues in use outlive a younger one", [c.exists(queue) for queue in used], [True] * 3)
     c.channel.basic_cancel(tag)
-    c.run.check("then they expire", scenario.eventually(lambda: not any(map(c.exists, used)), 30))
+    c.run.check("then they expire", eventually(lambda: not any(map(c.exists, used)), 30))
     c.run.equal("their messages are not dead-lettered", c.ready(dead), 0)
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pika
 import scenario
 import wire
+from harness.wait import eventually
 from scenario import QUORUM
 from wire import Wire, consume, content, method, publish, queue_declare, short_string
 
@@ -35,8 +36,8 @@ def socket_queues(local, remote):
 
 def await_read(run, client, node):
     """Waits until the node has read all that the client sent. The node gives no sign of that, so the kernel is asked."""
-    run.check("the bytes arrive", scenario.eventually(lambda: socket_queues(client, node)[0] == 0, SOON))
-    run.check("the node reads them", scenario.eventually(lambda: socket_queues(node, client)[1] == 0, SOON))
+    run.check("the bytes arrive", eventually(lambda: socket_queues(client, node)[0] == 0, SOON))
+    run.check("the node reads them", eventually(lambda: socket_queues(node, client)[1] == 0, SOON))
 
 
 def leave(run, watcher, case, waiting, says_goodbye):
@@ -72,9 +73,9 @@ def leave(run, watcher, case, waiting, says_goodbye):
         return [(queue.message_count, queue.consumer_count) for queue in declared]
 
     expected = [(COUNT, 0), (COUNT, 0), (1, 0)]
-    scenario.eventually(lambda: state() == expected, SOON)
+    eventually(lambda: state() == expected, SOON)
     run.equal(f"{case}: messages and consumers", state(), expected)
-    run.check(f"{case}: the exclusive queue is deleted", scenario.eventually(lambda: is_gone(watcher.connection, private), SOON))
+    run.check(f"{case}: the exclusive queue is deleted", eventually(lambda: is_gone(watcher.connection, private), SOON))
 
 
 def body(run):

@@ -2,13 +2,14 @@
 
 import json
 import socket
-import subprocess
 import time
 from datetime import UTC, datetime
 
 import pika
 import pytest
-from scenario import HOST, collect, consume_within, eventually
+from harness.ctl import run_ctl
+from harness.wait import eventually
+from scenario import HOST, collect, consume_within
 from stomp_cases.raw import Raw
 
 from released.shop import APP, WAIT, body_of, by_priority
@@ -28,7 +29,7 @@ def channel(scenario):
 @pytest.fixture
 def warren(scenario):
     node = json.loads(scenario.options.nodes)[0]
-    return lambda tool, *words: subprocess.check_output([*node["warren"], tool, "-n", node["name"], *words, "-p", "depot"])
+    return lambda tool, *words: run_ctl(node["warren"], tool, "-n", node["name"], *words, "-p", "depot").stdout
 
 
 def number(delivery):

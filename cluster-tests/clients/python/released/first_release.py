@@ -1,7 +1,8 @@
 """Checks every message of the fixture in data/warren-820713d, and leaves all of them in their queue."""
 
 import pika
-from scenario import consume_within, eventually, run
+from harness.wait import eventually
+from scenario import consume_within, run
 
 COUNT = 600
 

@@ -1,15 +1,16 @@
 """Checks the long, the fair and the scheduling queue that the fixtures have in the virtual host `yard` since 0.5.0."""
 
 import json
-import subprocess
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
 import pytest
 import wire
+from harness.ctl import run_ctl
+from harness.wait import eventually
 from pika import frame, spec
 from pika.adapters.blocking_connection import BlockingChannel
-from scenario import Scenario, collect, consume_within, eventually
+from scenario import Scenario, collect, consume_within
 
 from released.depot import depth, number
 from released.shop import APP, WAIT, body_of
@@ -25,7 +26,7 @@ def channel(scenario: Scenario) -> Iterator[BlockingChannel]:
 
 def warren(scenario: Scenario, tool: str, *words: str) -> str:
     node = json.loads(scenario.options.nodes)[0]
-    return subprocess.check_output([*node["warren"], tool, "-n", node["name"], *words, "-p", "yard"], text=True)
+    return run_ctl(node["warren"], tool, "-n", node["name"], *words, "-p", "yard").stdout
 
 
 def test_the_virtual_host_keeps_its_quota(scenario: Scenario) -> None:

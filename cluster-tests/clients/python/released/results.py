@@ -1,8 +1,8 @@
 """Checks the jobs and the waiting results of a queue with atomic commits, which the fixtures have since 0.7.0."""
 
 import json
-import subprocess
 
+from harness.ctl import run_ctl
 from scenario import Scenario
 
 from released.depot import take
@@ -12,7 +12,7 @@ from released.yard import numbers
 
 def test_waiting_results_arrive_in_order_once_their_target_has_room(scenario: Scenario, from_data: bool) -> None:
     node = json.loads(scenario.options.nodes)[0]
-    subprocess.check_call([*node["warren"], "ctl", "-q", "-n", node["name"], "clear_policy", "-p", "yard", "slot"])
+    run_ctl(node["warren"], "ctl", "-q", "-n", node["name"], "clear_policy", "-p", "yard", "slot")
 
     results = list(range(1, 20, 2)) if from_data else [1, 3]
     with scenario.connect(**APP | {"virtual_host": "yard"}, heartbeat=0) as connection:

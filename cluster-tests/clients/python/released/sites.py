@@ -1,7 +1,8 @@
 """Checks what the site `east` of the standby's fixture serves once it is promoted."""
 
 import pytest
-from scenario import consume_within, eventually
+from harness.wait import eventually
+from scenario import consume_within
 
 from released.depot import depth
 from released.shop import WAIT, body_of

@@ -1,11 +1,12 @@
 """Checks all that the virtual host `yard` holds, which the fixtures have since 0.4.0."""
 
 import json
-import subprocess
 
 import pika
 import pytest
-from scenario import consume_within, eventually
+from harness.ctl import run_ctl
+from harness.wait import eventually
+from scenario import consume_within
 
 from released.depot import depth, number, take
 from released.shop import APP, WAIT
@@ -22,7 +23,7 @@ def channel(scenario):
 @pytest.fixture
 def ctl(scenario):
     node = json.loads(scenario.options.nodes)[0]
-    return lambda *words: subprocess.check_output([*node["warren"], "ctl", "-q", "-n", node["name"], *words])
+    return lambda *words: run_ctl(node["warren"], "ctl", "-q", "-n", node["name"], *words).stdout
 
 
 def numbers(channel, queue, count):

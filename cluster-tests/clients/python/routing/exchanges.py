@@ -2,6 +2,7 @@
 
 import pika
 import scenario
+from harness.wait import eventually
 from quorum_queue import Queues, refused
 
 COUNT = 40
@@ -77,7 +78,7 @@ def random(run, q, queues):
     source = q.new("source", {"x-message-ttl": 0, "x-dead-letter-exchange": exchange, **kept})
     for n in range(2 * COUNT):
         q.publish(source, n)
-    scenario.eventually(lambda: sum(map(q.ready, queues)) >= 2 * COUNT, 30)
+    eventually(lambda: sum(map(q.ready, queues)) >= 2 * COUNT, 30)
     run.equal("each dead letter arrives once", sum(counts(q, queues)), 2 * COUNT)
 
 

@@ -12,7 +12,8 @@ from typing import Any
 import pika
 import pytest
 from backup.site import HOUR, REFUSED, WAIT
-from scenario import eventually, get_within
+from harness.wait import eventually
+from scenario import get_within
 
 from standby.region import Region
 

@@ -3,7 +3,7 @@
 import json
 
 from backup.site import REFUSED, UNAVAILABLE, WAIT
-from scenario import eventually
+from harness.wait import eventually
 
 from standby.region import Region
 

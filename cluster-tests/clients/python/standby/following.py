@@ -7,7 +7,7 @@ from pathlib import Path
 
 from backup import contents
 from backup.site import REFUSED, UNAVAILABLE, WAIT
-from scenario import eventually
+from harness.wait import eventually
 
 from standby.region import SECRET, Region
 

@@ -2,18 +2,21 @@
 
 import asyncio
 import contextlib
-import http.client
 import os
 import signal
 import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from http import HTTPStatus
 
 import paho.mqtt.client as mqtt
 import pika
 from backup import contents
 from backup.site import UNAVAILABLE, WAIT, same
-from scenario import HOST, eventually, get_within
+from harness.api import send
+from harness.ctl import run_ctl
+from harness.wait import eventually
+from scenario import HOST, get_within
 
 from standby.region import SECRET, Region
 from standby.relay import Relay
@@ -43,7 +46,7 @@ def test_it_is_refused_while_dead_letters_are_not_covered(east: Region, west: Re
     # Once the letters are gone, the command gets as far as its next check.
     east.channel.queue_delete("full")
     command = west.command("standby", "promote", "--planned", "--own-url", west.url(login="dr:wrong"))
-    assert eventually(lambda: b"--own-url" in subprocess.run(command, capture_output=True, check=False).stderr, WAIT)
+    assert eventually(lambda: "--own-url" in run_ctl(command, status=None).stderr, WAIT)
 
 
 def test_the_primary_is_not_stopped_while_a_queue_has_no_leader(east: Region, west: Region) -> None:
@@ -70,9 +73,8 @@ def yields_behind_a_balancer(region: Region) -> bool:
     """Whether it passes a load balancer's check while it yields, so that its standby can copy the rest."""
     if region.status()["state"] != "yielding":
         return False
-    with contextlib.closing(http.client.HTTPConnection(HOST, region.nodes[-1]["http"], timeout=WAIT)) as connection:
-        connection.request("GET", "/api/health/checks/is-primary")
-        return connection.getresponse().status == http.HTTPStatus.OK and region.status()["state"] == "yielding"
+    reply = send(region.nodes[-1]["http"], "GET", "health/checks/is-primary", login="")
+    return reply.status == HTTPStatus.OK and region.status()["state"] == "yielding"
 
 
 def test_the_primary_serves_again_if_an_uncovered_queue_fills_meanwhile(east: Region, west: Region) -> None:

@@ -10,7 +10,8 @@ from urllib.parse import quote
 import pika
 import pytest
 from backup.site import WAIT, Line, Site, parse
-from scenario import Scenario, eventually
+from harness.wait import eventually
+from scenario import Scenario
 
 SECRET = "hunter2"
 DEFINITIONS = ("users", "vhosts", "permissions", "topic_permissions", "parameters", "policies", "queues", "exchanges", "bindings")

@@ -7,7 +7,8 @@ import subprocess
 import time
 
 from backup.site import UNAVAILABLE, WAIT
-from scenario import eventually, get_within
+from harness.wait import eventually
+from scenario import get_within
 
 from standby.region import Region, seconds
 

@@ -1,32 +1,24 @@
 """One test's virtual host, with its clients."""
 
-import base64
 import json
 import queue
 import socket
-import subprocess
-import urllib.request
-from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
 import stomp
+from harness import wait
+from harness.api import expect
+from harness.ctl import run_ctl
 from pika.adapters.blocking_connection import BlockingChannel
-from scenario import HOST, Scenario, eventually
+from scenario import HOST, Scenario
 from stomp.utils import Frame
 
 from .raw import TIMEOUT, Raw, dashed
 
 VERSIONS = {"1.0": stomp.Connection10, "1.1": stomp.Connection11, "1.2": stomp.Connection12}
 
-
-def equal(got: object, expected: object) -> None:
-    assert got == expected, f"got {got!r}, expected {expected!r}"
-
-
-def becomes(observe: Callable[[], object], expected: object) -> None:
-    if not eventually(lambda: observe() == expected, TIMEOUT):
-        equal(observe(), expected)
+equal, becomes = wait.equal, wait.becomes
 
 
 class Client(stomp.ConnectionListener):
@@ -78,14 +70,10 @@ class Case(ExitStack):
 
     def api(self, method: str, path: str, body: object = None, node: int = 0) -> Any:
         """`{}` in the path is the virtual host."""
-        url = f"http://{HOST}:{self.node(node)['http']}/api/{path.format(self.vhost)}"
-        headers = {"Authorization": "Basic " + base64.b64encode(b"guest:guest").decode(), "Content-Type": "application/json"}
-        request = urllib.request.Request(url, None if body is None else json.dumps(body).encode(), headers, method=method)
-        with urllib.request.urlopen(request, timeout=TIMEOUT) as response:
-            return json.loads(response.read() or "null")
+        return expect(self.node(node)["http"], method, path.format(self.vhost), body).json()
 
     def warren(self, *arguments: str) -> str:
-        return subprocess.check_output([*self.node(0)["warren"], *arguments], text=True)
+        return run_ctl(self.node(0)["warren"], *arguments).stdout
 
     def ctl(self, *arguments: str, tool: str = "ctl") -> str:
         return self.warren(tool, "-q", "-n", self.node(0)["name"], *arguments)

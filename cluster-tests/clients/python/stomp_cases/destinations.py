@@ -1,8 +1,8 @@
 """Each kind of destination with stomp.py, and what AMQP clients see of it."""
 
-from urllib.error import HTTPError
 
 import pika
+from harness.api import UnexpectedStatus
 
 from .case import TIMEOUT, VERSIONS, Case, becomes, equal
 
@@ -61,8 +61,8 @@ def test_http_cannot_purge_the_queue_of_an_exclusive_subscription(case: Case) ->
     for name in case.queues():
         try:
             case.api("DELETE", "queues/{}/" + name + "/contents")
-        except HTTPError as error:
-            refusals.append(error.code)
+        except UnexpectedStatus as error:
+            refusals.append(error.reply.status)
     equal(refusals, [400, 400])
 
 

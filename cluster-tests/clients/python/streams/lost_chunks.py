@@ -1,9 +1,9 @@
 """A chunk that is corrupt on every replica."""
 
-import subprocess
 from pathlib import Path
 
 from amqp10.case import Case, becomes, equal
+from harness.ctl import run_ctl
 from pika.exceptions import ChannelClosedByBroker
 from proton.utils import LinkDetached
 
@@ -16,8 +16,7 @@ CHECKS = ["check_if_new_quorum_queue_replicas_have_finished_initial_sync", "chec
 
 
 def passed_checks(case: Case) -> list[str]:
-    ctl = case.nodes[1]["ctl"]
-    return [name for name in CHECKS if subprocess.run([*ctl, name], capture_output=True, check=False).returncode == 0]
+    return [name for name in CHECKS if run_ctl(case.nodes[1]["ctl"], name, status=None).returncode == 0]
 
 
 def corrupt(case: Case, offset: int) -> None:

@@ -1,19 +1,14 @@
 """Streams in the HTTP API."""
 
-import json
-import urllib.request
 
 from amqp10.case import Case, equal
+from harness.api import expect
 
 from streams.frames import CONFIRM, DELIVER, Client
 
 
 def api(case: Case, path: str, body: dict | None = None) -> object:
-    url = f"http://127.0.0.1:{case.nodes[2]['http']}/api/{path.format(case.vhost)}"
-    headers = {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q=", "Content-Type": "application/json"}
-    request = urllib.request.Request(url, body and json.dumps(body).encode(), headers, method="PUT" if body else "GET")
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as response:
-        return json.loads(response.read() or "null")
+    return expect(case.nodes[2]["http"], "PUT" if body else "GET", path.format(case.vhost), body).json()
 
 
 def test_listings(case: Case) -> None:

@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from scenario import HOST, Scenario, eventually
+from harness.wait import eventually
+from scenario import HOST, Scenario
 
 from auth.server import PASSWORD
 
