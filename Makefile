@@ -9,16 +9,18 @@ HOME := $(shell getent passwd "$(SUDO_USER)" | cut -d: -f6)
 AS_BUILDER := runuser -u "$(SUDO_USER)" --
 endif
 
-# Build products and test tools stay outside the clone, so that clones share them.
-export CARGO_TARGET_DIR ?= $(HOME)/.cache/warren-target
-export WARREN_TEST_ENV ?= $(HOME)/.cache/warren-test-env
-export WARREN_TOOLS ?= $(HOME)/.cache/warren-tools
+# Build products and test tools stay outside the clone, where paths.sh or the environment says.
+cache_path = $(shell HOME="$(HOME)"; source cluster-tests/tools/paths.sh; echo "$$$(1)")
+export CARGO_TARGET_DIR := $(call cache_path,CARGO_TARGET_DIR)
+export WARREN_TEST_ENV := $(call cache_path,WARREN_TEST_ENV)
+export WARREN_TOOLS := $(call cache_path,WARREN_TOOLS)
+ROCKSDB_CACHE := $(call cache_path,rocksdb_cache)
 # Debian gives only root /usr/sbin, but iptables also works in a user namespace.
 export PATH := $(WARREN_TOOLS)/bin:$(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:/usr/sbin
 
 # RocksDB is compiled once for every profile and clone. Until a machine has compiled it, development builds link
 # conda-forge's build, if that can be installed. Releases never do, also after `make env` has named its folder.
-ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name = "librocksdb-sys"$$/{n;s/.*"\(.*\)"/\1/p}' Cargo.lock)
+ROCKSDB_LIB_DIR ?= $(ROCKSDB_CACHE)/$(shell sed -n '/^name = "librocksdb-sys"$$/{n;s/.*"\(.*\)"/\1/p}' Cargo.lock)
 ROCKSDB_COMPILED := $(ROCKSDB_LIB_DIR:%-prebuilt=%)
 ifeq ($(origin ROCKSDB_LIB_DIR) $(wildcard $(ROCKSDB_COMPILED)/librocksdb.a),file )
 ROCKSDB_LIB_DIR := $(ROCKSDB_COMPILED)$(if $(shell command -v micromamba conda),-prebuilt)

@@ -3,14 +3,15 @@
 # DIRECTORY has warren-jepsen and warren-tested. Without OLD_BINARY, the previous release is built from git history.
 set -euo pipefail
 (($# == 1 || $# == 2)) || { sed -n 2,3p "$0" >&2; exit 64; }
-release=7eb3187f
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$(dirname "$0")/../cluster-tests/tools/paths.sh"
 programs=$(realpath "$1")
-tree=$programs/../warren-$release
+tree=$programs/../warren-$previous_release
 old=${2:-$tree/target/release/warren}
 
 if (($# == 1)) && [ ! -x "$old" ]; then
   mkdir -p "$tree"
-  git -C "$(dirname "$0")/.." archive "$release" | tar -x -C "$tree"
+  git -C "$(dirname "$0")/.." archive "$previous_release" | tar -x -C "$tree"
   # Its own Makefile chooses the RocksDB that it was released with.
   env -u ROCKSDB_LIB_DIR make -C "$tree" release CARGO_TARGET_DIR="$tree/target"
 fi

@@ -6,9 +6,10 @@ set -euo pipefail
 (($# == 4)) || { sed -n 2,4p "$0" >&2; exit 64; }
 warren=$1 case=$2 addresses=$3 pids=$4
 here=$(cd "$(dirname "$0")" && pwd)
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$here/../tools/paths.sh"
 seconds=${BENCH_SECONDS:-10}
 first=${addresses%%,*}
-python=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python
 export PYTHONPATH=$here/../clients/python
 
 scaled() { echo $((($1 * ${BENCH_SCALE:-100} + 99) / 100)); }

@@ -4,6 +4,8 @@
 set -euo pipefail
 [[ ${1:-} = rabbitmq || -x ${1:-} ]] || { sed -n 2,3p "$0" >&2; exit 64; }
 here=$(cd "$(dirname "$0")" && pwd)
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$here/../tools/paths.sh"
 
 "$here/../tools/setup.sh" clients >&2
 broker=(--warren "$1")
@@ -14,4 +16,4 @@ if [ "$1" = rabbitmq ]; then
   echo "RabbitMQ $version" >&2
   broker=(--rabbitmq "$("$here/../tools/rabbitmq.sh" prefix rabbit3)")
 fi
-PYTHONPATH=$here/../clients/python exec "${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python" -B -m drill "${broker[@]}" "${@:2}"
+PYTHONPATH=$here/../clients/python exec "$python" -B -m drill "${broker[@]}" "${@:2}"

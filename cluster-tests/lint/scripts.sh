@@ -2,8 +2,8 @@
 # Lints the Python, shell and JavaScript files, except those in exempt.txt. `setup.sh lint` installs the linters.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+source cluster-tests/tools/paths.sh
 here=cluster-tests/lint
-tools=${WARREN_TOOLS:-$HOME/.cache/warren-tools}
 
 # files REGEX: the source files whose paths match, also in a tree without .git
 files() {
@@ -13,10 +13,10 @@ files() {
 }
 
 status=0
-files '\.py$' | xargs -r -d '\n' "$tools/python/bin/ruff" check --quiet --no-cache || status=1
-files '\.(ba)?sh$|^\.ci/run$' | xargs -r -d '\n' shellcheck || status=1
-files '\.[cm]?js$' | NODE_PATH=$tools/node/node_modules \
-  xargs -r -d '\n' "$tools/node/node_modules/.bin/eslint" --config "$here/eslint.config.cjs" || status=1
-"$tools/python/bin/python" "$here/pytest_modules.py" || status=1
+files '\.py$' | xargs -r -d '\n' "$WARREN_TOOLS/python/bin/ruff" check --quiet --no-cache || status=1
+files '\.(ba)?sh$|^\.ci/run$' | xargs -r -d '\n' shellcheck --external-sources || status=1
+files '\.[cm]?js$' | NODE_PATH=$WARREN_TOOLS/node/node_modules \
+  xargs -r -d '\n' "$WARREN_TOOLS/node/node_modules/.bin/eslint" --config "$here/eslint.config.cjs" || status=1
+"$WARREN_TOOLS/python/bin/python" "$here/pytest_modules.py" || status=1
 node/frontends/http/ui/check.sh || status=1
 exit "$status"

@@ -4,7 +4,8 @@
 set -euo pipefail
 [ $# -eq 4 ] || { echo "usage: migration-demo.sh PATH/TO/warren QUEUES BINDINGS CLIENTS" >&2; exit 64; }
 here=$(cd "$(dirname "$0")" && pwd)
-python=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$here/paths.sh"
 ports=${WARREN_RUN_AMQP_PORTS:-5672 5673 5674}
 run=$(mktemp -d)
 

@@ -3,8 +3,10 @@
 # BENCH_RABBITMQ names an installation's prefix. Without it, micromamba installs BENCH_RABBITMQ_VERSION from conda-forge.
 set -euo pipefail
 [[ $# = 2 && $2 = rabbit[13] ]] || { sed -n 2,3p "$0" >&2; exit 64; }
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$(dirname "$0")/paths.sh"
 version=${BENCH_RABBITMQ_VERSION:-4.2.5}
-prefix=${BENCH_RABBITMQ:-$HOME/.cache/warren-peers/rabbitmq-$version}
+prefix=${BENCH_RABBITMQ:-$peers_cache/rabbitmq-$version}
 data=${BENCH_RABBITMQ_DATA:?names the directory for the data}/$2
 count=${2#rabbit}
 # Node 1 takes AMQP on BENCH_RABBITMQ_PORT. BENCH_RABBITMQ_PLUGINS lists management plugins; HTTP is 4 ports above AMQP, metrics 40.

@@ -13,7 +13,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 here=cluster-tests/tools
-env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$here/paths.sh"
 profile=${WARREN_TEST_PROFILE:-dev}
 
 die() { echo "$*" >&2; exit 1; }
@@ -36,9 +37,9 @@ has() {
     @nobody) is_root && has_user_namespaces setpriv --reuid 65534 --regid 65534 --clear-groups ;;
     @*) die "tests.txt: there is no need $1" 2>&3 ;;
     chromium) have "${CHROMIUM:-chromium}" || have chromium-browser || have google-chrome ;;
-    node) have node && [ -f "$env_dir/node/.installed" ] ;;
-    python) [ -f "$env_dir/python/.installed" ] ;;
-    rsyslogd) "$env_dir/rsyslog/usr/sbin/rsyslogd" -v || have rsyslogd ;;
+    node) have node && [ -f "$WARREN_TEST_ENV/node/.installed" ] ;;
+    python) [ -f "$WARREN_TEST_ENV/python/.installed" ] ;;
+    rsyslogd) "$WARREN_TEST_ENV/rsyslog/usr/sbin/rsyslogd" -v || have rsyslogd ;;
     # The set-up installs these only for root, and their tests are skipped for other users anyway.
     ip | mkfs.*) ! is_root || have "$1" ;;
     *) have "$1" ;;

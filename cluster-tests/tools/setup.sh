@@ -21,8 +21,10 @@
 # Before the parts, --only-packages installs just Debian's packages, and --no-packages just the rest.
 set -euo pipefail
 tests=$(cd "$(dirname "$0")/.." && pwd)
-env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
-tools=${WARREN_TOOLS:-$HOME/.cache/warren-tools}
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$tests/tools/paths.sh"
+env_dir=$WARREN_TEST_ENV
+tools=$WARREN_TOOLS
 deny_version=0.19.0
 lychee_version=0.23.0
 mdbook_version=0.5.2

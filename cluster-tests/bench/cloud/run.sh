@@ -17,7 +17,8 @@ done
 unshare --net --mount true 2>/dev/null || skip "network and mount namespaces"
 [ "$1" != check ] || exit 0
 
-# The namespaces keep the routes, ports and mounts from the host.
-python=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python
 here=$(cd "$(dirname "$0")" && pwd)
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$here/../../tools/paths.sh"
+# The namespaces keep the routes, ports and mounts from the host.
 PYTHONPATH=$here/../../clients/python exec unshare --net --mount "$python" -B "$here/$1.py" "${@:2}"

@@ -7,6 +7,8 @@ set -euo pipefail
 [[ $# = [12] && -x $1 ]] || { sed -n 2,5p "$0" >&2; exit 64; }
 warren=$(realpath "$1")
 tests=$(cd "$(dirname "$0")/../.." && pwd)
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$tests/tools/paths.sh"
 export BENCH_RESULTS=${2:-$(dirname "$tests")/bench-results/$(date +%Y%m%d-%H%M%S)}
 [ ! -e "$BENCH_RESULTS" ] || { echo "figures.sh: $BENCH_RESULTS exists; results of two runs must not mix" >&2; exit 64; }
 unset BENCH_URL BENCH_STREAM_URL BENCH_MQTT
@@ -106,4 +108,4 @@ for directory in "$BENCH_RESULTS"/{warren,rabbit}[13]/*; do
 done
 
 echo "figures.sh: raw results are in $BENCH_RESULTS"
-"${WARREN_TOOLS:-$HOME/.cache/warren-tools}/figures/bin/python" -B "$tests/bench/figures/render.py" "$BENCH_RESULTS"
+"$WARREN_TOOLS/figures/bin/python" -B "$tests/bench/figures/render.py" "$BENCH_RESULTS"

@@ -1,7 +1,9 @@
 #!/bin/bash
 # Prints the path of an archive of Debian 13 without what its slim image lacks too. The first call makes it, as root.
 set -euo pipefail
-archive=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/containers-base.tar
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$(dirname "$0")/../../tools/paths.sh"
+archive=$WARREN_TEST_ENV/containers-base.tar
 
 if [ ! -f "$archive" ]; then
   root=$(mktemp -d)

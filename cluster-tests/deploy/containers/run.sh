@@ -6,7 +6,8 @@ set -euo pipefail
 [ $# -ge 1 ] || { sed -n 2,4p "$0"; exit 64; }
 [ "$(id -u)" = 0 ] || { echo "containers: skipped without root"; exit 77; }
 here=$(cd "$(dirname "$0")" && pwd)
-env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$here/../../tools/paths.sh"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
@@ -22,4 +23,4 @@ buildah inspect --type image localhost/warren >"$work/image/inspect.json"
 # Nothing that the tests start or mount outlives these namespaces, and nothing in them reaches the machine's network.
 cd "$here"
 WARREN_TEST_IMAGE=$work/image PYTHONPATH=$here/../../clients/python PYTHONDONTWRITEBYTECODE=1 \
-  unshare --net --pid --fork --kill-child --mount-proc "$env_dir/containers/bin/python" -m unittest -v "${@:2}"
+  unshare --net --pid --fork --kill-child --mount-proc "$WARREN_TEST_ENV/containers/bin/python" -m unittest -v "${@:2}"

@@ -2,8 +2,10 @@
 # Runs the script FOLDER/job as root, in a copy of FOLDER on a fresh Debian 13: guest.sh FOLDER [TAP]
 # The guest has no network, unless it is a machine for Kubernetes, which is connected to the tap device TAP.
 set -euo pipefail
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$(dirname "$0")/../../tools/paths.sh"
 (($# == 1 || $# == 2)) || { sed -n 2,3p "$0"; exit 64; }
-guest=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/hosts-guest
+guest=$WARREN_TEST_ENV/hosts-guest
 "$(dirname "$0")/install-guest.sh" "$guest"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -13,8 +13,10 @@ read -r -a steps <<<"${STEPS:-alerts systemd docker kubernetes}"
 for step in "${steps[@]}"; do [[ $step =~ ^(alerts|systemd|docker|kubernetes)$ ]] || die "there is no step $step"; done
 
 here=$(cd "$(dirname "$0")" && pwd)
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$here/../../tools/paths.sh"
 root=$here/../../..
-venv=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/hosts
+venv=$WARREN_TEST_ENV/hosts
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 job=$work/job
@@ -23,7 +25,6 @@ strip -o "$work/warren" "$1"
 export PYTHONPATH=$here:$here/../containers:$here/../../clients/python
 export PYTHONDONTWRITEBYTECODE=1 WARREN_IMAGE=localhost/warren-test-hosts
 in_guest=() failed=() skipped=()
-previous_release=7eb3187f
 # The step docker may point BASE at an image that exists only in its own storage.
 given_base=${BASE:-}
 

@@ -2,9 +2,11 @@
 # Builds rabbitmqadmin from its crate, once, and installs it with its licences: rabbitmqadmin.sh PREFIX
 # It does nothing with RABBITMQADMIN=no.
 set -euo pipefail
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$(dirname "$0")/../../../cluster-tests/tools/paths.sh"
 [ $# = 1 ] || { sed -n 2,3p "$0"; exit 64; }
 version=2.35.0
-cache=${WARREN_TOOLS:-$HOME/.cache/warren-tools}/rabbitmqadmin-$version
+cache=$WARREN_TOOLS/rabbitmqadmin-$version
 
 case ${RABBITMQADMIN:-yes} in
   yes) ;;

@@ -3,8 +3,10 @@
 #   check.sh [--update-vendor]
 # `cluster-tests/tools/setup.sh linters` installs the packages.
 set -euo pipefail
+# shellcheck source=cluster-tests/tools/paths.sh
+source "$(dirname "$0")/../../../../cluster-tests/tools/paths.sh"
 cd "$(dirname "$0")"
-installed=${WARREN_TOOLS:-$HOME/.cache/warren-tools}/ui
+installed=$WARREN_TOOLS/ui
 
 die() { echo "web UI: $*" >&2; exit 1; }
 
