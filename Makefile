@@ -28,6 +28,11 @@ endif
 export ROCKSDB_LIB_DIR
 export ROCKSDB_STATIC ?= 1
 
+# A wrapper such as sccache would replace .cargo/rustc.sh, which gives the tests of `make test` their assertions and
+# overflow checks. So cargo does not get the variable, and that script runs the wrapper.
+export WARREN_RUSTC_WRAPPER := $(or $(RUSTC_WRAPPER),$(CARGO_BUILD_RUSTC_WRAPPER),$(WARREN_RUSTC_WRAPPER))
+unexport RUSTC_WRAPPER CARGO_BUILD_RUSTC_WRAPPER
+
 # jemalloc refuses to run with larger pages than it was built for, and arm64 kernels have up to 64 KiB.
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 
