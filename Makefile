@@ -184,7 +184,7 @@ semver: setup-build ## check the three public crates against the last release (B
 
 clippy = $(CARGO) clippy --locked --workspace $(1) --features warren/tested,libfuzzer -- -D warnings
 
-lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences and sources of dependencies
+lint: setup-lint ## formatting, clippy, ruff, mypy, shellcheck, eslint, tsc, licences and sources of dependencies
 	$(CARGO) fmt --all --check
 	@cluster-tests/lint/scripts.sh
 	$(CARGO) deny --log-level error check licenses bans sources

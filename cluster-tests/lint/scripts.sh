@@ -12,8 +12,15 @@ files() {
     grep -E "$1" | grep -vxFf "$here/exempt.txt" || true
 }
 
+# python_sources: the Python that is not a test. Among the clients, that is the harness and the benchmarks' programs.
+python_sources() {
+  files '\.py$' | grep -vE '^cluster-tests/(clients|deploy)/'
+  files '^cluster-tests/clients/python/(harness/.*|drill/.*|memory/idle_connections)\.py$' | grep -vE '/(conftest|costs)\.py$'
+}
+
 status=0
 files '\.py$' | xargs -r -d '\n' "$WARREN_TOOLS/python/bin/ruff" check --quiet --no-cache || status=1
+python_sources | xargs -r -d '\n' "$WARREN_TOOLS/python/bin/mypy" --config-file "$here/mypy.ini" --no-error-summary || status=1
 files '\.(ba)?sh$|^\.ci/run$' | xargs -r -d '\n' shellcheck --external-sources || status=1
 files '\.[cm]?js$' | NODE_PATH=$WARREN_TOOLS/node/node_modules \
   xargs -r -d '\n' "$WARREN_TOOLS/node/node_modules/.bin/eslint" --config "$here/eslint.config.cjs" || status=1

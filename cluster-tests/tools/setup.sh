@@ -16,7 +16,7 @@
 #   setup.sh figures   curl, and Matplotlib under $WARREN_TOOLS
 #   setup.sh nextest   the test runner, under $WARREN_TOOLS
 #   setup.sh semver    cargo-semver-checks, under $WARREN_TOOLS
-#   setup.sh linters   shellcheck, and ruff, eslint and TypeScript under $WARREN_TOOLS
+#   setup.sh linters   shellcheck, and ruff, mypy, eslint and TypeScript under $WARREN_TOOLS
 #   setup.sh lint      those, and cargo-deny under $WARREN_TOOLS
 # Before the parts, --only-packages installs just Debian's packages, and --no-packages just the rest.
 set -euo pipefail

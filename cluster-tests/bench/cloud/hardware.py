@@ -51,6 +51,7 @@ class Model:
         print(*words, file=self.process.stdin, flush=True)
 
     def receive(self) -> str:
+        assert self.process.stdout
         if line := self.process.stdout.readline():
             return line
         raise RuntimeError(f"a model has ended with status {self.process.wait()}")

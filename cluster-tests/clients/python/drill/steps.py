@@ -136,5 +136,5 @@ class Drill:
 def members(node: Node, queue: str) -> list[dict[str, Any]]:
     """Empty if the node cannot tell."""
     with suppress(OSError, UnexpectedStatus):
-        return node.api("GET", f"queues/quorum/%2F/{queue}/status", status=200)
+        return list(node.api("GET", f"queues/quorum/%2F/{queue}/status", status=200))
     return []

@@ -71,7 +71,8 @@ class Traffic:
     def is_accounted_for(self) -> bool:
         """A repeated publish or a lost acknowledgement leaves more in the queue, but nothing may leave less."""
         with pika.BlockingConnection(pika.ConnectionParameters(HOST, self.ports[0])) as connection:
-            return connection.channel().queue_declare(self.queue, passive=True).method.message_count >= self.confirmed - self.consumed
+            ready: int = connection.channel().queue_declare(self.queue, passive=True).method.message_count
+        return ready >= self.confirmed - self.consumed
 
     def _publish(self, channel: BlockingChannel) -> None:
         # Random, so that no broker gains by compression.
