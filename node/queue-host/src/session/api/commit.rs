@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::error::{BrokerError, Precondition};
 use crate::intake::SpoolOwner;
-use crate::session::publish::mail::is_mailbox;
+use crate::session::publish::qos0_publish::is_mailbox;
 use crate::session::transaction::atomic::AtomicCommit;
 use crate::session::transaction::{BufferedPublish, Phase, Transaction};
 use crate::session::{PublishOptions, Session};

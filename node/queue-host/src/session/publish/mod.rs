@@ -7,7 +7,7 @@
 
 pub mod confirms;
 pub(super) mod fanout;
-pub(super) mod mail;
+pub(super) mod qos0_publish;
 pub(super) mod reroute;
 mod retries;
 
@@ -22,7 +22,7 @@ use warren_raft::meter::Meter;
 
 use self::confirms::{Cause, Confirms, Resolved, Token, Unroutable};
 use self::fanout::FanoutBacklog;
-use self::mail::Mail;
+use self::qos0_publish::Mail;
 use self::reroute::{Addressing, Stranded};
 use self::retries::Retries;
 use super::driver::Driver;
@@ -206,7 +206,7 @@ impl Publishing {
 
     /// Hands a message to those of `targets` that are no mailboxes.
     fn enqueue_at_all(&mut self, driver: &mut Driver, targets: &[Arc<QueueTarget>], publish: PendingPublish) {
-        let mut others = targets.iter().filter(|target| !mail::is_mailbox(target));
+        let mut others = targets.iter().filter(|target| !qos0_publish::is_mailbox(target));
         let Some(last) = others.next_back() else { return };
         if self.needs_backlog(driver, targets.len()) {
             return self
