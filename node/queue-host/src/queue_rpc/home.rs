@@ -17,7 +17,6 @@ use warren_proto::ids::{NodeId, SessionRef};
 use super::protocol::{QueueReply, QueueRequest};
 use super::restarts::RESTARTING;
 use super::router::QueueRouter;
-use super::takeover_wait::TIME_LEFT;
 use crate::error::{BrokerError, Missing};
 
 /// How long a request waits for a crashed node.
@@ -40,9 +39,8 @@ pub(super) fn home_is_down(target: &QueueTarget) -> BrokerError {
 }
 
 impl QueueRouter {
-    /// Registers the calls by which peers announce their stop, and ask about an MQTT takeover.
-    pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        TIME_LEFT.serve(calls, self, |router, claim| async move { Ok(router.takeover_time_left(&claim)) });
+    /// Registers the calls by which peers announce their stop or restart.
+    pub(super) fn register_stop_calls(self: &Arc<Self>, calls: &PeerCalls) {
         STOPPING.serve(calls, self, |router, node| async move {
             router.stopped.0.lock().insert(NodeId(node));
             router.queue_transport.transport.peer_stops(NodeId(node));

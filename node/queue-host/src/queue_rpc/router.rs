@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
+use warren_cluster::peer_calls::PeerCalls;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{NodeId, SessionRef};
 use warren_raft::disk::DiskHealth;
@@ -17,6 +18,7 @@ use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest
 use crate::queue_rpc::queue_transport::QueueTransport;
 use crate::queue_rpc::registry::Sessions;
 use crate::queue_rpc::restarts::{HomeStatus, Restarts};
+use crate::queue_rpc::takeover_wait::TIME_LEFT;
 
 /// How long an operation waits for a queue that has no leader.
 pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -77,6 +79,12 @@ pub struct QueueRouter {
 }
 
 impl QueueRouter {
+    /// Registers the peer calls that concern this node's sessions.
+    pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        self.register_stop_calls(calls);
+        TIME_LEFT.serve(calls, self, |router, claim| async move { Ok(router.takeover_time_left(&claim)) });
+    }
+
     /// This node.
     pub fn me(&self) -> NodeId {
         self.me
