@@ -7,6 +7,7 @@ mod body;
 pub mod client_ids;
 mod commit;
 pub mod evictions;
+mod forwarder;
 mod home;
 mod inbox;
 pub(crate) mod inline_handling;
