@@ -290,10 +290,16 @@ impl OrderedStream {
             self.hold(now);
             return None;
         };
-        // Ending the sequence after a restart can refuse publishes. That is left to the next timeout, because the
-        // session's owner collects refusals after a tick, but not after each flush.
         if self.has_queue_restarted(cluster) {
-            self.hold(now);
+            if self.buffer.unanswered().len() == 0 {
+                // No publish is in doubt, so the next sequence begins as soon as the stream has its new identity.
+                self.break_sequence(self.buffer.high_water(), events);
+                events.push(Event::Unblocked);
+            } else {
+                // Ending the sequence refuses publishes. That is left to the next timeout, because the session's owner
+                // collects refusals after a tick, but not after each flush.
+                self.hold(now);
+            }
             return None;
         }
         let send_limit = self.send_limit().min(self.acquire_permit(cluster));

@@ -105,8 +105,12 @@ impl Client {
     }
 
     fn flush(&mut self) {
-        while let Some(request) = self.stream.poll_transmit(self.now, &self.view, &mut Events::new()) {
+        let mut events = Events::new();
+        while let Some(request) = self.stream.poll_transmit(self.now, &self.view, &mut events) {
             self.requests.push(request);
+        }
+        if events.contains(&Event::SequenceBroken) {
+            self.act_on(events);
         }
         let is_stuck = !self.stream.pending().is_empty() && self.stream.poll_timeout().is_none();
         assert!(!is_stuck || self.stream.is_home_lost(), "{:?}", self.stream);
@@ -115,6 +119,10 @@ impl Client {
     fn drive(&mut self, call: impl FnOnce(&mut OrderedStream, Instant, &View, &mut Events)) {
         let mut events = Events::new();
         call(&mut self.stream, self.now, &self.view, &mut events);
+        self.act_on(events);
+    }
+
+    fn act_on(&mut self, events: Events) {
         for event in events.clone() {
             match event {
                 Event::Confirmed(numbers) => numbers.for_each(|number| self.resolve(number, Ok(()))),

@@ -59,6 +59,15 @@ fn a_stream_that_resends_marks_the_publishes_in_doubt_and_keeps_their_place() {
 }
 
 #[test]
+fn the_first_publish_after_a_restart_waits_for_no_timeout() {
+    let mut c = classic(1);
+    c.view.restarts += 1;
+    c.send(1);
+    assert_eq!(c.sent(), "A: publish 1");
+    assert_ne!(c.stream.enqueuer(), SESSION);
+}
+
+#[test]
 fn a_publish_after_a_restart_is_not_in_doubt_however_often_it_is_sent() {
     let mut c = classic(1);
     c.view.restarts += 1;
