@@ -89,8 +89,8 @@ fn a_suspected_node_keeps_what_its_clients_own_and_gets_what_was_sent_to_it() {
 
 #[test]
 fn direct_replies_to_a_suspected_node_hold_up_only_their_publisher_and_are_counted_if_it_dies() {
-    // 5 MB exceed the limit of 2 MiB plus the frame that the forwarder is packing, which is not counted. The publisher
-    // would usually finish if the replies in the socket's buffers were not counted either.
+    // 5 MB exceed the window of 4 MiB. The publisher would usually finish if the replies in the socket's buffers were
+    // not counted.
     const REPLIES: u8 = 50;
     let mut cluster = start(600);
     runtime().block_on(async {

@@ -103,9 +103,10 @@ fn drained_queues_leave_no_alarm() {
         "refusals",
         "closed_channels",
         "commits",
+        "direct_replies",
     ]
     .map(limit_of);
-    assert_eq!(bursts.map(|limit| limit / MIB), [19, 19, 38, 19, 38, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19]);
+    assert_eq!(bursts.map(|limit| limit / MIB), [19, 19, 38, 19, 38, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19, 38]);
     let shares = parts.keys().map(|name| limit_of(name)).sum::<u64>() - bursts.iter().sum::<u64>();
     assert_eq!(shares / MIB, 76, "half the watermark: {memory}");
     let [used, limit] = ["used", "limit"].map(|key| memory["budget"]["entry_cache"][key].as_u64().unwrap());

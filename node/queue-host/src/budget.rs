@@ -159,6 +159,8 @@ pub struct Budget {
     pub held_publishes: Meter,
     /// Publishes that wait for an absent node after their channel has closed, and the sessions that stay for them.
     pub closed_channels: Meter,
+    /// Direct replies that wait for their requesters on this node.
+    pub direct_replies: Meter,
     /// The results of atomic commits that are under way.
     pub commits: Meter,
     /// Dead letters on their way to their targets.
@@ -199,6 +201,7 @@ impl Budget {
             intake: Intake::new(total),
             held_publishes: Meter::new(total),
             closed_channels: Meter::new(total),
+            direct_replies: Meter::new(total),
             commits: Meter::new(total),
             dead_letters: Pools::new(total),
             classic_outboxes: Meter::new(total),
@@ -223,6 +226,7 @@ impl Budget {
             intake: Intake::new(eighth),
             held_publishes: Meter::new(eighth),
             closed_channels: Meter::new(eighth),
+            direct_replies: Meter::new(eighth.saturating_mul(2)),
             commits: Meter::new(eighth),
             dead_letters: Pools::new(eighth),
             classic_outboxes: Meter::new(eighth),

@@ -5,6 +5,12 @@
 //!
 //! The secret ends in a digest of the session's virtual host, so the publisher's node can recognise an address from
 //! another virtual host. If a publisher replaces the digest, the secret no longer matches.
+//!
+//! No queue holds a copy of a reply, so replies have an account of their own on the requester's node. `requester`
+//! divides that account among the connections, and `flow` slows the servers of a requester that has used its share.
+
+pub(crate) mod flow;
+pub(crate) mod requester;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -12,6 +18,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use sha2::{Digest, Sha256};
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 
+pub use self::requester::STOPPED_AFTER;
 use crate::error::{BrokerError, Failure};
 use crate::queue_rpc::protocol::{Body, Delivery, NO_TERM, QueueEvent, QueuedMessage, ToSession};
 use crate::queue_rpc::router::QueueRouter;
@@ -85,7 +92,7 @@ impl ReplyAddress {
         let body = Body::Here([&message.head[..], &message.body].concat().into());
         let messages = vec![Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body }];
         let event = QueueEvent::Deliver { tag: self.secret.clone(), key: Reference::default(), messages, again: false };
-        router.queue_transport().to_session(ToSession {
+        router.queue_transport().send_reply(ToSession {
             session: self.session,
             group: NO_QUEUE,
             leader: router.me(),

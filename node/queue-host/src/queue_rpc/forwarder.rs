@@ -29,7 +29,7 @@ use super::protocol::{QueueEvent, ToQueue, ToSession};
 use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, ReadAhead};
 use super::registry::Sessions;
 use super::{shared_frame, wire};
-use crate::direct_reply::NO_QUEUE;
+use crate::direct_reply::flow::InTransit;
 
 /// Bytes of one frame after which a new one is begun.
 const FRAME_BYTES: usize = 2 << 20;
@@ -50,6 +50,8 @@ pub(super) enum Parcel {
     Single(Outgoing),
     /// Requests that go into [frames of their own](shared_frame), in which they share their messages.
     Shared(Vec<ToQueue>),
+    /// A direct reply, with its place in the peer's window.
+    Reply(ToSession, InTransit),
 }
 
 /// A parcel in a forwarder.
@@ -64,7 +66,7 @@ pub(super) struct Forwarder {
     sender: mpsc::UnboundedSender<Addressed>,
     /// Body bytes of deliveries that wait.
     waiting: Arc<AtomicUsize>,
-    /// The part of `waiting` that is in direct replies and MQTT QoS 0 messages.
+    /// The part of `waiting` that is in MQTT QoS 0 messages.
     retained: Arc<AtomicUsize>,
     /// Messages that are not on the lane yet.
     queued: Arc<AtomicUsize>,
@@ -84,7 +86,8 @@ impl Forwarder {
         let forwarder = Forwarder { sender, waiting: Arc::default(), retained: Arc::default(), queued: Arc::default() };
 
         let frame = peer::BrokerFrame::default();
-        let out = Outlet { node, transport, drops, frame, is_retained: false, start: None, bytes: 0 };
+        let out =
+            Outlet { node, transport, drops, frame, replies: Vec::new(), is_retained: false, start: None, bytes: 0 };
         let backlog = ForwardBatch {
             messages: VecDeque::new(),
             bytes: Arc::clone(&forwarder.waiting),
@@ -100,7 +103,7 @@ impl Forwarder {
     pub fn push(&self, parcel: Parcel, start: Option<u64>) {
         if let Parcel::Single(outgoing) = &parcel {
             self.waiting.fetch_add(outgoing.body_bytes(), Ordering::Relaxed);
-            if outgoing.is_retained() {
+            if outgoing.is_mail() {
                 self.retained.fetch_add(outgoing.body_bytes(), Ordering::Relaxed);
             }
         }
@@ -129,17 +132,9 @@ impl Parcel {
 }
 
 impl Outgoing {
-    /// Whether this is the message's only copy, so that it must be kept while its peer is suspected.
-    pub fn is_retained(&self) -> bool {
-        match self {
-            Outgoing::Session(to) => to.group == NO_QUEUE,
-            Outgoing::Node(kind) => match &**kind {
-                // `send_directly` had already encoded this event when it found the lane full.
-                peer::broker_message::Kind::ToSession(to) => to.group == NO_QUEUE.0,
-                other => matches!(other, peer::broker_message::Kind::Mail(_)),
-            },
-            Outgoing::Queue(_) => false,
-        }
+    /// Whether it holds MQTT QoS 0 messages.
+    pub fn is_mail(&self) -> bool {
+        matches!(self, Outgoing::Node(kind) if matches!(**kind, peer::broker_message::Kind::Mail(_)))
     }
 
     pub fn is_small(&self) -> bool {
@@ -185,10 +180,14 @@ async fn forward(
                     out.send_shared(requests, start).await;
                     continue;
                 }
+                Parcel::Reply(to, transit) => {
+                    out.add_reply(to, transit, start).await;
+                    continue;
+                }
             };
 
             let bytes = outgoing.body_bytes();
-            if outgoing.is_retained() {
+            if outgoing.is_mail() {
                 out.add(encode(outgoing), true, start).await;
                 backlog.retained.fetch_sub(bytes, Ordering::Relaxed);
             } else if out.transport.is_up(out.node)
@@ -260,6 +259,8 @@ struct Outlet {
     transport: Transport,
     drops: Drops,
     frame: peer::BrokerFrame,
+    /// The places of the frame's direct replies in the peer's window.
+    replies: Vec<InTransit>,
     /// Whether the frame holds direct replies or MQTT QoS 0 messages, which are retained until the peer has them. They
     /// never share a frame with other messages.
     is_retained: bool,
@@ -269,12 +270,23 @@ struct Outlet {
 }
 
 impl Outlet {
-    async fn add(&mut self, message: peer::BrokerMessage, is_retained: bool, start: Option<u64>) {
+    /// Sends the frame so far, unless a message of this sort may join it.
+    async fn prepare(&mut self, is_retained: bool, start: Option<u64>) {
         if is_retained != self.is_retained || start != self.start {
             self.flush().await;
             self.is_retained = is_retained;
             self.start = start;
         }
+    }
+
+    async fn add_reply(&mut self, to: ToSession, transit: InTransit, start: Option<u64>) {
+        self.prepare(true, start).await;
+        self.replies.push(transit);
+        self.add(encode(Outgoing::Session(to)), true, start).await;
+    }
+
+    async fn add(&mut self, message: peer::BrokerMessage, is_retained: bool, start: Option<u64>) {
+        self.prepare(is_retained, start).await;
         self.bytes += message.encoded_len();
         self.frame.messages.push(message);
         if self.bytes >= FRAME_BYTES {
@@ -296,7 +308,11 @@ impl Outlet {
             return;
         }
         self.bytes = 0;
-        let payload = Bytes::from(std::mem::take(&mut self.frame).encode_to_vec());
+        let encoded = std::mem::take(&mut self.frame).encode_to_vec();
+        let payload = match std::mem::take(&mut self.replies) {
+            replies if replies.is_empty() => Bytes::from(encoded),
+            replies => Bytes::from_owner(ReplyFrame { encoded, _replies: replies }),
+        };
         self.send(payload).await;
     }
 
@@ -317,6 +333,18 @@ impl Outlet {
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
+    }
+}
+
+/// An encoded frame with direct replies. The lane drops it at the peer's receipt, which frees their places in the window.
+struct ReplyFrame {
+    encoded: Vec<u8>,
+    _replies: Vec<InTransit>,
+}
+
+impl AsRef<[u8]> for ReplyFrame {
+    fn as_ref(&self) -> &[u8] {
+        &self.encoded
     }
 }
 

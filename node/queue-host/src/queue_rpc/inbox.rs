@@ -16,6 +16,7 @@ use super::protocol::{QueueEvent, QueueReply, ToSession};
 use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, READ_AHEAD_EVENTS, ReadAhead};
 use crate::budget::{self, Budget};
 use crate::direct_reply::NO_QUEUE;
+use crate::direct_reply::requester::Requester;
 
 /// Something that a connection has to hand to one of its sessions, or to all.
 #[derive(Debug)]
@@ -40,8 +41,9 @@ impl SessionEvent {
         if let SessionEvent::Queue(to) = self { Some(to) } else { None }
     }
 
+    /// The bytes that count in the inbox. Direct replies have an account of their own.
     fn body_bytes(&self) -> usize {
-        if let SessionEvent::Queue(to) = self { to.event.body_bytes() } else { 0 }
+        self.of_queue().filter(|to| to.group != NO_QUEUE).map_or(0, |to| to.event.body_bytes())
     }
 
     /// Whether it is a delivery, or has to stay behind earlier deliveries.
@@ -92,13 +94,15 @@ const INBOX_RESERVE: usize = 256 << 10;
 const OUTPUT_RESERVE: usize = 64 << 10;
 
 /// The sending end of a connection's event channel. The channel has no limit of its own, but each kind of event is
-/// bounded: delivery bodies by `INBOX_BYTES`, the number of deliveries by consumers' credit, and replies by the
-/// sessions' limits on pending operations. A node's return and a close add one event each.
+/// bounded: delivery bodies by `INBOX_BYTES`, the number of deliveries by consumers' credit, the queues' replies by
+/// the sessions' limits on pending operations, and direct replies by their account. A node's return and a close add one
+/// event each.
 #[derive(Clone, Debug)]
 pub struct EventSender {
     /// Events are boxed because even an empty channel allocates 32 slots.
     events: mpsc::UnboundedSender<Box<SessionEvent>>,
     inbox: Arc<Mutex<Inbox>>,
+    requester: Arc<Requester>,
 }
 
 /// The memory accounting for the events that wait for one connection.
@@ -119,13 +123,12 @@ struct Inbox {
 }
 
 impl EventSender {
-    /// Adds an event. False if the receiver is gone, or has no room for a direct reply.
+    /// Adds an event. False if the receiver is gone.
     pub fn send(&self, event: SessionEvent) -> bool {
-        if let SessionEvent::Queue(to) = &event {
-            let bytes = to.event.body_bytes();
-            if bytes > 0 && !self.inbox.lock().admit(bytes, to.session, to.group) {
-                return to.group != NO_QUEUE;
-            }
+        if let (Some(to), bytes @ 1..) = (event.of_queue(), event.body_bytes())
+            && !self.inbox.lock().admit(bytes, to.session, to.group)
+        {
+            return true;
         }
         self.events.send(Box::new(event)).is_ok()
     }
@@ -137,7 +140,11 @@ impl EventSender {
         inbox.pacing = Some(Arc::clone(pacing));
     }
 
-    pub(super) fn connection(&self) -> Option<u64> {
+    pub(crate) fn requester(&self) -> &Arc<Requester> {
+        &self.requester
+    }
+
+    pub(crate) fn connection(&self) -> Option<u64> {
         self.inbox.lock().connection
     }
 
@@ -178,9 +185,7 @@ impl Inbox {
         // Once a delivery is dropped, later ones from that queue are dropped too, since the session needs them in
         // order.
         if self.bytes >= INBOX_BYTES || self.missed.contains(&(session, group)) {
-            // Do not record a dropped direct reply: it cannot be requested again, and later replies do not depend on
-            // it.
-            self.missed.extend((group != NO_QUEUE).then_some((session, group)));
+            self.missed.insert((session, group));
             return false;
         }
         self.set_bytes(self.bytes + bytes);
@@ -215,6 +220,11 @@ pub struct EventReceiver {
     deferred_bytes: usize,
     /// The size of the unsent output that was last reported to the inbox.
     output: usize,
+    requester: Arc<Requester>,
+    /// All output that waited for the client at the last report. The client reads as long as this shrinks.
+    backlog: usize,
+    /// See [`set_windowed_output`](Self::set_windowed_output).
+    windowed: usize,
 }
 
 struct EntriesHandle(Arc<dyn EntryReader>);
@@ -235,9 +245,21 @@ impl EventReceiver {
         }
     }
 
+    /// Sets the bytes of output that wait for a window of the protocol, for the next
+    /// [`pause_for_output`](Self::pause_for_output). A client that keeps its window shut does not read either.
+    pub fn set_windowed_output(&mut self, bytes: usize) {
+        self.windowed = bytes;
+    }
+
     /// Counts a connection's `unsent` output in the budget, and pauses deliveries while that is at `high_water`. The
     /// mark is lower while the budget is spent, so that many clients that do not read cost little each.
     pub fn pause_for_output(&mut self, unsent: usize, high_water: usize) {
+        let backlog = unsent + self.windowed;
+        let before = std::mem::replace(&mut self.backlog, backlog);
+        if backlog < before || (before == 0 && backlog > 0) {
+            self.requester.note_progress(backlog > 0);
+        }
+
         // Count a small output as zero, so that a client that keeps up never needs the inbox's lock.
         let counted = if unsent < OUTPUT_RESERVE { 0 } else { unsent };
         if counted == 0 && self.output == 0 {
@@ -314,8 +336,6 @@ impl EventReceiver {
         let bytes = event.body_bytes();
         if let SessionEvent::Queue(to) = &event
             && bytes > 0
-            // Never drop a direct reply here: no queue holds a copy of it.
-            && to.group != NO_QUEUE
             && self.deferred_bytes >= INBOX_RESERVE
             && let mut inbox = self.inbox.lock()
             && inbox.is_budget_spent()
@@ -409,6 +429,7 @@ impl EventReceiver {
 pub(super) fn channel(entries: Arc<dyn EntryReader>) -> (EventSender, EventReceiver) {
     let (sender, events) = mpsc::unbounded_channel();
     let inbox = Arc::<Mutex<Inbox>>::default();
+    let requester = Arc::default();
     let receiver = EventReceiver {
         events,
         sender: sender.downgrade(),
@@ -421,8 +442,11 @@ pub(super) fn channel(entries: Arc<dyn EntryReader>) -> (EventSender, EventRecei
         deferred: VecDeque::new(),
         deferred_bytes: 0,
         output: 0,
+        requester: Arc::clone(&requester),
+        backlog: 0,
+        windowed: 0,
     };
-    (EventSender { events: sender, inbox }, receiver)
+    (EventSender { events: sender, inbox, requester }, receiver)
 }
 
 #[cfg(test)]
@@ -496,12 +520,21 @@ mod tests {
         (0..4).for_each(|msg_id| assert!(sender.send(delivery(msg_id, INBOX_RESERVE))));
         sender.send(SessionEvent::Queue(ToSession { group: NO_QUEUE, ..reply }));
         (0..5).for_each(|_| assert!(receiver.try_recv().is_none()));
-        assert_eq!(budget.used() - others.bytes(), OUTPUT_RESERVE + INBOX_RESERVE + 1);
+        assert_eq!(budget.used() - others.bytes(), OUTPUT_RESERVE + INBOX_RESERVE);
 
         receiver.pause_for_output(0, usize::MAX);
         assert_eq!([(); 2].map(|()| receiver.try_recv().and_then(id_of)), [Some(0), Some(9)]);
         assert!(matches!(receiver.try_recv(), Some(SessionEvent::Missed { group: GROUP, .. })));
         assert_eq!(budget.used(), others.bytes());
+    }
+
+    #[test]
+    fn a_full_inbox_takes_a_direct_reply() {
+        let (sender, mut receiver) = Sessions::channel(Arc::new(NoLog));
+        let SessionEvent::Queue(reply) = delivery(9, 2) else { unreachable!() };
+        sender.send(delivery(0, INBOX_BYTES));
+        sender.send(SessionEvent::Queue(ToSession { group: NO_QUEUE, ..reply }));
+        assert_eq!([(); 2].map(|()| receiver.try_recv().and_then(id_of)), [Some(0), Some(9)]);
     }
 
     #[test]

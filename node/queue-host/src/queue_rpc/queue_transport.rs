@@ -16,6 +16,7 @@ use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::current as peer;
+use warren_raft::defect::Defect;
 use warren_raft::machine::EntryReader;
 use warren_raft::transport::{PeerStatus, Transport};
 
@@ -27,17 +28,14 @@ use super::pacing::{self, ReadWaits};
 use super::protocol::{QueueItem, ToQueue, ToSession};
 use super::{shared_frame, wire};
 use crate::direct_reply::NO_QUEUE;
+use crate::direct_reply::flow::InTransit;
 use crate::queue_rpc::registry::Sessions;
 
 /// Roughly how many body bytes may wait in memory for one peer. Further deliveries leave their bodies in the log.
 const CROWDED: usize = 16 << 20;
-/// Senders of direct replies to a suspected peer are held up once its forwarder and lane together retain this many
-/// bytes. The limit is well below what a connection's inbox takes, since the replies all arrive at once.
-const CONGESTED_SUSPECTED: usize = 2 << 20;
-/// Senders of retained messages to a reachable peer are held up once its forwarder retains this many bytes.
+/// Senders of QoS 0 messages to a reachable peer are held up once its forwarder retains this many bytes of them.
 const CONGESTED_FORWARDER: usize = 8 << 20;
-/// Bytes of retained messages in a forwarder beyond which new ones are dropped. This is above the congestion limits
-/// because a publisher notices congestion only after it has sent.
+/// Bytes of QoS 0 messages in the forwarder of a suspected peer beyond which new ones are dropped.
 const MAX_RETAINED: usize = 16 << 20;
 
 /// Where requests for queues of this node go.
@@ -48,16 +46,17 @@ pub trait LocalQueues: Send + Sync + 'static {
 
 /// Sends requests to queues and events to sessions, wherever they are.
 pub struct QueueTransport {
-    pub(super) me: NodeId,
+    pub(crate) me: NodeId,
     pub(super) client_ids: Mutex<ClientIds>,
     evictions: Evictions,
     expiry_held_until: Mutex<Option<warren_env::time::Instant>>,
     clock: OnceLock<Arc<ClusterClock>>,
     mailboxes: Arc<Mailboxes>,
-    sessions: Arc<Sessions>,
+    pub(crate) sessions: Arc<Sessions>,
+    flags: OnceLock<Arc<FeatureFlags>>,
     pub(crate) entries: OnceLock<Arc<dyn EntryReader>>,
-    pub(super) transport: Transport,
-    runtime: tokio::runtime::Handle,
+    pub(crate) transport: Transport,
+    pub(crate) runtime: tokio::runtime::Handle,
     local: OnceLock<Arc<dyn LocalQueues>>,
     forwarders: Mutex<HashMap<NodeId, Forwarder>>,
 }
@@ -73,6 +72,7 @@ impl QueueTransport {
             clock: OnceLock::new(),
             mailboxes: Arc::new(Mailboxes::new(sessions.budget().deliveries.clone())),
             sessions,
+            flags: OnceLock::new(),
             entries: OnceLock::new(),
             transport,
             runtime,
@@ -90,7 +90,13 @@ impl QueueTransport {
     ) {
         let _ = self.entries.set(entries);
         let _ = self.local.set(local);
-        self.sessions.pacing.connect(self.runtime.clone(), PacingOutlet { transport: Arc::downgrade(self), flags });
+        let _ = self.flags.set(flags);
+        self.sessions.pacing.connect(self.runtime.clone(), PacingOutlet { transport: Arc::downgrade(self) });
+    }
+
+    /// Whether every node understands the messages of `release`.
+    pub(crate) fn has(&self, release: Release) -> bool {
+        self.flags.get().is_some_and(|flags| flags.has(release))
     }
 
     /// Whether a peer can be reached now. This node always can.
@@ -177,18 +183,10 @@ impl QueueTransport {
     /// Whether those who send QoS 0 messages to a peer should wait for its link. They never wait for a suspected peer,
     /// because their messages have other subscribers too.
     pub fn is_congested(&self, node: NodeId) -> bool {
-        node != self.me && self.retained_in_forwarder(node) >= CONGESTED_FORWARDER && self.is_up(node)
-    }
-
-    /// Whether those who send direct replies to a peer should wait.
-    pub fn is_congested_for_replies(&self, node: NodeId) -> bool {
-        match self.status(node) {
-            PeerStatus::Reachable => self.is_congested(node),
-            PeerStatus::Suspected => {
-                self.retained_in_forwarder(node) + self.transport.retained_bytes(node) >= CONGESTED_SUSPECTED
-            }
-            PeerStatus::Gone => false,
+        if Defect::WaitForSubscriber.is_injected() && self.status(node) == PeerStatus::Suspected {
+            return self.retained_in_forwarder(node) + self.transport.retained_bytes(node) >= CONGESTED_FORWARDER / 4;
         }
+        node != self.me && self.retained_in_forwarder(node) >= CONGESTED_FORWARDER && self.is_up(node)
     }
 
     fn retained_in_forwarder(&self, node: NodeId) -> usize {
@@ -333,21 +331,30 @@ impl QueueTransport {
     /// Dispatches an event from a peer. If its session has ended, the queue is told, in case it missed that news.
     fn arrived(&self, from: NodeId, to: ToSession) {
         warren_raft::failpoint!("queue.event", ());
-        if self.sessions.contains(to.session) || to.group == NO_QUEUE {
+        if to.group == NO_QUEUE {
+            self.reply_arrived(from, to);
+        } else if self.sessions.contains(to.session) {
             self.sessions.dispatch(to);
         } else {
             self.to_queue(from, ToQueue::new(to.group, to.session, vec![QueueItem::Ended]));
         }
     }
 
+    /// Sends a direct reply that has its place in the window of its requester's node.
+    pub(crate) fn forward_reply(&self, to: ToSession, transit: InTransit) {
+        self.enqueue(to.session.node, Parcel::Reply(to, transit));
+    }
+
     /// Sends a message to a peer.
     fn forward(&self, node: NodeId, outgoing: Outgoing) {
-        if outgoing.is_retained() {
+        // A reachable peer's congestion holds the publishers of QoS 0 messages, so only absence drops those messages.
+        if !self.is_up(node) {
+            if !outgoing.is_mail() {
+                return;
+            }
             if self.is_gone(node) || self.retained_in_forwarder(node) >= MAX_RETAINED {
                 return self.drops().count(&encode(outgoing));
             }
-        } else if !self.is_up(node) {
-            return;
         }
 
         if let Some(outgoing) = self.send_directly(node, outgoing) {
@@ -374,9 +381,8 @@ impl QueueTransport {
         if !(outgoing.is_small() && is_first()) {
             return Some(outgoing);
         }
-        let is_retained = outgoing.is_retained();
         let mut frame = peer::BrokerFrame { messages: vec![encode(outgoing)] };
-        if put_on_lane(&self.transport, node, frame.encode_to_vec().into(), is_retained) {
+        if put_on_lane(&self.transport, node, frame.encode_to_vec().into(), false) {
             return None;
         }
         frame.messages.pop()?.kind.map(Box::new).map(Outgoing::Node)
@@ -385,7 +391,6 @@ impl QueueTransport {
 
 struct PacingOutlet {
     transport: Weak<QueueTransport>,
-    flags: Arc<FeatureFlags>,
 }
 
 impl pacing::Outlet for PacingOutlet {
@@ -396,7 +401,7 @@ impl pacing::Outlet for PacingOutlet {
     }
 
     fn report(&self, node: NodeId, group: GroupId) {
-        if let Some(transport) = self.transport.upgrade().filter(|_| self.flags.has(Release::V0_3)) {
+        if let Some(transport) = self.transport.upgrade().filter(|transport| transport.has(Release::V0_3)) {
             transport.to_node(node, peer::broker_message::Kind::ConsumersWait(group.0));
         }
     }

@@ -15,7 +15,7 @@ use super::pacing::Pacing;
 use crate::admission::TenantWindows;
 use crate::budget::{self, Budget};
 use crate::dead_letter::QueueDrops;
-use crate::direct_reply::NO_QUEUE;
+use crate::direct_reply::flow::ReplyFlow;
 use crate::queue_rpc::protocol::{QueueEvent, ToSession};
 use crate::session::confirms::Cause;
 
@@ -32,6 +32,7 @@ pub struct Sessions {
     budget: Budget,
     pub(crate) pacing: Arc<Pacing>,
     pub(crate) windows: TenantWindows,
+    pub(crate) reply_flow: ReplyFlow,
     next_session: AtomicU64,
     next_call: AtomicU64,
     dropped_replies: AtomicU64,
@@ -52,6 +53,7 @@ impl Sessions {
             budget: Budget::new(budget::MIN_BYTES),
             pacing: Arc::new(Pacing::new(me)),
             windows: TenantWindows::default(),
+            reply_flow: ReplyFlow::default(),
             next_session: AtomicU64::new(1),
             next_call: AtomicU64::new(CALL),
             dropped_replies: AtomicU64::new(0),
@@ -104,12 +106,12 @@ impl Sessions {
         &self.queue_drops
     }
 
-    /// Direct replies dropped so far: their requester or its node was gone, or too many waited for it.
+    /// Direct replies dropped so far: their requester or its node was gone, or took none of too many.
     pub fn dropped_replies(&self) -> u64 {
         self.dropped_replies.load(Ordering::Relaxed)
     }
 
-    pub(super) fn count_dropped_reply(&self) {
+    pub(crate) fn count_dropped_reply(&self) {
         self.dropped_replies.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -248,9 +250,6 @@ impl Sessions {
     /// Hands an event to its session on this node. Unknown sessions are ignored: they ended.
     pub fn dispatch(&self, to: ToSession) {
         if to.session.incarnation != self.incarnation {
-            if to.group == NO_QUEUE {
-                self.count_dropped_reply();
-            }
             return;
         }
 
@@ -287,12 +286,14 @@ impl Sessions {
     }
 
     fn forward(&self, to: ToSession) {
-        let is_reply = to.group == NO_QUEUE;
-        let shard = self.shard(to.session.id).lock();
-        let taken = shard.get(&to.session.id).is_some_and(|sender| sender.send(SessionEvent::Queue(to)));
-        if is_reply && !taken {
-            self.count_dropped_reply();
+        if let Some(sender) = self.shard(to.session.id).lock().get(&to.session.id) {
+            sender.send(SessionEvent::Queue(to));
         }
+    }
+
+    /// Where the events of the session with this id go.
+    pub(crate) fn sender_of(&self, session: u64) -> Option<EventSender> {
+        self.shard(session).lock().get(&session).cloned()
     }
 
     fn shard(&self, id: u64) -> &Mutex<FxHashMap<u64, EventSender>> {

@@ -38,7 +38,7 @@ impl Session {
         self.consuming.close();
 
         let (done, closed) = oneshot::channel();
-        if !self.publishing.has_unplaced() && self.driver.streams.values().all(OrderedStream::is_closed) {
+        if !self.publishing.needs_flush() && self.driver.streams.values().all(OrderedStream::is_closed) {
             drop(self);
             let _ = done.send(());
             return closed;
@@ -75,6 +75,10 @@ impl Session {
         self.flush();
         self.driver.streams.values().for_each(|stream| self.driver.expedite(stream.target().group));
         loop {
+            // A server that opens a channel for each direct reply can be slowed only while it waits for its close.
+            if !linger.has_caller() {
+                self.publishing.forget_requesters();
+            }
             self.park_or_drop(&mut linger);
             self.leave_idle_queues(&mut linger);
             if !self.is_waiting() {
@@ -85,7 +89,7 @@ impl Session {
             }
 
             // The caller need not wait for queues whose node is gone, although the session goes on trying them.
-            let awaits_only_gone_nodes = !self.publishing.has_unplaced()
+            let awaits_only_gone_nodes = !self.publishing.needs_flush()
                 && self.driver.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost());
             if awaits_only_gone_nodes && (!self.must_slow_caller(&linger) || closed_at.elapsed() >= SLOWED_CLOSE) {
                 linger.release_caller();

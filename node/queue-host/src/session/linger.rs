@@ -70,6 +70,11 @@ impl Linger {
         self.deadline = self.deadline.max(start + LINGER);
     }
 
+    /// Whether the caller of `close` still waits.
+    pub fn has_caller(&self) -> bool {
+        self.done.as_ref().is_some_and(|done| !done.is_closed())
+    }
+
     /// Lets the caller of `close` go on. Repeatable.
     pub fn release_caller(&mut self) {
         if let Some(done) = self.done.take() {

@@ -122,7 +122,7 @@ impl Session {
         self.consuming.review_overdraft(&mut self.driver, uncommitted);
         self.consuming.request_credit(&mut self.driver);
         self.flush_counts();
-        self.publishing.flush_mail(&self.driver);
+        self.publishing.flush_unconfirmed(&self.driver);
 
         let consumers = self.consuming.consumers();
         let exists = |tag: &[u8]| consumers.number_of(tag).is_some();

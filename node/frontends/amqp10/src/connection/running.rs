@@ -256,6 +256,8 @@ impl Running {
     /// Returns whether to read from the client.
     fn apply_back_pressure(&mut self) -> bool {
         let unsent = self.io.transport.output.len();
+        let windowed = self.live().map(|(_, session)| session.windowed_output()).sum();
+        self.events.set_windowed_output(windowed);
         self.events.pause_for_output(unsent, HIGH_WATER);
         let incomplete = self.cx.partial_bytes.load(Relaxed);
         let buffers = self.unhandled.as_ref().map_or(0, |unhandled| unhandled.bytes());

@@ -63,14 +63,14 @@ impl Session {
             .or_else(|fault| self.fail(handle, fault, io))
     }
 
-    /// Direct replies are not buffered: without credit or window they are dropped.
+    /// A direct reply without link credit is dropped, as in RabbitMQ. It waits for a closed window like a delivery.
     pub(super) fn deliver_replies(&mut self, handle: u32, event: QueueEvent, io: &mut Io) -> Result<(), Fault> {
         let QueueEvent::Deliver { tag, messages, .. } = event else { return Ok(()) };
         for message in messages {
             if let (Some(Link::Outgoing(link)), Body::Here(stored)) = (self.links.get(&handle), message.body)
                 && matches!(&link.origin, Origin::Replies(endpoint) if endpoint.address.has_secret(&tag))
             {
-                if link.credit == 0 || !self.windows.is_open() {
+                if link.credit == 0 {
                     self.cx.broker.stats().totals::<crate::metrics::Totals>().replies_dropped.fetch_add(1, Relaxed);
                 } else if let Err(fault) = self.send_stored(handle, None, stored, false, DeliveryCounts::default(), io)
                 {

@@ -19,7 +19,7 @@ use crate::fault::Fault;
 const INITIAL_WINDOW: u32 = 400;
 /// Bytes of waiting output from which deliveries are left with their queues.
 const BACKLOG_BYTES: usize = 4 << 20;
-/// Waiting frames at which the session ends. Only requests for echoes can get this far.
+/// Waiting `flow` frames at which the session ends. Only requests for echoes can get this far.
 const MAX_PENDING: usize = 1 << 17;
 
 /// The link's part of a `flow`.
@@ -203,10 +203,16 @@ impl Windows {
         self.remote_incoming = self.next_outgoing_id.remaining(seen, flow.incoming_window);
         self.remote_outgoing = (flow.outgoing_window, self.next_incoming_id);
         self.write_pending(queues, io);
-        if self.pending.len() > MAX_PENDING {
+        let is_flow = |pending: &&Pending| matches!(pending, Pending::Flow(_));
+        if self.pending.len() > MAX_PENDING && self.pending.iter().filter(is_flow).count() > MAX_PENDING {
             return Err(Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, "too many frames wait for the incoming window"));
         }
         Ok(())
+    }
+
+    /// The bytes of the output that waits for the client's window.
+    pub fn pending_bytes(&self) -> usize {
+        self.pending_bytes
     }
 
     pub fn is_backlogged(&self) -> bool {

@@ -8,6 +8,7 @@
 pub mod confirms;
 pub(super) mod fanout;
 pub(super) mod qos0_publish;
+mod requesters;
 pub(super) mod reroute;
 mod retries;
 
@@ -23,6 +24,7 @@ use warren_raft::meter::Meter;
 use self::confirms::{Cause, Confirms, Resolved, Token, Unroutable};
 use self::fanout::FanoutBacklog;
 use self::qos0_publish::Mail;
+use self::requesters::FullRequesters;
 use self::reroute::{Addressing, Stranded};
 use self::retries::Retries;
 use super::driver::Driver;
@@ -53,6 +55,7 @@ pub(super) struct Publishing {
     backlog: Option<Box<FanoutBacklog>>,
     confirms: Confirms,
     mail: Mail,
+    requesters: FullRequesters,
     /// Publishes whose queue was deleted before it replied.
     stranded: Option<Box<Stranded>>,
     /// Set if the publisher retries what is refused.
@@ -137,7 +140,7 @@ impl Publishing {
 
         for address in &route.replies {
             address.send(message, &driver.router);
-            self.mail.replied_to(address.session.node);
+            self.requesters.replied_to(driver, address.session);
         }
         exchange
     }
@@ -296,7 +299,7 @@ impl Publishing {
     /// Like [`Self::is_saturated`], but ignores the limit on publishes held for unreachable queues.
     #[inline]
     pub fn is_saturated_for_all_queues(&self, driver: &Driver) -> bool {
-        driver.is_saturated() || self.mail.is_held_up() || self.is_backlog_full()
+        driver.is_saturated() || self.mail.is_held_up() || self.awaits_requesters() || self.is_backlog_full()
     }
 
     /// Drops the outcomes so far, which a transaction does not report. Returns whether any was a rejection.
@@ -313,9 +316,21 @@ impl Publishing {
         self.stranded.is_some() || self.backlog.is_some()
     }
 
-    /// Whether a later flush is needed, to hand publishes to their streams or to check a congested link again.
+    /// Whether a later flush is needed, to hand publishes to their streams or to check a congested link or a
+    /// full requester again.
     pub fn needs_flush(&self) -> bool {
-        self.has_unplaced() || self.mail.is_held_up()
+        self.has_unplaced() || self.mail.is_held_up() || self.awaits_requesters()
+    }
+
+    /// Whether a requester that was sent a direct reply has no room for more.
+    #[inline]
+    pub fn awaits_requesters(&self) -> bool {
+        self.requesters.is_held_up()
+    }
+
+    /// Stops waiting for requesters, once nobody is left to slow down.
+    pub fn forget_requesters(&mut self) {
+        self.requesters = FullRequesters::default();
     }
 
     /// The copies of messages, one for each queue, that have no reply.
@@ -335,8 +350,10 @@ impl Publishing {
         sessions.count_dropped_publishes(self.stranded.as_ref().map_or(0, |stranded| stranded.len() as u64));
     }
 
-    pub fn flush_mail(&mut self, driver: &Driver) {
+    /// Sends the messages for mailboxes, and checks whether their links and the requesters of direct replies have room.
+    pub fn flush_unconfirmed(&mut self, driver: &Driver) {
         self.mail.flush(driver.router.queue_transport());
+        self.requesters.review(driver);
     }
 
     /// Stops waiting for congested nodes, since no publisher is left to slow down.

@@ -1,8 +1,7 @@
 //! Gathers a session's publishes to MQTT QoS 0 queues. Nothing is kept after a flush.
 //!
-//! Neither these publishes nor direct replies are confirmed. Their publisher is therefore slowed down by congestion on
-//! the links that it uses. A paused node blocks only the publishers of direct replies to it. QoS 0 messages for that
-//! node are buffered up to a limit instead.
+//! These queues confirm nothing, so their publisher is slowed down by congestion on the links that it uses. A paused
+//! node blocks no publisher: QoS 0 messages for that node are buffered up to a limit instead.
 
 use std::sync::Arc;
 
@@ -11,7 +10,6 @@ use smallvec::SmallVec;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_raft::defect::Defect;
 
 use crate::queue_rpc::mailbox::MailBatch;
 use crate::queue_rpc::protocol::QueuedMessage;
@@ -31,9 +29,6 @@ pub(in crate::session) struct Mail {
     runs: Vec<Run>,
     /// The nodes of mailboxes that were congested at the last flush.
     nodes: Vec<NodeId>,
-    /// The nodes that were sent a direct reply since the last flush, or were still congested for replies at that flush.
-    requesters: Vec<NodeId>,
-    is_held_up: bool,
 }
 
 pub(in crate::session) fn is_mailbox(target: &QueueTarget) -> bool {
@@ -74,31 +69,16 @@ impl Mail {
             mailboxes.sort_unstable_by_key(|(node, _)| *node);
             for of_node in mailboxes.chunk_by(|a, b| a.0 == b.0) {
                 queue_transport.to_mailboxes(of_node[0].0, of_node.iter().map(|(_, group)| *group), &batch);
-                add_once(&mut self.nodes, of_node[0].0);
+                if !self.nodes.contains(&of_node[0].0) {
+                    self.nodes.push(of_node[0].0);
+                }
             }
         }
-
-        if !self.nodes.is_empty() && Defect::WaitForSubscriber.is_injected() {
-            self.requesters.append(&mut self.nodes);
-        }
         self.nodes.retain(|node| queue_transport.is_congested(*node));
-        self.requesters.retain(|node| queue_transport.is_congested_for_replies(*node));
-        self.is_held_up = !self.nodes.is_empty() || !self.requesters.is_empty();
-    }
-
-    /// Notes that a node was sent a direct reply.
-    pub fn replied_to(&mut self, node: NodeId) {
-        add_once(&mut self.requesters, node);
     }
 
     /// Whether the publisher should wait. Only a later flush ends the wait.
     pub fn is_held_up(&self) -> bool {
-        self.is_held_up
-    }
-}
-
-fn add_once(nodes: &mut Vec<NodeId>, node: NodeId) {
-    if !nodes.contains(&node) {
-        nodes.push(node);
+        !self.nodes.is_empty()
     }
 }

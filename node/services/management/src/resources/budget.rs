@@ -49,6 +49,7 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
         ("intake", budget.intake.used(), budget.intake.limit()),
         ("held_publishes", budget.held_publishes.used(), budget.held_publishes.limit()),
         ("closed_channels", budget.closed_channels.used(), budget.closed_channels.limit()),
+        ("direct_replies", budget.direct_replies.used(), budget.direct_replies.limit()),
         ("commits", budget.commits.used(), budget.commits.limit()),
         ("dead_letters", budget.dead_letters.used(), budget.dead_letters.limit()),
         ("classic_outboxes", budget.classic_outboxes.used(), budget.classic_outboxes.limit()),
