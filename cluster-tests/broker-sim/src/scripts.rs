@@ -148,8 +148,10 @@ pub enum Script {
     UnsubscribesAmidDeliveries,
     /// A queue counts as empty once its leader has the last acknowledgement
     DeletionBehindAck,
-    /// What closed channels leave for a restarting node arrives up to a bound, and is counted beyond it
+    /// What closed channels leave for a restarting node arrives, also if their own node is restarted next
     ConnectionPerMessage,
+    /// Channels that close beside a paused node keep no session, and their publishes arrive
+    SensorsBesidePause,
     /// Results and dead letters keep a short queue's consumer busy, and respect its limit
     FullTargets,
     /// The waiting results for one of two targets are counted when it is deleted
@@ -260,6 +262,7 @@ impl Script {
             Script::UnsubscribesAmidDeliveries => leavers::scripts::unsubscribes_amid_deliveries(&world).await,
             Script::DeletionBehindAck => leavers::scripts::deletion_behind_ack(&world).await,
             Script::ConnectionPerMessage => leavers::scripts::connection_per_message(&world).await,
+            Script::SensorsBesidePause => leavers::scripts::sensors_beside_pause(&world).await,
             Script::FullTargets => commits::targets::full(&world).await,
             Script::DeletedTarget => commits::targets::deleted(&world).await,
             Script::UnavailableQos0Target => commits::targets::unavailable_qos_0(&world).await,

@@ -441,8 +441,9 @@ fn a_conditional_deletion_sees_the_last_acknowledgement() {
 }
 
 #[test]
-fn what_closed_channels_leave_for_a_restarting_node_is_bounded() {
+fn what_closed_channels_leave_for_an_absent_node_arrives() {
     passes("run 1 --script connection-per-message");
+    passes("run 1 --script sensors-beside-pause");
 }
 
 #[test]

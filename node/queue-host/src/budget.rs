@@ -157,8 +157,9 @@ pub struct Budget {
     pub intake: Arc<Intake>,
     /// Publishes that wait for a suspected node or for a leader, counted once per queue.
     pub held_publishes: Meter,
-    /// Publishes that wait for an absent node after their channel has closed, and the sessions that stay for them.
-    pub closed_channels: Meter,
+    /// Publishes that wait for an absent node after their channel has closed. Like open transactions, they go to disk
+    /// once they have no room.
+    pub closed_channels: Arc<Intake>,
     /// Direct replies that wait for their requesters on this node.
     pub direct_replies: Meter,
     /// The results of atomic commits that are under way.
@@ -200,7 +201,7 @@ impl Budget {
             deliveries: meter(Part::Deliveries),
             intake: Intake::new(total),
             held_publishes: Meter::new(total),
-            closed_channels: Meter::new(total),
+            closed_channels: Intake::new(total),
             direct_replies: Meter::new(total),
             commits: Meter::new(total),
             dead_letters: Pools::new(total),
@@ -225,7 +226,7 @@ impl Budget {
         Budget {
             intake: Intake::new(eighth),
             held_publishes: Meter::new(eighth),
-            closed_channels: Meter::new(eighth),
+            closed_channels: Intake::new(eighth),
             direct_replies: Meter::new(eighth.saturating_mul(2)),
             commits: Meter::new(eighth),
             dead_letters: Pools::new(eighth),

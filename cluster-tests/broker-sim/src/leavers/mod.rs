@@ -40,9 +40,11 @@ pub fn check_bounds(world: &World) {
     for (node, host) in world.nodes.iter().zip(HOSTS) {
         let Some((broker, _)) = node.borrow().broker() else { continue };
         let budget = broker.sessions().budget();
-        for (channels, account) in [("open", &budget.held_publishes), ("closed", &budget.closed_channels)] {
-            if account.used() > account.limit() + OVERSHOOT_BYTES {
-                violation!("{host} holds {} bytes of {channels} channels for absent nodes", account.used());
+        let open = ("open", budget.held_publishes.used(), budget.held_publishes.limit());
+        let closed = ("closed", budget.closed_channels.used(), budget.closed_channels.limit());
+        for (channels, used, limit) in [open, closed] {
+            if used > limit + OVERSHOOT_BYTES {
+                violation!("{host} holds {used} bytes of {channels} channels for absent nodes");
             }
         }
     }

@@ -5,19 +5,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::json;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use warren_broker::operations::Actor;
 use warren_broker::operations::admin::DeleteConditions;
 use warren_metastore::records::QueueKind;
+use warren_proto::amqp091::{BasicAck, QueueBind};
 
 use super::{ARCHIVE, PREFETCH, UPLOADS, die_while_held, fill, number_of};
 use crate::clients::receiver::{Delivery, Mode, Receiver, Settlement};
 use crate::clients::sender::publish;
-use crate::clients::{Queue, connect};
+use crate::clients::{Queue, connect, short};
 use crate::drawn::policy;
 use crate::faults::Fault;
 use crate::grey::scripts::{await_repair, inject, is_sound, unhindered};
-use crate::node::ip;
+use crate::node::{Status, ip};
+use crate::planned::operator::restart;
 use crate::routes::scripts::{NARROW, declare_exchange, roles};
 use crate::world::{Attempt, TICK, World};
 
@@ -140,39 +142,89 @@ pub async fn deletion_behind_ack(world: &World) -> Attempt {
     Ok(())
 }
 
+/// Takes a job, publishes its result without a confirm, acknowledges the job and closes.
+async fn work_once(node: usize, result_bytes: usize) -> Attempt {
+    let mut worker = Receiver::open(node, "jobs", Mode::Get, 0, 0).await?;
+    let job = take(&mut worker, 1).await?.remove(0);
+    let Receiver::Get(mut client, _) = worker else { unreachable!("it was opened for gets") };
+
+    publish(&mut client, "", UPLOADS, &Bytes::from(vec![0; result_bytes]));
+    client.send(BasicAck { delivery_tag: job.tag, multiple: false });
+    client.close().await;
+    Ok(())
+}
+
+/// Workers of one node leave more results for a restarting node than their own node has memory for. Their node is
+/// restarted next, as in a rolling restart.
 pub async fn connection_per_message(world: &World) -> Attempt {
+    const HOLDER: usize = 1;
     const AWAY: usize = 2;
-    const CLIENTS: u64 = 100;
-    const ROUNDS: u64 = 5;
-    const UPLOAD_BYTES: usize = 200_000;
+    const WORKERS: u32 = 100;
+    const ROUNDS: u32 = 5;
+    const RESULT_BYTES: usize = 200_000;
 
     Queue::new(UPLOADS, QueueKind::Classic, 1).declare_at(AWAY).await?;
+    fill(0, &Queue::new("jobs", QueueKind::Quorum, 3), WORKERS * ROUNDS).await?;
     let orders = Queue::new("orders", QueueKind::Quorum, 3);
     orders.declare_at(0).await?;
-    let (broker, _) = world.nodes[0].borrow().broker().ok_or("the node is down")?;
+    let (holder, _) = world.nodes[HOLDER].borrow().broker().ok_or("the node is down")?;
     world.nodes[AWAY].borrow().broker().ok_or("the node is down")?.0.maintenance().expect_back();
-    inject(world, Fault::Stop, AWAY, 35_000).await;
+    inject(world, Fault::Stop, AWAY, 25_000).await;
     sleep(Duration::from_secs(5)).await;
 
+    let sessions = holder.sessions().session_count();
     for _ in 0..ROUNDS {
-        let mut uploads = JoinSet::new();
-        for _ in 0..CLIENTS {
-            uploads.spawn_local(async {
-                let mut client = connect(0).await?;
-                publish(&mut client, "", UPLOADS, &Bytes::from(vec![0; UPLOAD_BYTES]));
-                client.close().await;
-                Attempt::Ok(())
-            });
+        let mut workers = JoinSet::new();
+        (0..WORKERS).for_each(|_| _ = workers.spawn_local(work_once(HOLDER, RESULT_BYTES)));
+        workers.join_all().await.into_iter().collect::<Attempt>()?;
+        unhindered("a publish to a healthy queue", fill(HOLDER, &orders, 1)).await?;
+    }
+    sleep(Duration::from_secs(1)).await;
+    assert!(!is_sound(world), "the workers waited for the node");
+    assert_eq!(holder.sessions().session_count(), sessions + 1, "only the backlog keeps a session");
+    assert!(holder.sessions().budget().closed_channels.on_disk() > 0, "all results have fitted into memory");
+    drop(holder);
+
+    while world.nodes[AWAY].borrow().status() != Status::Ready {
+        sleep(Duration::from_millis(10)).await;
+    }
+    restart(world, HOLDER).await?;
+    assert_eq!(world.queue_stats("jobs").await?.ready, 0);
+    assert_eq!(world.queue_stats(UPLOADS).await?.ready, u64::from(WORKERS * ROUNDS));
+    Ok(())
+}
+
+/// Clients that connect for each message fan it out to queues of a paused node, and do not wait for their close.
+pub async fn sensors_beside_pause(world: &World) -> Attempt {
+    const PAUSED: usize = 2;
+    const READINGS: u32 = 300;
+    const QUEUES: [&str; 2] = ["readings", "audit"];
+
+    let mut client = connect(PAUSED).await?;
+    for name in QUEUES {
+        Queue::new(name, QueueKind::Classic, 1).declare(&mut client).await?;
+        client.call(QueueBind { queue: short(name), exchange: short("amq.fanout"), ..Default::default() }).await?;
+    }
+    client.close().await;
+    inject(world, Fault::Pause, PAUSED, 20_000).await;
+    sleep(Duration::from_secs(3)).await;
+
+    for reading in 0..READINGS {
+        let mut sensor = connect(0).await?;
+        publish(&mut sensor, "amq.fanout", "", &reading.to_string().into());
+        let _ = timeout(Duration::from_millis(10), sensor.close()).await;
+        if !is_sound(world) {
+            let (broker, _) = world.nodes[0].borrow().broker().ok_or("the node is down")?;
+            assert!(broker.sessions().session_count() < 10, "closed channels keep their sessions");
         }
-        uploads.join_all().await.into_iter().collect::<Attempt>()?;
-        unhindered("a publish to a healthy queue", fill(0, &orders, 1)).await?;
     }
 
     await_repair(world).await;
-    sleep(Duration::from_secs(10)).await;
-    let arrived = world.queue_stats(UPLOADS).await?.ready;
-    assert_eq!(arrived + world.dropped("unavailable"), CLIENTS * ROUNDS);
-    let bound = (broker.sessions().budget().closed_channels.limit() / UPLOAD_BYTES) as u64;
-    assert!((bound * 9 / 10..=bound).contains(&arrived), "{arrived} uploads have waited, and {bound} fit");
+    for name in QUEUES {
+        let mut consumer = Receiver::open(0, name, Mode::Consume, 100, 0).await?;
+        let mut readings = finish(&mut consumer, READINGS).await?;
+        readings.sort_unstable();
+        assert_eq!(readings, Vec::from_iter(0..READINGS), "{name}");
+    }
     Ok(())
 }

@@ -76,7 +76,7 @@ async fn carry_out(world: &World, operation: Operation, node: usize) -> Attempt 
 }
 
 /// Does what `rolling_restart` does to one node.
-async fn restart(world: &World, node: usize) -> Attempt {
+pub async fn restart(world: &World, node: usize) -> Attempt {
     await_replicas(world).await;
     world.nodes[node].borrow().broker().ok_or("the node is down")?.0.maintenance().expect_back();
     drain(world, node).await?;

@@ -31,6 +31,7 @@ pub(super) struct Report {
     /// Its memory is nearly exhausted.
     #[serde(default)]
     pub lacks_memory: bool,
+    /// Its client connections, and the backlogs of closed channels that it is sending. Its removal waits for both.
     pub connections: usize,
     /// Its running replicas and classic queues, by group.
     replicas: BTreeMap<u64, Replica>,
@@ -151,7 +152,7 @@ impl Relocations {
             room,
             room_to_leave: Some(self.mirroring.room_to_leave()),
             lacks_memory: self.mirroring.lacks_memory(),
-            connections: self.router.sessions().connection_count(),
+            connections: self.router.sessions().connection_count() + self.router.backlogs_being_sent(),
             replicas,
         }
     }

@@ -153,6 +153,7 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
         streams: Arc::clone(&hosts.streams),
         stopped: Default::default(),
         restarts: Default::default(),
+        closed_channels: Default::default(),
     });
     router.register_calls(&boot.calls);
     key_eviction::register_calls(hosts, &boot.calls);

@@ -139,13 +139,15 @@ impl Shared {
         let mirroring = Arc::new(Mirroring::new(hosts, config, router, alarms, &quarantine, &placer, &replicas));
         let relocations = Arc::new(Relocations::new(hosts, transport, router, alarms, &placer, &replicas, &mirroring));
         let topology = self.topology(&access, &accounts, &placer);
+        let spools = self.spools();
+        router.closed_channels.set_directory(Arc::clone(&spools));
 
         Broker {
             parameters: self.parameters(),
             node_removal: self.node_removal(&topology),
             reply_addresses: self.reply_addresses(),
             limits: self.limits(),
-            spools: self.spools(),
+            spools,
             access,
             accounts,
             maintenance,

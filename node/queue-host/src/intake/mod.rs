@@ -91,6 +91,12 @@ impl Intake {
         self.usage.sum()
     }
 
+    /// Bytes that spools have moved to disk for want of room.
+    pub fn on_disk(&self) -> u64 {
+        let accounts: Vec<Arc<Account>> = self.accounts.lock().values().filter_map(Weak::upgrade).collect();
+        accounts.iter().map(|account| account.disk.bytes()).sum()
+    }
+
     /// The usage in bytes at which connections begin to take turns.
     pub fn limit(&self) -> usize {
         self.limit

@@ -20,6 +20,7 @@ use crate::queue_rpc::queue_transport::QueueTransport;
 use crate::queue_rpc::registry::Sessions;
 use crate::queue_rpc::restarts::{HomeStatus, Restarts};
 use crate::queue_rpc::takeover_wait::TIME_LEFT;
+use crate::session::ClosedChannels;
 
 /// How long an operation waits for a queue that has no leader.
 pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -77,6 +78,8 @@ pub struct QueueRouter {
     pub stopped: StoppedPeers,
     /// The peers that are expected back from a planned restart.
     pub restarts: Restarts,
+    /// The publishes that closed channels have left for absent nodes.
+    pub closed_channels: ClosedChannels,
 }
 
 impl QueueRouter {
@@ -140,14 +143,19 @@ impl QueueRouter {
     /// Whether a queue lacks its node or its majority only because of nodes that are suspected or expected back from a
     /// restart. Both conditions end within `net_ticktime`.
     pub fn is_paused(&self, target: &QueueTarget) -> bool {
-        let transport = &self.queue_transport;
         if let Some(home) = target.sole_node() {
-            return transport.status(home) == PeerStatus::Suspected
+            return self.queue_transport.status(home) == PeerStatus::Suspected
                 || self.home_status(target) == HomeStatus::Restarting;
         }
+        self.is_absent(target) && !self.has_lost_majority(target)
+    }
+
+    /// Whether a queue is replicated, and so many of its nodes are gone and not expected back that it has no majority.
+    pub(crate) fn has_lost_majority(&self, target: &QueueTarget) -> bool {
         let members = target.members();
-        let may_return = |node| self.is_expected_back(node) || !transport.is_gone(node);
-        self.is_absent(target) && members.iter().filter(|member| may_return(member.node)).count() > members.len() / 2
+        let may_return = |node| self.is_expected_back(node) || !self.queue_transport.is_gone(node);
+        target.sole_node().is_none()
+            && members.iter().filter(|member| may_return(member.node)).count() <= members.len() / 2
     }
 
     /// Whether a queue lacks its node or its majority, for whatever reason.

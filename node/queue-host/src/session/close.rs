@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 use warren_env::time::Instant;
 
 use super::Session;
+use super::closed::Handover;
 use super::confirms::Cause;
 use super::driver::Driver;
 use super::linger::Linger;
@@ -18,14 +19,12 @@ const LINGER_TICK: Duration = Duration::from_millis(100);
 /// Replaces [`LINGER_TICK`] while the session waits only for nodes that are gone. Thousands of sessions may do so, and
 /// a node's return wakes them.
 const ABSENT_TICK: Duration = Duration::from_secs(1);
-/// How long a close is slowed on purpose. AMQP 0-9-1 reports a close that takes 5 s as a fault.
-const SLOWED_CLOSE: Duration = Duration::from_secs(4);
 
 impl Session {
     /// Ends the session. Pending publishes are still sent to their queues. As soon as a queue has all of them, it
     /// cancels the session's consumers and requeues their unsettled deliveries, without waiting for other queues.
     ///
-    /// The returned receiver resolves when every queue has done so. Await it with a timeout.
+    /// The returned receiver resolves when every queue has done so, or is on a node that is gone. Await it with a timeout.
     pub fn close(mut self) -> oneshot::Receiver<()> {
         self.tick(&mut Vec::new());
         self.consuming.drop_credit_requests();
@@ -35,6 +34,7 @@ impl Session {
         self.publishing.close();
         self.transaction = None;
         self.reporting.report_consumers(self.driver.router.metadata(), 0, |_| false);
+        let consumed = self.consuming.consumers().queues().collect();
         self.consuming.close();
 
         let (done, closed) = oneshot::channel();
@@ -53,7 +53,7 @@ impl Session {
         for group in self.driver.streams.select(|stream| !stream.pending().is_empty()) {
             self.drive(group, now, |stream, _, events| stream.handle_lost_replies(now, events));
         }
-        tokio::spawn(self.linger(receiver, done));
+        tokio::spawn(self.linger(receiver, Linger::new(now, done, consumed)));
         closed
     }
 
@@ -67,19 +67,18 @@ impl Session {
     }
 
     /// Runs the session without its connection until its queues have everything, or the time is up.
-    async fn linger(mut self, mut receiver: EventReceiver, done: oneshot::Sender<()>) {
-        let mut linger = Linger::new(Instant::now(), done, &self.driver.router.sessions().budget().closed_channels);
-        let closed_at = Instant::now();
-        let mut ticked_at = closed_at;
+    async fn linger(mut self, mut receiver: EventReceiver, mut linger: Linger) {
+        let mut ticked_at = Instant::now();
 
         self.flush();
         self.driver.streams.values().for_each(|stream| self.driver.expedite(stream.target().group));
         loop {
             // A server that opens a channel for each direct reply can be slowed only while it waits for its close.
-            if !linger.has_caller() {
+            if linger.caller().is_none() {
                 self.publishing.forget_requesters();
             }
-            self.park_or_drop(&mut linger);
+            self.hand_over_publishes(&linger);
+            self.drop_publishes_without_majority(&linger);
             self.leave_idle_queues(&mut linger);
             if !self.is_waiting() {
                 break;
@@ -91,10 +90,11 @@ impl Session {
             // The caller need not wait for queues whose node is gone, although the session goes on trying them.
             let awaits_only_gone_nodes = !self.publishing.needs_flush()
                 && self.driver.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost());
-            if awaits_only_gone_nodes && (!self.must_slow_caller(&linger) || closed_at.elapsed() >= SLOWED_CLOSE) {
+            if awaits_only_gone_nodes {
                 linger.release_caller();
             }
 
+            let pending = self.driver.streams.load().publishes;
             let tick_at = ticked_at + if awaits_only_gone_nodes { ABSENT_TICK } else { LINGER_TICK };
             tokio::select! {
                 event = receiver.recv() => match event {
@@ -117,6 +117,9 @@ impl Session {
             while let Some(event) = receiver.try_recv() {
                 self.handle_while_closing(event);
             }
+            if self.driver.streams.load().publishes < pending {
+                linger.extend(Instant::now());
+            }
             self.flush();
         }
 
@@ -125,38 +128,51 @@ impl Session {
         linger.release_caller();
     }
 
-    /// Bounds what closed sessions keep for absent nodes. Flow control cannot, because a client that connects for each
-    /// message is never held. Publishes that were parked once are not dropped for later ones.
-    fn park_or_drop(&mut self, linger: &mut Linger) {
+    /// Moves the publishes that wait for paused queues to the node's [backlogs](super::closed), if the queues certainly
+    /// lack them.
+    fn hand_over_publishes(&mut self, linger: &Linger) {
+        // A publish that is routed again could otherwise overtake those that were handed over.
         let Driver { streams, router, .. } = &self.driver;
-        linger.recount(streams);
+        if self.publishing.has_stranded() || !router.closed_channels.is_ready() {
+            return;
+        }
 
-        for group in streams.select(|stream| stream.memory_held() > 0 && router.is_absent(stream.target())) {
-            if self.driver.streams.get_mut(&group).is_some_and(|stream| linger.park(stream)) {
-                continue;
-            }
+        let mut handover = Handover::default();
+        let is_due = |stream: &OrderedStream| stream.memory_held() > 0 && router.is_paused(stream.target());
+        for group in streams.select(|stream| is_due(stream) && stream.has_only_unsent_publishes()) {
+            let Some(stream) = self.driver.streams.get_mut(&group) else { continue };
+            let publishes = self.publishing.take_unsent(stream);
+            handover.add(stream.target(), publishes, stream.is_decoupled());
 
-            // Do not stay just to say goodbye. If the queue knows the session, it finds out that it has ended.
-            self.drive(group, Instant::now(), |stream, _, events| stream.abandon_publishes(events));
-            if self.driver.streams.get(&group).is_some_and(|stream| stream.pending().is_empty()) {
+            // Do not stay just to say goodbye to a queue that keeps nothing for this session.
+            if !linger.is_known_at(stream) {
                 self.driver.remove_stream(group);
             }
         }
+        self.driver.router.hand_over(handover, linger.caller());
     }
 
-    /// Whether the session has parked publishes in an account that is half spent. A client that waits for its close
-    /// then slows down, and seldom reaches the bound at which publishes are dropped.
-    fn must_slow_caller(&self, linger: &Linger) -> bool {
-        linger.is_half_spent()
-            && self.driver.streams.values().any(|stream| stream.is_parked() && !stream.is_decoupled())
+    /// A queue that has lost its majority refuses a publisher's first publishes after a few seconds. Without room for
+    /// held publishes it refuses at once, since clients that connect for each message cannot be held meanwhile.
+    fn drop_publishes_without_majority(&mut self, linger: &Linger) {
+        let Driver { streams, router, .. } = &self.driver;
+        if !router.sessions().budget().held_publishes.is_spent() {
+            return;
+        }
+
+        let is_refused = |stream: &OrderedStream| stream.memory_held() > 0 && router.has_lost_majority(stream.target());
+        for group in streams.select(|stream| is_refused(stream) && !linger.is_known_at(stream)) {
+            self.drive(group, Instant::now(), |stream, _, events| stream.abandon_publishes(events));
+            self.driver.remove_stream(group);
+        }
     }
 
-    fn waits_for_paused_queue(&self) -> bool {
+    pub(super) fn waits_for_paused_queue(&self) -> bool {
         let Driver { streams, router, .. } = &self.driver;
         streams.values().any(|stream| !stream.pending().is_empty() && router.is_paused(stream.target()))
     }
 
-    fn handle_while_closing(&mut self, event: SessionEvent) {
+    pub(super) fn handle_while_closing(&mut self, event: SessionEvent) {
         match event {
             // Deliveries are ignored, because the queue requeues them when it learns that the session has ended.
             SessionEvent::Queue(ToSession { event: QueueEvent::Deliver { .. }, .. }) | SessionEvent::Close(_) => {}

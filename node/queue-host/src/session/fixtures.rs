@@ -21,19 +21,15 @@ pub(super) const GROUP: GroupId = GroupId(7);
 pub(super) const SESSION: SessionRef = SessionRef { node: NodeId(9), incarnation: 1, id: 1 };
 
 pub(super) fn target(kind: QueueKind, group: GroupId) -> Arc<QueueTarget> {
-    named_target("q", kind, group)
-}
-
-pub(super) fn named_target(name: &str, kind: QueueKind, group: GroupId) -> Arc<QueueTarget> {
     let mut machine = Machine::new();
-    let queue = Queue { vhost: "/".into(), name: name.into(), kind, group, home: A, ..Queue::default() };
+    let queue = Queue { vhost: "/".into(), name: "q".into(), kind, group, home: A, ..Queue::default() };
     for (index, write) in (1..).zip([Vhost::named("/").create(None), queue.create_or_get()]) {
         let meta = Meta { reference: Reference::new(index, 0), ts_ms: 0, version: MachineVersion(1) };
         machine.apply(meta, &write.to_bytes(None)).reply.unwrap();
     }
     let projections = Projections::new();
     projections.install(machine.tree(), machine.applied());
-    projections.load().queue("/", name).cloned().unwrap()
+    projections.load().queue("/", "q").cloned().unwrap()
 }
 
 pub(super) fn budget() -> Budget {
@@ -43,7 +39,8 @@ pub(super) fn budget() -> Budget {
 /// For transactions that stay in memory.
 pub(super) fn spool_owner() -> Arc<SpoolOwner> {
     let directory = Arc::new(SpoolDirectory::new("unused".as_ref(), || Ok(0)));
-    Arc::new(SpoolOwner { directory, account: budget().intake.account("/"), connection: 1, wake: Box::new(|| ()) })
+    let account = budget().intake.account("/");
+    Arc::new(SpoolOwner { directory, account, connection: 1, content: "transaction", wake: Box::new(|| ()) })
 }
 
 /// The stream to the quorum queue [`GROUP`], which is opened on first use.

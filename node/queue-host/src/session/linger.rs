@@ -1,21 +1,36 @@
 //! The state of a session that has ended but whose queues have not yet applied all its operations.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashSet;
 use tokio::sync::oneshot;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, SessionRef};
-use warren_raft::meter::{Charge, Meter};
 
-use super::driver::table::StreamTable;
 use super::ordered::OrderedStream;
 use crate::queue_rpc::protocol::QueueRequest;
 
-/// How long an ended session goes on resending what its queues have not applied.
-const LINGER: Duration = Duration::from_secs(60);
-/// The memory of an ended session with its task and its channel of events, rounded up.
-const SESSION_BYTES: usize = 16 << 10;
+/// How long an ended session goes on resending to queues that apply nothing.
+pub(super) const LINGER: Duration = Duration::from_secs(60);
+
+/// The caller of `close`, who goes on when the last reference to this is dropped.
+pub(super) struct Caller(Option<oneshot::Sender<()>>);
+
+impl Caller {
+    /// False once the caller has timed out, or if it never waited.
+    pub fn is_waiting(&self) -> bool {
+        self.0.as_ref().is_some_and(|done| !done.is_closed())
+    }
+}
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        if let Some(done) = self.0.take() {
+            let _ = done.send(());
+        }
+    }
+}
 
 /// The state of an ended session. It lives in the task that runs it, so an open session does not pay for it.
 ///
@@ -23,41 +38,23 @@ const SESSION_BYTES: usize = 16 << 10;
 /// session's sequence numbers, so a publish that was resent afterwards would be enqueued twice.
 pub(super) struct Linger {
     deadline: Instant,
-    /// `None` once the caller of `close` was told not to wait any longer.
-    done: Option<oneshot::Sender<()>>,
+    /// `None` once the caller of `close` need not wait for this session any longer.
+    caller: Option<Arc<Caller>>,
+    /// The queues that the session has consumed from. They hold its deliveries until they learn of its end.
+    consumed: FxHashSet<GroupId>,
     /// The queues that were sent `SessionGone`.
     leaving: FxHashSet<GroupId>,
-    /// The memory that stays in use for absent nodes.
-    parked: Charge,
 }
 
 impl Linger {
-    pub fn new(now: Instant, done: oneshot::Sender<()>, account: &Meter) -> Self {
-        Linger { deadline: now + LINGER, done: Some(done), leaving: FxHashSet::default(), parked: account.charge(0) }
+    pub fn new(now: Instant, done: oneshot::Sender<()>, consumed: FxHashSet<GroupId>) -> Self {
+        let caller = Some(Arc::new(Caller(Some(done))));
+        Linger { deadline: now + LINGER, caller, consumed, leaving: FxHashSet::default() }
     }
 
-    /// Charges the node's account for the parked streams as they are now.
-    pub fn recount(&mut self, streams: &StreamTable) {
-        let parked = streams.values().filter(|stream| stream.is_parked());
-        let bytes: usize = parked.map(|stream| stream.pending().memory()).sum();
-        self.parked.set(if bytes > 0 { bytes + SESSION_BYTES } else { 0 });
-    }
-
-    /// Lets a stream's publishes wait for an absent node. Returns false if the node's account has no room for them.
-    pub fn park(&mut self, stream: &mut OrderedStream) -> bool {
-        // Nothing slows the publishers of a QoS 0 queue, so their copies would take the room of all others.
-        if self.parked.is_spent() || (stream.is_decoupled() && self.is_half_spent()) {
-            return false;
-        }
-        stream.park();
-        self.parked.set(self.parked.bytes().max(SESSION_BYTES) + stream.pending().memory());
-        true
-    }
-
-    /// Whether the node's ended sessions together have used half of their account.
-    pub fn is_half_spent(&self) -> bool {
-        let account = self.parked.meter();
-        account.used() >= account.limit() / 2
+    /// Whether a queue keeps something for this session, so that it is worth staying to send `SessionGone`.
+    pub fn is_known_at(&self, stream: &OrderedStream) -> bool {
+        stream.was_accepted() || self.consumed.contains(&stream.target().group)
     }
 
     /// When the session gives up what is still pending.
@@ -70,16 +67,14 @@ impl Linger {
         self.deadline = self.deadline.max(start + LINGER);
     }
 
-    /// Whether the caller of `close` still waits.
-    pub fn has_caller(&self) -> bool {
-        self.done.as_ref().is_some_and(|done| !done.is_closed())
+    /// The caller of `close`, if it still waits for this session.
+    pub fn caller(&self) -> Option<&Arc<Caller>> {
+        self.caller.as_ref().filter(|caller| caller.is_waiting())
     }
 
-    /// Lets the caller of `close` go on. Repeatable.
+    /// Lets the caller of `close` go on, unless it waits for a backlog too. Repeatable.
     pub fn release_caller(&mut self) {
-        if let Some(done) = self.done.take() {
-            let _ = done.send(());
-        }
+        self.caller = None;
     }
 
     /// Sends `SessionGone` to a queue that has replied to all operations. Returns true if the stream can be dropped
@@ -107,33 +102,25 @@ impl Linger {
 
 #[cfg(test)]
 mod tests {
-
-    use warren_metastore::records::QueueKind;
-
     use super::*;
-    use crate::session::fixtures::{GROUP, SESSION, named_target, stream};
-    use crate::session::ordered::Limit;
+    use crate::session::driver::table::StreamTable;
+    use crate::session::fixtures::{SESSION, stream};
 
     #[test]
-    fn copies_for_a_qos0_queue_leave_half_of_the_account_to_others() {
-        let account = Meter::new(4 * SESSION_BYTES);
-        let mut sessions = Vec::new();
-        let mut park = |queue: &str| {
-            let mut stream = OrderedStream::new(named_target(queue, QueueKind::Classic, GROUP), SESSION, Limit::Absent);
-            stream.decouple(&mut Default::default());
-            let mut linger = Linger::new(Instant::now(), oneshot::channel().0, &account);
-            let is_parked = linger.park(&mut stream);
-            sessions.push(linger);
-            is_parked
-        };
+    fn the_caller_waits_for_the_session_and_for_its_backlog() {
+        let (done, mut closed) = oneshot::channel();
+        let mut linger = Linger::new(Instant::now(), done, FxHashSet::default());
+        let in_backlog = linger.caller().cloned();
 
-        assert_eq!(["mqtt-subscription-aqos0"; 3].map(&mut park), [true, true, false]);
-        assert_eq!(["orders"; 3].map(&mut park), [true, true, false]);
+        linger.release_caller();
+        assert!(closed.try_recv().is_err());
+        drop(in_backlog);
+        assert!(closed.try_recv().is_ok());
     }
 
     #[test]
     fn a_queue_hears_of_the_end_of_both_identities() {
-        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, &Meter::new(0));
+        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, FxHashSet::default());
         let mut streams = StreamTable::default();
         stream(&mut streams).renew(SessionRef { id: 2, ..SESSION });
         assert!(!linger.leave(stream(&mut streams), SESSION));
@@ -142,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_deleted_queue_is_left_at_once() {
-        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, &Meter::new(0));
+        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, FxHashSet::default());
         let mut streams = StreamTable::default();
         stream(&mut streams).close();
         assert!(linger.leave(stream(&mut streams), SESSION));

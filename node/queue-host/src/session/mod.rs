@@ -17,10 +17,12 @@
 //! | `barrier` | [`Barrier`], [`Checkpoint`] | Points in the streams that a caller can wait for. |
 //! | `report` | `Reporting` | Statistics, events and traces. |
 //! | `linger` | `Linger` | Leaves the queues once the session has ended. |
+//! | `closed` | [`ClosedChannels`] | Keeps what ended sessions leave for absent nodes. |
 
 mod api;
 mod barrier;
 mod close;
+mod closed;
 mod consume;
 mod driver;
 mod events;
@@ -51,6 +53,7 @@ use transaction::Transaction;
 use transaction::atomic::Committing;
 
 pub use barrier::{Barrier, Checkpoint};
+pub use closed::ClosedChannels;
 pub use consume::consumer::{ConsumerSpec, client_tag};
 pub use consume::deliver::{Delivered, Output};
 pub use consume::flow::credit::{CreditEvent, CreditGrant};

@@ -62,6 +62,11 @@ pub struct DiskAccount {
 }
 
 impl DiskAccount {
+    /// The size of the virtual host's files.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
+    }
+
     /// Whether other connections may be waiting for this one to free its space.
     pub fn has_turn(&self, connection: u64) -> bool {
         self.turn.lock().upgrade().is_some_and(|holder| *holder == connection)
@@ -140,7 +145,8 @@ impl SpoolFile {
             if !std::mem::replace(&mut has_warned, true) {
                 let vhost = &*self.owner.account.vhost;
                 let vhost_bytes = self.disk().bytes.load(Relaxed);
-                tracing::warn!(vhost, vhost_bytes, path = %self.path.display(), %error, "transaction waits for disk");
+                let content = self.owner.content;
+                tracing::warn!(vhost, vhost_bytes, path = %self.path.display(), %error, "{content} waits for disk");
             }
             sleep(ROOM_POLL).await;
         }

@@ -2,7 +2,7 @@
 //!
 //! Transactions cannot be made to wait for each other, as incomplete messages are. A client may leave a transaction
 //! open indefinitely, or commit it only after the node has read from its other channels or connections. So records that
-//! do not fit in memory go to disk.
+//! do not fit in memory go to disk. The same holds for the publishes that closed channels leave for absent nodes.
 
 mod disk;
 #[cfg(test)]
@@ -40,6 +40,8 @@ pub struct SpoolOwner {
     /// The id of the connection. While disk space is short, one connection of the virtual host may keep writing, and
     /// all its spools share that right.
     pub connection: u64,
+    /// What log lines call the records, such as "transaction".
+    pub content: &'static str,
     /// Called when [`Spool::flush`] or [`Spool::pop`] can go on.
     pub wake: Box<dyn Fn() + Send + Sync>,
 }
@@ -193,7 +195,8 @@ impl<const N: usize> Spool<N> {
         if self.front.is_empty()
             && let Err(error) = self.fill_front()
         {
-            tracing::error!(vhost = &*self.owner.account.vhost, %error, "failed to read a transaction from disk");
+            let SpoolOwner { account, content, .. } = &*self.owner;
+            tracing::error!(vhost = &*account.vhost, %error, "failed to read a {content} from disk");
             self.clear();
             return Err(Failure::UnreadableTransaction { cause: error.to_string() }.into());
         }

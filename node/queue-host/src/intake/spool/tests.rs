@@ -46,7 +46,8 @@ impl Node {
         let notify = Arc::clone(&woken);
         let wake = Box::new(move || notify.notify_one());
         let account = self.intake.account(vhost);
-        let owner = SpoolOwner { directory: Arc::clone(&self.directory), account, connection, wake };
+        let owner =
+            SpoolOwner { directory: Arc::clone(&self.directory), account, connection, content: "transaction", wake };
         Client { spool: Spool::new(Arc::new(owner)), woken, sent: VecDeque::new() }
     }
 

@@ -8,7 +8,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use warren_proto::batch::FULL_COMMANDS;
 use warren_proto::ids::SessionRef;
 
@@ -381,16 +380,6 @@ impl SendBuffer {
     /// Calls [`PendingPublish::release_publisher`] for all publishes.
     pub(super) fn release_publishers(&mut self) -> impl Iterator<Item = u64> {
         self.publishes.iter_mut().filter_map(PendingPublish::release_publisher)
-    }
-
-    /// Copies the messages out of their connection's buffers, of which a small slice would keep all in memory.
-    pub(super) fn detach(&mut self) {
-        for PendingPublish { message, .. } in &mut self.publishes {
-            message.head = Bytes::copy_from_slice(&message.head);
-            if message.body.len() <= LARGE {
-                message.body = Bytes::copy_from_slice(&message.body);
-            }
-        }
     }
 
     /// Marks the publishes below an index, so that they are resent with `may_repeat`.

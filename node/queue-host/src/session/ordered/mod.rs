@@ -127,8 +127,6 @@ pub(super) struct OrderedStream {
     /// Held while an unreplicated queue on another node has not answered all publishes that it was sent.
     permit: Option<PublishPermit>,
     coupling: Coupling,
-    /// See [`park`](Self::park).
-    is_parked: bool,
 }
 
 impl OrderedStream {
@@ -149,7 +147,6 @@ impl OrderedStream {
             recipient: None,
             in_doubt: InDoubt::Refuse,
             permit: None,
-            is_parked: false,
         }
     }
 
@@ -170,17 +167,7 @@ impl OrderedStream {
     /// The memory of the publishes that wait because the queue cannot be reached or has refused them.
     pub fn memory_held(&self) -> usize {
         let is_held = matches!(self.state, State::Backoff { .. } | State::HomeRestarting);
-        if is_held && !self.is_parked { self.buffer.memory_unsent() } else { 0 }
-    }
-
-    /// Prepares the publishes of a closed session for a long wait. The caller accounts for their memory from now on.
-    pub fn park(&mut self) {
-        self.is_parked = true;
-        self.buffer.detach();
-    }
-
-    pub fn is_parked(&self) -> bool {
-        self.is_parked
+        if is_held { self.buffer.memory_unsent() } else { 0 }
     }
 
     /// Lets `scale` times the usual amount be in flight, for a queue that is far away, but no more than `max_bytes`.

@@ -9,9 +9,9 @@ use std::time::Duration;
 use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
 
-use super::buffer::FIRST_SEQ;
+use super::buffer::{FIRST_SEQ, PendingPublish};
 use super::{ClusterView, Event, Events, Limit, OrderedStream, State};
-use crate::queue_rpc::protocol::QueueItem;
+use crate::queue_rpc::protocol::{QueueItem, QueueRequest};
 use crate::queue_rpc::restarts::HomeStatus;
 use crate::session::confirms::Cause;
 
@@ -276,6 +276,28 @@ impl OrderedStream {
             contact.waiting_since = None;
             self.give_up(events);
         }
+    }
+
+    /// Whether the queue has accepted a publish or a registration of this stream, or need not do so in time.
+    pub fn was_accepted(&self) -> bool {
+        self.recovery.first_contact.is_none()
+    }
+
+    /// Whether another session can send this stream's publishes without causing a repeat or a change of order. The queue
+    /// must certainly have none of them, and no command may have its place among them.
+    pub fn has_only_unsent_publishes(&self) -> bool {
+        let all_refused = self.target.is_replicated()
+            && self.recovery.first_contact.as_ref().is_some_and(|contact| contact.attempts == 0);
+        (self.buffer.unanswered().len() == 0 || all_refused)
+            && self.buffer.commands.iter().all(|command| command.request == QueueRequest::Register)
+    }
+
+    /// Empties a closed session's stream that [has only unsent publishes](Self::has_only_unsent_publishes).
+    pub fn take_unsent(&mut self) -> impl Iterator<Item = PendingPublish> + use<> {
+        debug_assert!(self.has_only_unsent_publishes());
+        self.buffer.commands.clear();
+        self.limit = Limit::Absent;
+        self.take_publishes().map(|(_, publish)| publish)
     }
 
     /// Drops the publishes of a closed session. Nobody would see a rejection, so those that asked for a confirm are

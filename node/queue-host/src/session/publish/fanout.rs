@@ -105,6 +105,17 @@ impl FanoutBacklog {
         self.shares.iter().map(|(group, share)| (*group, share.runs.iter().map(ExactSizeIterator::len).sum()))
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.turns.is_empty()
+    }
+
+    /// Appends all publishes for one queue to `publishes`, and takes that queue out of the backlog.
+    pub fn take_share(&mut self, group: GroupId, publishes: &mut Vec<PendingPublish>) {
+        let Some(share) = self.shares.remove(&group) else { return };
+        self.turns.retain(|other| *other != group);
+        publishes.extend(share.runs.into_iter().flatten().map(|position| self.publishes[position as usize].clone()));
+    }
+
     /// Gives `take` up to `limit` of the oldest publishes for the queue whose turn it is, and passes the turn on.
     fn serve_next(&mut self, limit: usize, mut take: impl FnMut(&Arc<QueueTarget>, PendingPublish)) {
         debug_assert_eq!(self.turns.len(), self.shares.len(), "each share has exactly one turn");
@@ -208,7 +219,7 @@ impl Publishing {
             return true;
         }
 
-        self.backlog = Some(backlog).filter(|backlog| !backlog.turns.is_empty());
+        self.backlog = Some(backlog).filter(|backlog| !backlog.is_empty());
         false
     }
 
@@ -223,7 +234,7 @@ impl Publishing {
                 self.strand_share(driver, &mut backlog, usize::MAX);
             }
         }
-        self.backlog = Some(backlog).filter(|backlog| !backlog.turns.is_empty());
+        self.backlog = Some(backlog).filter(|backlog| !backlog.is_empty());
     }
 
     /// Sets aside up to `limit` publishes of the deleted queue whose turn it is, after the older ones in its stream.

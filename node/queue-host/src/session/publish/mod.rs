@@ -29,7 +29,7 @@ use self::reroute::{Addressing, Stranded};
 use self::retries::Retries;
 use super::driver::Driver;
 use super::driver::table::StreamTable;
-use super::ordered::PendingPublish;
+use super::ordered::{OrderedStream, PendingPublish};
 use super::report::Reporting;
 use crate::queue::put::is_put;
 use crate::queue_rpc::protocol::QueuedMessage;
@@ -338,6 +338,18 @@ impl Publishing {
         streams.load().publishes
             + self.backlog.as_ref().map_or(0, |backlog| backlog.copies())
             + self.stranded.as_ref().map_or(0, |stranded| stranded.len())
+    }
+
+    /// Takes all that a closed session has for a queue which certainly lacks it, in order. Nobody awaits the outcomes.
+    pub fn take_unsent(&mut self, stream: &mut OrderedStream) -> Vec<PendingPublish> {
+        let mut publishes: Vec<PendingPublish> = stream.take_unsent().collect();
+        if let Some(backlog) = &mut self.backlog {
+            backlog.take_share(stream.target().group, &mut publishes);
+        }
+        self.backlog.take_if(|backlog| backlog.is_empty());
+
+        publishes.iter_mut().filter_map(|publish| publish.confirm.take()).for_each(|number| self.confirms.ack(number));
+        publishes
     }
 
     /// Counts all copies without a reply as dropped, when a closed session gives up on them.

@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bincode::{Decode, Encode};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use warren_metastore::projections::{QueueTarget, Routed};
 use warren_proto::ids::{GroupId, SessionRef};
@@ -25,7 +26,7 @@ use crate::session::ordered::{BYTES_SOFT_LIMIT, PendingPublish};
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a message came to a queue, which decides what becomes of it if that queue is deleted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(in crate::session) enum Addressing {
     /// The message is for this queue and no other, so it is rejected.
     Direct,

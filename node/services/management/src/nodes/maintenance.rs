@@ -87,6 +87,8 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
     await_closed(|| broker.sessions().connection_count() <= staying).await;
     let connections = broker.sessions().connection_count().saturating_sub(staying);
     let leaders = broker.maintenance().hand_over().await;
+    // In a rolling restart, this node may still be sending what closed channels left for the previous node.
+    broker.router().await_backlogs().await;
     tracing::info!(moved = leaders.moved, kept = leaders.kept, connections, "node drained");
     Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections, warnings: name_kept(broker) })
 }

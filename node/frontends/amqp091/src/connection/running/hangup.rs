@@ -4,7 +4,7 @@
 //! acknowledges a job only after it has published the result. So the deliveries that they settle are not requeued.
 //!
 //! A queue's back-pressure ends with the input, so that no successor waits for an absent node. The acknowledgements then
-//! take effect, and the unconfirmed results wait within the bound that all closed channels share.
+//! take effect, and the unconfirmed results wait in the node's backlog of closed channels.
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;

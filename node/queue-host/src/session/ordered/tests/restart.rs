@@ -118,6 +118,20 @@ fn stopped_as_planned() -> Client {
 }
 
 #[test]
+fn another_session_may_send_only_publishes_that_the_queue_lacks_and_no_command_follows() {
+    let mut c = stopped_as_planned();
+    assert!(c.stream.has_only_unsent_publishes());
+    c.ack(0);
+    assert!(!c.stream.has_only_unsent_publishes());
+
+    let mut c = classic(0);
+    c.send(1);
+    c.view.suspected = Some(A);
+    c.wait(RESEND_AFTER);
+    assert!(c.stream.memory_held() > 0 && !c.stream.has_only_unsent_publishes());
+}
+
+#[test]
 fn a_publish_that_waits_for_a_planned_restart_is_sent_once() {
     let mut c = stopped_as_planned();
     c.view.is_about_to_restart = false;

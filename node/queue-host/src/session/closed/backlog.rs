@@ -1,0 +1,138 @@
+//! Keeps publishes and their queues in order, in [`Spool`]s.
+
+use std::sync::Arc;
+
+use bincode::config::standard;
+use bincode::{Decode, Encode};
+use indexmap::IndexMap;
+use rustc_hash::FxBuildHasher;
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::GroupId;
+
+use super::Run;
+use crate::intake::{Spool, SpoolOwner};
+use crate::queue_rpc::protocol::{Attributes, QueuedMessage};
+use crate::session::publish::reroute::Addressing;
+
+/// All of a publish but its head and body.
+#[derive(Encode, Decode)]
+struct Envelope {
+    /// Positions in [`Backlog::queues`].
+    queues: Vec<usize>,
+    addressing: Addressing,
+    delivery_count: u32,
+    priority: Option<u8>,
+    ttl_ms: Option<u64>,
+}
+
+pub(super) struct StoredPublish {
+    /// There is at least one.
+    pub targets: Vec<Arc<QueueTarget>>,
+    pub message: QueuedMessage,
+    pub addressing: Addressing,
+}
+
+/// The publishes that a damaged file has taken with it.
+#[derive(Debug)]
+pub(super) struct Unreadable {
+    pub publishes: usize,
+}
+
+/// A queue of publishes. A spool takes no record once it has yielded one, so two spools take turns.
+///
+/// Invariant: all publishes in `draining` are older than those in `filling`.
+pub(super) struct Backlog {
+    /// Each record is an envelope, a head and a body.
+    draining: Spool<3>,
+    filling: Spool<3>,
+    queues: IndexMap<GroupId, Arc<QueueTarget>, FxBuildHasher>,
+    /// The bytes that were pushed since all publishes last had their place in memory or in a file.
+    unwritten: usize,
+}
+
+impl Backlog {
+    pub fn new(owner: Arc<SpoolOwner>) -> Self {
+        let draining = Spool::new(Arc::clone(&owner));
+        Backlog { draining, filling: Spool::new(owner), queues: IndexMap::default(), unwritten: 0 }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.draining.is_empty() && self.filling.is_empty()
+    }
+
+    pub fn push(&mut self, run: &Run) {
+        let mut position = |target: &Arc<QueueTarget>| self.queues.insert_full(target.group, Arc::clone(target)).0;
+        let queues: Vec<usize> = run.targets.iter().map(&mut position).collect();
+
+        for publish in &run.publishes {
+            let QueuedMessage { head, body, attributes } = &publish.message;
+            let Attributes { delivery_count, priority, ttl_ms } = *attributes;
+            let addressing = publish.addressing;
+            let envelope = Envelope { queues: queues.clone(), addressing, delivery_count, priority, ttl_ms };
+            let envelope = bincode::encode_to_vec(envelope, standard()).expect("a vector takes any write");
+            self.filling.push([&envelope, head, body]);
+            self.unwritten += envelope.len() + publish.message.len();
+        }
+    }
+
+    /// See [`Spool::flush`].
+    pub fn flush(&mut self) {
+        self.filling.flush();
+        if !self.filling.is_blocked() {
+            self.unwritten = 0;
+        }
+    }
+
+    /// The bytes that have come since the disk last kept up. It is 0 after a flush unless a write is running.
+    pub fn unwritten_bytes(&self) -> usize {
+        self.unwritten
+    }
+
+    /// Takes the oldest publish. `None` if there is none, or if it has to be read first; the owner is then woken.
+    pub fn pop(&mut self) -> Result<Option<StoredPublish>, Unreadable> {
+        if self.draining.is_empty() {
+            std::mem::swap(&mut self.draining, &mut self.filling);
+        }
+        let publishes = self.draining.len();
+        let Some([envelope, head, body]) = self.draining.pop().map_err(|_| Unreadable { publishes })? else {
+            return Ok(None);
+        };
+
+        let (envelope, _): (Envelope, _) =
+            bincode::decode_from_slice(&envelope, standard()).map_err(|_| Unreadable { publishes: 1 })?;
+        let Envelope { queues, addressing, delivery_count, priority, ttl_ms } = envelope;
+        let message = QueuedMessage { head, body, attributes: Attributes { delivery_count, priority, ttl_ms } };
+        let targets = queues.into_iter().map(|at| Arc::clone(&self.queues[at])).collect();
+        Ok(Some(StoredPublish { targets, message, addressing }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_metastore::records::QueueKind;
+
+    use super::*;
+    use crate::session::fixtures::{message, publish, spool_owner, target};
+    use crate::session::ordered::PendingPublish;
+
+    #[test]
+    fn publishes_keep_their_order_and_their_queues_while_more_arrive() {
+        let mut backlog = Backlog::new(spool_owner());
+        let push = |backlog: &mut Backlog, groups: &[u64], sizes: &[usize]| {
+            let targets = groups.iter().map(|group| target(QueueKind::Classic, GroupId(*group))).collect();
+            let publishes = sizes.iter().map(|size| PendingPublish { message: message(*size), ..publish(0) }).collect();
+            backlog.push(&Run { targets, publishes, is_qos0: false });
+            backlog.flush();
+        };
+        let pop = |backlog: &mut Backlog| {
+            let publish = backlog.pop().unwrap()?;
+            Some((publish.targets.iter().map(|target| target.group.0).collect::<Vec<_>>(), publish.message.len()))
+        };
+
+        push(&mut backlog, &[7, 8], &[1, 2]);
+        assert_eq!(pop(&mut backlog), Some((vec![7, 8], 1)));
+        push(&mut backlog, &[8], &[3]);
+        assert_eq!([(); 3].map(|()| pop(&mut backlog)), [Some((vec![7, 8], 2)), Some((vec![8], 3)), None]);
+        assert!(backlog.is_empty());
+    }
+}

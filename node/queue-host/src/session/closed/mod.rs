@@ -1,0 +1,178 @@
+//! Keeps the publishes that closed channels leave for queues whose nodes are suspected or restarting.
+//!
+//! Flow control cannot bound these publishes, because a client that connects for each message is never held. So a
+//! closed session *hands over* the publishes that their queue certainly lacks, and ends. They join a *backlog*, which is
+//! in memory while the account `closed_channels` has room, and otherwise in a file. Once the nodes are back, one session
+//! sends the backlog in the order in which the channels closed.
+//!
+//! Publishes that the queue may have got stay in their own session, whose identity lets the queue recognise a resend.
+//! Only the sessions that were open when the node fell silent have such publishes.
+
+mod backlog;
+mod sender;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use tokio::sync::mpsc;
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::NodeId;
+
+use self::sender::BacklogSender;
+use super::linger::Caller;
+use super::ordered::PendingPublish;
+use crate::intake::SpoolDirectory;
+use crate::queue_rpc::router::QueueRouter;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Names a backlog. Its queues are on the same nodes, so none of them waits for a node that it does not need.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Destination {
+    vhost: Arc<str>,
+    nodes: Vec<NodeId>,
+}
+
+impl Destination {
+    fn of(target: &QueueTarget) -> Self {
+        let members = || target.members().iter().map(|member| member.node).collect();
+        let mut nodes: Vec<NodeId> = target.sole_node().map_or_else(members, |home| vec![home]);
+        nodes.sort_unstable();
+        Destination { vhost: Arc::clone(&target.vhost), nodes }
+    }
+}
+
+/// Publishes in their order, of which each goes to all of the queues.
+struct Run {
+    targets: Vec<Arc<QueueTarget>>,
+    publishes: Vec<PendingPublish>,
+    /// Whether the queues have only MQTT QoS 0 subscribers, who never hold up a publisher.
+    is_qos0: bool,
+}
+
+impl Run {
+    /// Whether `publishes` are further copies of this run's messages, as after a fan-out.
+    fn has_same_messages(&self, publishes: &[PendingPublish]) -> bool {
+        let is_same = |(a, b): (&PendingPublish, &PendingPublish)| {
+            std::ptr::eq(&a.message.head[..], &b.message.head[..])
+                && std::ptr::eq(&a.message.body[..], &b.message.body[..])
+                && (a.message.attributes, a.addressing) == (b.message.attributes, b.addressing)
+        };
+        self.publishes.len() == publishes.len() && self.publishes.iter().zip(publishes).all(is_same)
+    }
+}
+
+/// What one closed session hands over.
+#[derive(Default)]
+pub(super) struct Handover(FxHashMap<Destination, Vec<Run>>);
+
+impl Handover {
+    /// Adds all that the session has for one queue.
+    pub fn add(&mut self, target: &Arc<QueueTarget>, publishes: Vec<PendingPublish>, is_qos0: bool) {
+        let runs = self.0.entry(Destination::of(target)).or_default();
+        match runs.last_mut().filter(|last| last.is_qos0 == is_qos0 && last.has_same_messages(&publishes)) {
+            Some(last) => last.targets.push(Arc::clone(target)),
+            None => runs.push(Run { targets: vec![Arc::clone(target)], publishes, is_qos0 }),
+        }
+    }
+}
+
+/// The part of a [`Handover`] for one backlog.
+struct Arrival {
+    runs: Vec<Run>,
+    /// The backlog keeps this for as long as the channel's close should wait.
+    caller: Option<Arc<Caller>>,
+}
+
+struct BacklogHandle {
+    arrivals: mpsc::UnboundedSender<Arrival>,
+    /// Any of the backlog's queues.
+    target: Arc<QueueTarget>,
+}
+
+/// The backlogs of one node.
+#[derive(Default)]
+pub struct ClosedChannels {
+    directory: OnceLock<Arc<SpoolDirectory>>,
+    backlogs: Mutex<FxHashMap<Destination, BacklogHandle>>,
+}
+
+impl ClosedChannels {
+    /// Sets the place for the backlogs' files. Until then, closed sessions keep their publishes.
+    pub fn set_directory(&self, directory: Arc<SpoolDirectory>) {
+        let _ = self.directory.set(directory);
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.directory.get().is_some()
+    }
+
+    /// The number of backlogs.
+    pub fn backlog_count(&self) -> usize {
+        self.backlogs.lock().len()
+    }
+
+    /// Ends a backlog that has become empty. Returns false if more publishes have arrived meanwhile.
+    fn remove(&self, destination: &Destination, arrivals: &mpsc::UnboundedReceiver<Arrival>) -> bool {
+        // Arrivals are sent under this lock, so none can follow the check.
+        let mut backlogs = self.backlogs.lock();
+        arrivals.is_empty() && backlogs.remove(destination).is_some()
+    }
+}
+
+impl QueueRouter {
+    /// Appends a closed session's publishes to their backlogs, which are started on first use.
+    pub(super) fn hand_over(self: &Arc<Self>, handover: Handover, caller: Option<&Arc<Caller>>) {
+        for (destination, runs) in handover.0 {
+            let directory = self.closed_channels.directory.get().expect("sessions hand over only once it is set");
+            let mut backlogs = self.closed_channels.backlogs.lock();
+            let backlog = backlogs.entry(destination).or_insert_with_key(|destination| {
+                let (arrivals, receiver) = mpsc::unbounded_channel();
+                tokio::spawn(BacklogSender::new(self, destination.clone(), directory, receiver).run());
+                BacklogHandle { arrivals, target: Arc::clone(&runs[0].targets[0]) }
+            });
+
+            let caller = caller.filter(|_| runs.iter().any(|run| !run.is_qos0)).cloned();
+            let _ = backlog.arrivals.send(Arrival { runs, caller });
+        }
+    }
+
+    /// The number of backlogs of closed channels whose nodes are back, and which are being sent.
+    pub fn backlogs_being_sent(&self) -> usize {
+        let backlogs = self.closed_channels.backlogs.lock();
+        backlogs.values().filter(|backlog| !self.is_absent(&backlog.target)).count()
+    }
+
+    /// Waits until no [backlog is being sent](Self::backlogs_being_sent). A node that is about to stop has the only copy
+    /// of those publishes.
+    #[warren_env::boxed]
+    pub async fn await_backlogs(&self) {
+        while self.backlogs_being_sent() > 0 {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_metastore::records::QueueKind;
+    use warren_proto::ids::GroupId;
+
+    use super::*;
+    use crate::session::fixtures::{publish, target};
+
+    #[test]
+    fn the_copies_of_a_fan_out_are_kept_once() {
+        let [first, second, third] = [1, 2, 3].map(|group| target(QueueKind::Classic, GroupId(group)));
+        let publishes = vec![publish(1), publish(2)];
+        let mut handover = Handover::default();
+        handover.add(&first, publishes.clone(), false);
+        handover.add(&second, publishes, false);
+        handover.add(&third, vec![publish(1), publish(2)], false);
+
+        let queues: Vec<usize> = handover.0.values().flatten().map(|run| run.targets.len()).collect();
+        assert_eq!(queues, [2, 1]);
+    }
+}
