@@ -9,6 +9,7 @@
 mod absence;
 mod aim;
 mod arguments;
+mod bounds;
 mod bystanders;
 mod careless;
 mod clients;
@@ -121,12 +122,13 @@ impl Run {
         let verdict = violation.as_ref().map_or("passed".into(), |violation| format!("FAILED: {violation}"));
         let seed = self.seed;
         let seconds = system::now() / 1000;
-        let run::Stats { faults, struck, confirmed, probes, excused } = stats;
+        let run::Stats { faults, struck, confirmed, probes, excused, filled } = stats;
         let struck: String = struck.iter().map(|(fault, count)| format!(" struck.{fault}={count}")).collect();
         let excused: String = excused.iter().map(|(loss, count)| format!(" excused.{loss:?}={count}")).collect();
+        let filled: String = filled.iter().map(|buffer| format!(" filled.{buffer}")).collect();
         println!(
             "seed={seed} hash={hash:016x} seconds={seconds} faults={faults} confirmed={confirmed} probes={probes}\
-             {struck}{excused} {verdict}"
+             {struck}{excused}{filled} {verdict}"
         );
         violation.is_none()
     }

@@ -48,6 +48,8 @@ pub struct Plan {
     pub writeback_ms: u64,
     /// The size of segments, caches and log tails. `None`: as shipped.
     pub segment_bytes: Option<usize>,
+    /// The nodes' buffers are [small](crate::bounds).
+    pub small_bounds: bool,
     pub net_ticktime_ms: u64,
     pub consumer_disconnected_timeout_ms: u64,
     /// The longest pause before an outbox tries a full target again.
@@ -126,6 +128,7 @@ impl Plan {
             plan.instances = 1;
         }
 
+        plan.small_bounds = crate::bounds::are_small(seed);
         plan.departure = Departure::draw(&plan, &mut Rng::with_seed(!seed));
         if plan.departure.is_some() {
             plan.mqtt_queue_type = QueueKind::Quorum;
@@ -196,6 +199,7 @@ impl Plan {
             classic_fsync: rng.bool(),
             writeback_ms: pick(rng, &[1_000, 5_000, 30_000]),
             segment_bytes: pick(rng, &[None, Some(SMALLEST_SEGMENT_BYTES), Some(32 << 10)]),
+            small_bounds: false,
             net_ticktime_ms: pick(rng, &[3_000, 8_000, DEFAULT_TIMEOUT_MS]),
             consumer_disconnected_timeout_ms: pick(rng, &[1_000, 5_000, DEFAULT_TIMEOUT_MS]),
             // The default of three minutes would only make runs longer.

@@ -1,12 +1,13 @@
 //! One run: boot, set up, faults, recovery, and the checks of the cluster at rest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
 use tokio::task::LocalSet;
 
+use crate::bounds;
 use crate::bystanders::{self, Cast};
 use crate::controls::{self, Control};
 use crate::costs;
@@ -44,6 +45,8 @@ pub struct Stats {
     pub probes: u64,
     /// Confirmed messages that were lost as the guarantees allow.
     pub excused: BTreeMap<Loss, usize>,
+    /// The buffers that were full at some time, if they were small.
+    pub filled: BTreeSet<&'static str>,
 }
 
 struct Run {
@@ -51,6 +54,7 @@ struct Run {
     faults: Faults,
     clients: Process,
     tasks: LocalSet,
+    filled: BTreeSet<&'static str>,
 }
 
 pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_planned: bool) -> Stats {
@@ -58,6 +62,9 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_plann
     let plan = match script {
         Some(Script::OneMessage) => Plan { step_ms: crate::one_message::STEP_MS, ..Plan::quiet(3, &mut rng) },
         Some(Script::SparseBacklog) => Plan { segment_bytes: Some(costs::SEGMENT_BYTES), ..Plan::quiet(3, &mut rng) },
+        Some(Script::SlowRequester | Script::StoppedRequester) => {
+            Plan { small_bounds: true, ..Plan::quiet(3, &mut rng) }
+        }
         Some(script) => Plan::quiet(script.nodes(), &mut rng),
         None if control.is_some() => Plan::quiet(controls::NODES, &mut rng),
         None if is_planned => Plan::draw_planned(seed, &mut rng),
@@ -72,12 +79,14 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_plann
     let world = Rc::new(World::new(plan, rng.fork()));
     let clients = Process::new("client", rng.u64(..), 0);
     world.network.attach(&clients.host, "clients", CLIENTS_IP);
-    let mut run = Run { faults: Faults::new(rng.fork(), &world), world, clients, tasks: LocalSet::new() };
+    let faults = Faults::new(rng.fork(), &world);
+    let mut run = Run { faults, world, clients, tasks: LocalSet::new(), filled: BTreeSet::new() };
     run.phases(script, control);
     let mut stats = Stats {
         faults: run.faults.count,
         struck: run.faults.struck.clone(),
         probes: run.world.probes_amid_faults.get(),
+        filled: run.filled.clone(),
         ..Stats::default()
     };
     for ledger in run.world.ledgers.borrow().iter() {
@@ -168,6 +177,10 @@ impl Run {
             if now().is_multiple_of(placements::INTERVAL_MS) {
                 self.world.placements.observe(&self.world);
                 crate::leavers::check_bounds(&self.world);
+                bounds::replies::check_bound(&self.world);
+            }
+            if self.world.plan.small_bounds {
+                bounds::observe(&self.world, &mut self.filled);
             }
             if now().is_multiple_of(self.world.plan.writeback_ms) {
                 self.world.nodes.iter().for_each(|node| node.borrow().write_back());
@@ -198,6 +211,9 @@ impl Run {
 async fn set_up(world: Rc<World>) {
     if world.plan.is_planned || world.plan.pauses_only {
         crate::leavers::start(&world).await;
+    }
+    if world.plan.small_bounds {
+        bounds::start(&world).await;
     }
 
     // Bystanders rely on queues that stay where they are, so planned maintenance has clients of its own instead.
@@ -237,6 +253,8 @@ fn held_memory(world: &World) -> Option<String> {
             ("connections", if has_shovel { 0 } else { broker.sessions().connection_count() }),
             ("bytes of publishes", budget.publishes.used()),
             ("bytes of held publishes", budget.held_publishes.used() + budget.closed_channels.used()),
+            ("bytes of direct replies", budget.direct_replies.used()),
+            ("backlogs of closed channels", broker.router().closed_channels.backlog_count()),
             ("bytes of commits", budget.commits.used()),
             ("bytes of deliveries", budget.deliveries.used()),
             ("bytes of forwarded messages", budget.forwarding.used()),

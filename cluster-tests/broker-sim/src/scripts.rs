@@ -152,6 +152,10 @@ pub enum Script {
     ConnectionPerMessage,
     /// Channels that close beside a paused node keep no session, and their publishes arrive
     SensorsBesidePause,
+    /// A requester that reads slowly gets all its direct replies
+    SlowRequester,
+    /// A requester that has stopped reading loses direct replies, and its server goes on
+    StoppedRequester,
     /// Results and dead letters keep a short queue's consumer busy, and respect its limit
     FullTargets,
     /// The waiting results for one of two targets are counted when it is deleted
@@ -263,6 +267,8 @@ impl Script {
             Script::DeletionBehindAck => leavers::scripts::deletion_behind_ack(&world).await,
             Script::ConnectionPerMessage => leavers::scripts::connection_per_message(&world).await,
             Script::SensorsBesidePause => leavers::scripts::sensors_beside_pause(&world).await,
+            Script::SlowRequester => crate::bounds::replies::slow_requester(&world).await,
+            Script::StoppedRequester => crate::bounds::replies::stopped_requester(&world).await,
             Script::FullTargets => commits::targets::full(&world).await,
             Script::DeletedTarget => commits::targets::deleted(&world).await,
             Script::UnavailableQos0Target => commits::targets::unavailable_qos_0(&world).await,

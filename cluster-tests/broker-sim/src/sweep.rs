@@ -1,6 +1,6 @@
 //! Runs many seeds, each in a process of its own, so that none inherits another's statics, leaks or deadlock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -73,6 +73,8 @@ struct Totals {
     probes: u64,
     /// By cause.
     excused: BTreeMap<String, u64>,
+    /// The buffers that any seed has filled.
+    filled: BTreeSet<String>,
     pairs: Option<Pairs>,
 }
 
@@ -122,6 +124,12 @@ impl Sweep {
         for (cause, count) in excused {
             println!("excused as {cause}: {count}");
         }
+
+        // Only seeds with small bounds look at their buffers, and each of those fills some.
+        if !totals.filled.is_empty() {
+            let unfilled: Vec<&str> = crate::bounds::names().filter(|name| !totals.filled.contains(*name)).collect();
+            println!("bounds that no seed filled: {}", unfilled.join(", "));
+        }
     }
 
     fn check_seed(&self, seed: u64, totals: &Mutex<Totals>) {
@@ -160,6 +168,7 @@ impl Sweep {
         for (cause, count) in line.split(' ').filter_map(|word| word.strip_prefix("excused.")?.split_once('=')) {
             *totals.excused.entry(cause.to_owned()).or_default() += count.parse::<u64>().unwrap_or(0);
         }
+        totals.filled.extend(line.split(' ').filter_map(|word| word.strip_prefix("filled.")).map(str::to_owned));
         if let Some(pairs) = &mut totals.pairs {
             pairs.record(&plan, |fault| field(&format!("struck.{fault}=")) > 0);
         }

@@ -447,6 +447,12 @@ fn what_closed_channels_leave_for_an_absent_node_arrives() {
 }
 
 #[test]
+fn only_a_requester_that_has_stopped_reading_loses_direct_replies() {
+    passes("run 1 --script slow-requester");
+    passes("run 1 --script stopped-requester");
+}
+
+#[test]
 fn results_wait_only_for_room_and_their_drops_are_counted() {
     for script in ["full-targets", "deleted-target", "unavailable-qos0-target"] {
         passes(&format!("run 1 --script {script}"));

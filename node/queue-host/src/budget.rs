@@ -244,6 +244,28 @@ impl Budget {
         }
     }
 
+    /// The name of each account for bursts, with the bytes in use and its limit.
+    pub fn bursts(&self) -> Vec<(&'static str, usize, usize)> {
+        vec![
+            ("intake", self.intake.used(), self.intake.limit()),
+            ("held_publishes", self.held_publishes.used(), self.held_publishes.limit()),
+            ("closed_channels", self.closed_channels.used(), self.closed_channels.limit()),
+            ("direct_replies", self.direct_replies.used(), self.direct_replies.limit()),
+            ("commits", self.commits.used(), self.commits.limit()),
+            ("dead_letters", self.dead_letters.used(), self.dead_letters.limit()),
+            ("classic_outboxes", self.classic_outboxes.used(), self.classic_outboxes.limit()),
+            ("forwarding", self.forwarding.used(), self.forwarding.limit()),
+            ("refusals", self.refusals.used(), self.refusals.limit()),
+            ("unacknowledged", self.unacknowledged.used(), self.unacknowledged.limit()),
+            ("conversions", self.conversions.used(), self.conversions.limit()),
+            ("deduplication", self.deduplication.used(), self.deduplication.limit()),
+            ("scans", self.scans.used(), self.scans.limit()),
+            ("exports", self.exports.used(), self.exports.limit()),
+            ("listings", self.listings.used(), self.listings.limit()),
+            ("replies", self.replies.used(), self.replies.limit()),
+        ]
+    }
+
     /// Fails if the node has no memory for another `object`, such as "a queue".
     pub fn check_room(&self, object: &'static str) -> Result<(), BrokerError> {
         if self.exhaustion.is_near() { Err(Precondition::MemoryExhausted { object }.into()) } else { Ok(()) }

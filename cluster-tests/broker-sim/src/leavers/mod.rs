@@ -33,6 +33,8 @@ const PREFETCH: u16 = 5;
 /// So many results of [`RESULT_BYTES`] are more than a session keeps for one queue before it holds its client.
 const FLOOD: usize = 140;
 const RESULT_BYTES: usize = 20_000;
+/// A few uploads of this size fill the memory for closed channels, if that is small.
+const UPLOAD_BYTES: usize = 3_000;
 /// The bounds are soft, and one session's publishes to one queue may pass them.
 const OVERSHOOT_BYTES: usize = 4 << 20;
 
@@ -55,7 +57,10 @@ pub async fn start(world: &Rc<World>) {
     uploads.set_up(world).await;
     let ledger = Ledger::open(world, UPLOADS, Promises::of_queue(&uploads));
     consumer::spawn(world, &uploads, &ledger, Settlement::Ack);
-    world.spawn_duty(keep_uploading(Rc::clone(world), ledger));
+    let (clients, bytes) = if world.plan.small_bounds { (6, UPLOAD_BYTES) } else { (1, 0) };
+    for _ in 0..clients {
+        world.spawn_duty(keep_uploading(Rc::clone(world), Rc::clone(&ledger), bytes));
+    }
 
     let home = world.any_node();
     let jobs = Queue::new(JOBS, QueueKind::Quorum, 3).with("x-single-active-consumer", true);
@@ -68,14 +73,14 @@ pub async fn start(world: &Rc<World>) {
     }
 }
 
-async fn keep_uploading(world: Rc<World>, ledger: Rc<Ledger>) {
+async fn keep_uploading(world: Rc<World>, ledger: Rc<Ledger>, bytes: usize) {
     while world.is_publishing() {
         world.sleep(200..800).await;
         let node = world.any_node();
         let began = now();
         let Ok(mut client) = connect(node).await else { continue };
 
-        let (id, body) = ledger.send(world.new_id(), 0);
+        let (id, body) = ledger.send(world.new_id(), bytes);
         publish(&mut client, "", UPLOADS, &body);
         client.close().await;
 

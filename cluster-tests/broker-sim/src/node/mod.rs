@@ -148,6 +148,9 @@ impl Node {
         if let Some(bytes) = plan.segment_bytes {
             config::shrink_stores(&process.host, bytes);
         }
+        if plan.small_bounds {
+            crate::bounds::shrink(&process.host);
+        }
         network.attach(&process.host, HOSTS[self.number], ip(self.number));
         process.host.attach(Arc::clone(&self.disk));
         process.host.attach(Arc::clone(&self.databases));

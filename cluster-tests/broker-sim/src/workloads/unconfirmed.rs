@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use warren_client::amqp091::{Client, Event};
-use warren_proto::amqp091::{BasicAck, BasicConsume, Properties, PropertiesRef, QueueDeclare, RawPublish};
+use warren_proto::amqp091::{BasicAck, BasicConsume, Properties, QueueDeclare, RawPublish};
 use warren_proto::mqtt::{Packet, Publish, Qos};
 use warren_queue_features::Kind;
 
+use crate::bounds::replies::reply_address;
 use crate::clients::{Queue, connect, connect_without_heartbeats, mqtt, short};
 use crate::drawn::{DrawnQueue, PolicyChanges};
 use crate::health::Needs;
@@ -23,7 +24,6 @@ use crate::world::{Attempt, PROGRESS_BOUND_MS, TICK, World};
 
 /// Shorter than many pauses.
 const EXPIRES_MS: u64 = 1_500;
-const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Path {
@@ -147,19 +147,9 @@ impl Flow {
             connect(self.world.any_node()).await?.call(declaration).await?;
         }
         client.call(BasicConsume { queue: short(&self.name), no_ack: self.no_ack, ..Default::default() }).await?;
-        if self.path != Path::DirectReply {
-            return Ok(());
+        if self.path == Path::DirectReply {
+            self.address = reply_address(client, &self.name).await?;
         }
-
-        // A request to itself shows the address for its replies.
-        client.call(BasicConsume { queue: short(REPLY_TO), no_ack: true, ..Default::default() }).await?;
-        self.publish(client, &Properties { reply_to: Some(short(REPLY_TO)), ..Properties::persistent() }, &[]);
-        while client.events().is_empty() {
-            client.exchange().await?;
-        }
-        let Some(Event::Delivery(request)) = client.events().pop_front() else { return Err("no request".into()) };
-        let properties = PropertiesRef::parse(&request.properties).ok();
-        self.address = properties.and_then(|properties| properties.reply_to()).ok_or("no address")?.to_owned();
         Ok(())
     }
 

@@ -281,6 +281,8 @@ impl Boot {
         let callers = Arc::new(Callers::new(Arc::clone(&flags) as Arc<dyn Introduction>, own));
         let fence = Arc::new(Fence::new(Arc::clone(&callers) as Arc<dyn Introduction>, &identity, &config.data));
         let budget = config.budget();
+        #[cfg(feature = "simulation")]
+        let budget = simulation::tune(budget);
         let settings = TransportConfig {
             me,
             name: config.name.clone(),

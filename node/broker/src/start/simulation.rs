@@ -1,4 +1,4 @@
-//! Lets a simulation shrink segments, caches and log tails, so that a run of seconds meets what otherwise takes
+//! Lets a simulation shrink segments, caches, log tails and buffers, so that a run of seconds meets what otherwise takes
 //! gigabytes.
 
 use warren_env::simulation::Host;

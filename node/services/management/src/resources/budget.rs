@@ -45,25 +45,7 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
     };
     let shares = Part::ALL.map(|part| (part.name(), Usage { used: used(part), limit: budget.share(part) as u64 }));
     let waiting = broker.transport().waiting().into_iter().flat_map(|(_, lanes)| lanes).sum::<usize>();
-    let bursts = [
-        ("intake", budget.intake.used(), budget.intake.limit()),
-        ("held_publishes", budget.held_publishes.used(), budget.held_publishes.limit()),
-        ("closed_channels", budget.closed_channels.used(), budget.closed_channels.limit()),
-        ("direct_replies", budget.direct_replies.used(), budget.direct_replies.limit()),
-        ("commits", budget.commits.used(), budget.commits.limit()),
-        ("dead_letters", budget.dead_letters.used(), budget.dead_letters.limit()),
-        ("classic_outboxes", budget.classic_outboxes.used(), budget.classic_outboxes.limit()),
-        ("forwarding", budget.forwarding.used(), budget.forwarding.limit()),
-        ("refusals", budget.refusals.used(), budget.refusals.limit()),
-        ("unacknowledged", budget.unacknowledged.used(), budget.unacknowledged.limit()),
-        ("conversions", budget.conversions.used(), budget.conversions.limit()),
-        ("deduplication", budget.deduplication.used(), budget.deduplication.limit()),
-        ("scans", budget.scans.used(), budget.scans.limit()),
-        ("exports", budget.exports.used(), budget.exports.limit()),
-        ("listings", budget.listings.used(), budget.listings.limit()),
-        ("replies", budget.replies.used(), budget.replies.limit()),
-        ("peer_lanes", waiting, budget.peer_lanes()),
-    ];
+    let bursts = budget.bursts().into_iter().chain([("peer_lanes", waiting, budget.peer_lanes())]);
     let bursts = bursts.map(|(name, used, limit)| (name, Usage { used: used as u64, limit: limit as u64 }));
     shares.into_iter().chain(bursts).collect()
 }
