@@ -4,10 +4,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 use warren_queues::outbox::Stamp;
 use warren_raft::meter::{Charge, Meter};
@@ -21,6 +23,8 @@ pub const MAX_BYTES: usize = 32 << 20;
 const MAX_STALLED_BYTES: usize = 8 << 20;
 /// Replaces [`MAX_STALLED_BYTES`] while the node's budget for deliveries is spent too.
 const RESERVE_BYTES: usize = 256 << 10;
+/// The least time between two log lines about dropped messages.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes of the length before each message of a batch.
 const PREFIX: usize = 4;
 
@@ -169,11 +173,13 @@ pub struct Mailboxes {
     budget: Meter,
     open: RwLock<FxHashMap<GroupId, Arc<Mailbox>>>,
     dropped: AtomicU64,
+    /// When drops were last logged.
+    logged_at: Mutex<Option<Instant>>,
 }
 
 impl Mailboxes {
     pub(super) fn new(budget: Meter) -> Self {
-        Mailboxes { budget, open: RwLock::default(), dropped: AtomicU64::new(0) }
+        Mailboxes { budget, open: RwLock::default(), dropped: AtomicU64::new(0), logged_at: Mutex::default() }
     }
 
     /// Opens the mailbox of a queue. Call it before the queue is bound, and [`close`](Self::close) it in the end.
@@ -210,8 +216,15 @@ impl Mailboxes {
     }
 
     pub(super) fn count_dropped(&self, messages: usize) {
-        if messages > 0 {
-            self.dropped.fetch_add(messages as u64, Ordering::Relaxed);
+        if messages == 0 {
+            return;
+        }
+        let total = self.dropped.fetch_add(messages as u64, Ordering::Relaxed) + messages as u64;
+
+        let mut logged_at = self.logged_at.lock();
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
+            tracing::warn!(total, "dropping MQTT QoS 0 messages for subscribers that are slow or out of reach");
         }
     }
 
