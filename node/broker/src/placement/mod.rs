@@ -1,12 +1,14 @@
 //! Where replicas and leaders belong.
 //!
 //! The [`planner`] makes every choice of a node, from the `model` of the cluster. Declares, mirroring and growth ask it
-//! through the `choices` of the [`Placer`]. A [relocation](crate::relocation) adds a survey of sizes and free space.
+//! through the `choices` of the [`Placer`], and the metadata's leader through `voters`. A [relocation](crate::relocation)
+//! adds a survey of sizes and free space.
 
 mod choices;
 mod mirrors;
 pub(crate) mod model;
 pub mod planner;
+mod voters;
 mod weakness;
 
 use std::sync::Arc;

@@ -4,9 +4,10 @@ use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::NodeId;
 
 use super::model::hosts;
+use super::planner::Zones;
 use super::{Placer, REDUNDANT};
 
-/// Why a queue stops with one node or zone.
+/// Why a queue or the metadata stops with one node or zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Weakness {
     /// It has one replica, although it asks for three or more and the cluster has the nodes.
@@ -28,8 +29,7 @@ impl Placer {
         if queue.replica_move().is_some() || members.iter().any(|node| leaving.contains(node)) {
             return None;
         }
-        let nodes: Vec<NodeId> =
-            self.metadata.nodes().iter().map(|node| node.id).filter(|id| !leaving.contains(id)).collect();
+        let nodes = self.nodes_without(&leaving);
         let (arguments, policies) = self.settings_of(queue);
 
         if members.len() < REDUNDANT {
@@ -39,13 +39,21 @@ impl Placer {
             return is_short.then_some(Weakness::SingleReplica);
         }
 
-        let zones = self.zones_by(&arguments, &policies);
-        match zones.count(&nodes) {
-            0 | 1 => None,
-            _ if zones.survives_loss(&members) => None,
-            2 => Some(Weakness::TwoZones),
-            _ if zones.survives_loss(&zones.choose(&nodes, members.len(), |_| true)) => Some(Weakness::Crowded),
-            _ => members.iter().copied().max_by_key(|node| zones.occupancy(*node, &members)).map(Weakness::Oversized),
-        }
+        in_zones(&self.zones_by(&arguments, &policies), &members, &nodes)
+    }
+
+    pub(super) fn nodes_without(&self, leaving: &[NodeId]) -> Vec<NodeId> {
+        self.metadata.nodes().iter().map(|node| node.id).filter(|id| !leaving.contains(id)).collect()
+    }
+}
+
+/// Why a group with these `members` stops with one zone, in a cluster of `nodes`.
+pub(super) fn in_zones(zones: &Zones, members: &[NodeId], nodes: &[NodeId]) -> Option<Weakness> {
+    match zones.count(nodes) {
+        0 | 1 => None,
+        _ if zones.survives_loss(members) => None,
+        2 => Some(Weakness::TwoZones),
+        _ if zones.survives_loss(&zones.choose(nodes, members.len(), |_| true)) => Some(Weakness::Crowded),
+        _ => members.iter().copied().max_by_key(|node| zones.occupancy(*node, members)).map(Weakness::Oversized),
     }
 }

@@ -69,6 +69,8 @@ pub struct Proposal {
     pub absent: Vec<NodeId>,
     /// The nodes that get less than their share for lack of room.
     pub full: Vec<NodeId>,
+    /// Whether the loss of one zone would stop the metadata once the leaving nodes are gone.
+    pub leaves_metadata_weak: bool,
     /// Whether one of the queues is being moved. It is planned for as it will be afterwards.
     pub(super) has_moves_under_way: bool,
     /// The moves in the planner's terms, for its next plan.
@@ -152,7 +154,8 @@ impl Relocations {
         let is_absent = |node: &&Node| matches!(node.state, State::Down | State::Drained);
         let absent: Vec<NodeId> = nodes.iter().filter(is_absent).map(|node| node.id).collect();
         let awaited = absent.iter().copied().find(|node| relocation.participants.contains(&node.0));
-        let mut proposal = Proposal { absent, awaited, ..Proposal::default() };
+        let leaves_metadata_weak = !leaving.is_empty() && self.placer.metadata_needs_a_zone_without(&leaving);
+        let mut proposal = Proposal { absent, awaited, leaves_metadata_weak, ..Proposal::default() };
 
         // While a participating node is absent, plan no rebalance and let no queue shrink. That node may only be
         // restarting.

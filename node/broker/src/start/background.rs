@@ -114,7 +114,8 @@ pub(super) fn spawn(
     tasks.spawn("calling clusters", Arc::clone(&broker.member), callers::watch);
     tasks.spawn("maintenance mode", Arc::downgrade(&broker.maintenance), maintenance::watch);
     tasks.spawn("metadata leader", broker.metadata.clone(), leader_watch::run);
-    tasks.spawn("metadata voters", broker.metadata.clone(), move |metadata| voters::watch(metadata, replace_after));
+    let state = (broker.metadata.clone(), Arc::clone(&broker.placer));
+    tasks.spawn("metadata voters", state, move |(metadata, placer)| voters::watch(metadata, placer, replace_after));
 
     let state = (Arc::downgrade(&broker.topology), inbox(reports.abandoned), leftovers);
     tasks.spawn("orphaned queues", state, |(topology, abandoned, leftovers)| async move {

@@ -1,10 +1,11 @@
 //! Keeps at most five voters in the metadata group. Further members are non-voters, so neither the cost of a write nor
 //! the number of nodes that a start waits for grows with the cluster.
 //!
-//! A non-voter replaces a voter that leaves or stays down for long. The leader derives one change at a time from the
-//! current membership, so a new leader continues where the last one stopped.
+//! A non-voter replaces a voter that leaves, stays down for long, or is in a zone with too many votes. The leader derives
+//! one change at a time from the current membership, so a new leader continues where the last one stopped.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -21,8 +22,8 @@ pub const VOTERS: usize = 5;
 /// The interval between checks of the membership.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A member's node, as the leader sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A member's node, as the leader sees it. The healthiest comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
     /// It sends heartbeats.
     Up,
@@ -30,6 +31,18 @@ enum Health {
     Away,
     /// It has been down for so long that another member gets its vote.
     Lost,
+}
+
+/// Chooses among nodes by their zones. Without zones, all nodes are alike.
+pub trait VoterPlacement: Send + Sync {
+    /// The candidate that is to vote beside `voters`. The first of equally good ones is chosen.
+    fn next_voter(&self, voters: &[NodeId], candidates: &[NodeId]) -> Option<NodeId>;
+
+    /// How many of `voters` are in the zone of `node`.
+    fn occupancy(&self, node: NodeId, voters: &[NodeId]) -> usize;
+
+    /// A candidate that would spread the votes more evenly if it replaced a voter of the fullest zone.
+    fn better_voter(&self, voters: &[NodeId], candidates: &[NodeId]) -> Option<NodeId>;
 }
 
 /// The role of the initial member at this position.
@@ -45,20 +58,23 @@ pub(crate) fn joining_role(membership: &Membership, old: impl Fn(&Member) -> boo
     if membership.members.iter().filter(stays).count() < VOTERS { votes } else { MemberRole::NonVoter }
 }
 
-/// The next change towards five voters whose nodes are there.
-fn next_change(membership: &Membership, me: MemberUid, health: impl Fn(NodeId) -> Health) -> Option<MemberChange> {
+/// The next change towards five voters whose nodes are there, and are spread over the zones.
+fn next_change(
+    membership: &Membership,
+    me: MemberUid,
+    health: impl Fn(NodeId) -> Health,
+    placement: &dyn VoterPlacement,
+) -> Option<MemberChange> {
     if membership.is_joint() {
         return None;
     }
 
-    // A replacement is promoted first, so there is one voter too many until the least healthy one is demoted.
+    // A replacement is promoted first, so there is one voter too many until the least healthy one is demoted, or
+    // else one of the fullest zone.
     let voters: Vec<&Member> = membership.voters().collect();
     if voters.len() > VOTERS {
-        let rank = |m: &&&Member| match health(m.node) {
-            Health::Up => 0,
-            Health::Away => 1,
-            Health::Lost => 2,
-        };
+        let nodes: Vec<NodeId> = voters.iter().map(|m| m.node).collect();
+        let rank = |m: &&&Member| (health(m.node), placement.occupancy(m.node, &nodes));
         let excess = voters.iter().filter(|m| m.uid != me).max_by_key(rank)?;
         return Some(MemberChange::Add(Member { role: MemberRole::NonVoter, ..**excess }));
     }
@@ -68,17 +84,26 @@ fn next_change(membership: &Membership, me: MemberUid, health: impl Fn(NodeId) -
         MemberRole::Promotable { .. } => health(m.node) == Health::Up,
         MemberRole::NonVoter => false,
     };
-    if membership.members.iter().filter(counts).count() >= VOTERS {
-        return None;
-    }
+    let counted: Vec<NodeId> = membership.members.iter().filter(counts).map(|m| m.node).collect();
     let follows = |m: &&Member| m.role == MemberRole::NonVoter && health(m.node) == Health::Up;
-    let next = membership.members.iter().find(follows)?;
+    let candidates: Vec<NodeId> = membership.members.iter().filter(follows).map(|m| m.node).collect();
+
+    // A vote moves for its zone's sake only while all voters are up, and no other member is being promoted.
+    let is_settled = counted.len() == voters.len() && voters.iter().all(|m| health(m.node) == Health::Up);
+    let chosen = if counted.len() < VOTERS {
+        placement.next_voter(&counted, &candidates)?
+    } else if is_settled && !candidates.is_empty() {
+        placement.better_voter(&counted, &candidates)?
+    } else {
+        return None;
+    };
+    let next = membership.members.iter().filter(follows).find(|m| m.node == chosen)?;
     Some(MemberChange::Add(Member { role: MemberRole::Promotable { target: 0 }, ..*next }))
 }
 
 /// Maintains the voters while this node leads. One that is down for `replace_after` loses its vote to a non-voter.
 #[warren_env::boxed]
-pub async fn watch(metadata: Metadata, replace_after: Duration) {
+pub async fn watch(metadata: Metadata, placement: Arc<dyn VoterPlacement>, replace_after: Duration) {
     let mut away: HashMap<NodeId, Instant> = HashMap::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -100,7 +125,7 @@ pub async fn watch(metadata: Metadata, replace_after: Duration) {
             Some(_) => Health::Away,
         };
 
-        let Some(change) = next_change(&status.membership, status.me, health) else { continue };
+        let Some(change) = next_change(&status.membership, status.me, health, &*placement) else { continue };
         let changed = match change {
             MemberChange::Add(Member { role: MemberRole::NonVoter, .. }) => {
                 host.remove_safely(GroupId::METADATA, Removal { change, stopping: Vec::new() }).await
@@ -131,10 +156,35 @@ mod tests {
         Membership::founding(voters.chain((11..11 + followers).map(|uid| member(uid, FOLLOWS))).collect())
     }
 
+    /// The zones of the nodes 1 to 5, followed by those of the nodes from 11 on. Other nodes share one zone.
+    struct Zones(&'static str);
+
+    const NO_ZONES: &Zones = &Zones("");
+
+    impl VoterPlacement for Zones {
+        fn next_voter(&self, voters: &[NodeId], candidates: &[NodeId]) -> Option<NodeId> {
+            candidates.iter().copied().min_by_key(|node| self.occupancy(*node, voters))
+        }
+
+        fn occupancy(&self, node: NodeId, voters: &[NodeId]) -> usize {
+            let zone = |NodeId(id): NodeId| self.0.chars().nth(if id > 10 { id - 6 } else { id - 1 } as usize);
+            voters.iter().filter(|voter| zone(**voter) == zone(node)).count()
+        }
+
+        fn better_voter(&self, voters: &[NodeId], candidates: &[NodeId]) -> Option<NodeId> {
+            let fullest = voters.iter().map(|node| self.occupancy(*node, voters)).max()?;
+            self.next_voter(voters, candidates).filter(|node| self.occupancy(*node, voters) + 1 < fullest)
+        }
+    }
+
+    fn settle(group: Membership, health: impl Fn(NodeId) -> Health) -> (Vec<u64>, Vec<u64>) {
+        settle_in(NO_ZONES, group, health)
+    }
+
     /// Makes all changes that follow from each other; a member that may be promoted is.
-    fn settle(mut group: Membership, health: impl Fn(NodeId) -> Health) -> (Vec<u64>, Vec<u64>) {
+    fn settle_in(zones: &Zones, mut group: Membership, health: impl Fn(NodeId) -> Health) -> (Vec<u64>, Vec<u64>) {
         for round in 0..20 {
-            let change = next_change(&group, MemberUid(1), &health);
+            let change = next_change(&group, MemberUid(1), &health, zones);
             let catching_up = group.members.iter().find(|m| matches!(m.role, MemberRole::Promotable { .. }));
             let promotion = catching_up.map(|m| MemberChange::Promote(m.uid));
             let Some(change) = promotion.or(change) else { break };
@@ -155,7 +205,7 @@ mod tests {
     #[test]
     fn a_group_that_is_as_it_should_be_stays() {
         for group in [group(1, 0), group(3, 0), group(5, 0), group(5, 4)] {
-            assert_eq!(next_change(&group, MemberUid(1), all_up), None);
+            assert_eq!(next_change(&group, MemberUid(1), all_up, NO_ZONES), None);
         }
     }
 
@@ -171,7 +221,7 @@ mod tests {
     #[test]
     fn a_lost_voter_gives_its_vote_to_another_and_only_then_loses_it() {
         let lost = |node| if node == NodeId(3) { Health::Lost } else { Health::Up };
-        let first = next_change(&group(5, 1), MemberUid(1), lost);
+        let first = next_change(&group(5, 1), MemberUid(1), lost, NO_ZONES);
         let promotable = member(11, MemberRole::Promotable { target: 0 });
         assert_eq!(first, Some(MemberChange::Add(promotable)));
         assert_eq!(settle(group(5, 1), lost), (vec![1, 2, 4, 5, 11], vec![3]));
@@ -188,6 +238,23 @@ mod tests {
         assert!(voters.contains(&1));
         let away = |node| if node == NodeId(2) { Health::Away } else { Health::Up };
         assert!(settle(group(6, 0), away).1.contains(&2));
+    }
+
+    #[test]
+    fn votes_move_from_the_fullest_zone_while_all_voters_are_up() {
+        assert_eq!(settle_in(&Zones("aaabbcc"), group(5, 2), all_up), (vec![1, 2, 4, 5, 11], vec![3, 12]));
+        assert_eq!(settle_in(&Zones("aaaaabbc"), group(5, 3), all_up).0, [1, 2, 11, 12, 13]);
+
+        let away = |node| if node == NodeId(4) { Health::Away } else { Health::Up };
+        assert_eq!(next_change(&group(5, 2), MemberUid(1), away, &Zones("aaabbcc")), None);
+    }
+
+    #[test]
+    fn a_free_or_lost_vote_goes_to_the_emptiest_zone() {
+        let first = |group, health: fn(NodeId) -> Health| next_change(&group, MemberUid(1), health, &Zones("aabbcac"));
+        let promotion = Some(MemberChange::Add(member(12, MemberRole::Promotable { target: 0 })));
+        assert_eq!(first(group(4, 2), all_up), promotion);
+        assert_eq!(first(group(5, 2), |node| if node == NodeId(5) { Health::Lost } else { Health::Up }), promotion);
     }
 
     #[test]

@@ -20,7 +20,7 @@ impl Zones {
     }
 
     /// The first of the candidates that have no member and are in a zone with the fewest.
-    fn next(&self, members: &[NodeId], candidates: &[NodeId]) -> Option<NodeId> {
+    pub(crate) fn next(&self, members: &[NodeId], candidates: &[NodeId]) -> Option<NodeId> {
         let free = candidates.iter().copied().filter(|node| !members.contains(node));
         free.min_by_key(|node| self.occupancy(*node, members))
     }

@@ -89,7 +89,7 @@ pub enum Problem {
     WrongClock,
     /// Groups were given too few replicas to survive a failure.
     FewReplicas,
-    /// The loss of one node or zone would stop queues whose settings ask for more redundancy.
+    /// The loss of one node or zone would stop queues whose settings ask for more redundancy, or the metadata store.
     WeakPlacement,
     /// Bindings of headers exchanges have a list or a table as a value.
     ListInBinding,

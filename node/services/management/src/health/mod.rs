@@ -21,6 +21,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod uris;
+mod voters;
 
 pub use checks::{
     Affected, ClusterSize, NO_METADATA_LEADER, QuorumCheck, announce_stop, at_minimum_quorum, canonical_protocol,
@@ -40,6 +41,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use network::Network;
+use warren_broker::placement::Weakness;
 use warren_broker::quota::Usage;
 use warren_metastore::records::{Binding, Parameter};
 use warren_proto::ids::{GroupId, NodeId};
@@ -62,6 +64,8 @@ pub struct Health {
     /// The queues that live on one node.
     unreplicated: Vec<Unreplicated>,
     weak_placements: Vec<placement::WeakPlacement>,
+    /// Set if the loss of one zone would stop the metadata store.
+    metadata_weakness: Option<Weakness>,
     network: Network,
     /// Set if the cluster makes scheduled backups.
     backups: Option<backups::Backups>,
@@ -100,6 +104,7 @@ impl Health {
             groups,
             unreplicated,
             weak_placements: Vec::new(),
+            metadata_weakness: None,
             backups: None,
             standby: None,
             drill_lag_seconds: None,

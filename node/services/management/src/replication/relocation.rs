@@ -257,6 +257,9 @@ fn warnings(broker: &Broker, proposal: &Proposal) -> Vec<String> {
     ] {
         warnings.extend(peers::names(broker, nodes).iter().map(|name| format!("node {name} {what}")));
     }
+    if proposal.leaves_metadata_weak {
+        warnings.push("afterwards the loss of one zone would stop the metadata store".to_owned());
+    }
     warnings
 }
 

@@ -41,6 +41,7 @@ impl Health {
         rules.found.extend(self.outlook());
         rules.outages();
         rules.redundancy();
+        rules.found.extend(self.weak_voters());
         rules.placement();
         rules.quotas();
         rules.standby();
