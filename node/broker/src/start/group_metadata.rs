@@ -5,6 +5,7 @@ use std::sync::Arc;
 use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::Metadata;
 use warren_cluster::policy::QuorumSettings;
+use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
 use warren_queue_host::queue::group::GroupMetadata;
 
@@ -47,6 +48,10 @@ impl GroupMetadata for NodeMetadata {
 
     fn missing_revision(&self, group: GroupId, limit: Reference) -> Option<Reference> {
         self.metadata.missing_revision(&self.metadata.queue_of_group(group)?.vhost, limit)
+    }
+
+    fn counts_for_queue(&self, group: GroupId, since: Option<Instant>) -> bool {
+        self.metadata.counts_for_queue(group, since)
     }
 
     fn settings(&self, group: GroupId) -> Option<QuorumSettings> {

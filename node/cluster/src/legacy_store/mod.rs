@@ -28,6 +28,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
+use warren_env::time::Instant;
 use warren_metastore::legacy::{Committed, Replica, Row, Tables};
 use warren_metastore::migration::{Attempt, Command};
 use warren_metastore::records::Node;
@@ -39,6 +40,7 @@ pub use service::{LegacyContext, LegacyService};
 
 use crate::metadata::gate::MetaResult;
 use messages::{Call, Header, Request, Response};
+use round::RoundResult;
 
 /// What a node does when it cannot reach a majority (`cluster_partition_handling`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -96,6 +98,10 @@ trait Environment: Send + Sync {
     fn spare_disk(&self) -> u64;
     /// Shows a batch to the broker and returns the replies to its commands.
     fn publish(&self, committed: Committed, digest: u64) -> Vec<MetaResult>;
+    /// Tells the broker which nodes take part in the commits from now on.
+    fn set_side(&self, nodes: &[String]);
+    /// Tells the broker the result of a round that this node has coordinated.
+    fn note_round(&self, began: Instant, result: &RoundResult);
     /// Shows freshly loaded tables to the broker, and admits clients.
     fn resume(&self, replica: &Replica);
     /// Whether every node is of a release that acknowledges a write under `pause_minority` only once a majority has it.

@@ -51,6 +51,7 @@ impl LegacyStore {
             if state.header.view != view {
                 state.header.view = view;
                 store.persist(state, &[]);
+                store.env.set_side(&state.header.view.nodes);
             }
 
             let replies = store.apply(state, commit.batches)?;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
+use warren_env::time::Instant;
 use warren_metastore::legacy::Batch;
 
 use super::lock::ActiveRound;
@@ -26,6 +27,8 @@ pub(super) type Locked = BTreeMap<String, Response>;
 pub(super) struct Round<'s> {
     store: &'s Arc<LegacyStore>,
     active: ActiveRound<'s>,
+    /// When it asked for its first lock.
+    began: Instant,
     locked: Locked,
     /// Whether this node loaded its tables in this round.
     joins: bool,
@@ -64,7 +67,8 @@ impl<'s> Round<'s> {
     }
 
     async fn lock(store: &'s Arc<LegacyStore>) -> Self {
-        let mut round = Round { store, active: store.lock.begin_round(), locked: Locked::new(), joins: false };
+        let active = store.lock.begin_round();
+        let mut round = Round { store, active, began: Instant::now(), locked: Locked::new(), joins: false };
         let mut nodes = store.env.running();
         nodes.push(store.name.clone());
         nodes.sort();
@@ -195,7 +199,9 @@ impl<'s> Round<'s> {
         if health.partitions.iter().any(|node| !before.partitions.contains(node)) {
             tracing::error!(nodes = ?health.partitions, "legacy store diverged; restart the nodes whose changes may be discarded");
         }
-        RoundResult { headers, replies: replies.unwrap_or_default(), health }
+        let result = RoundResult { headers, replies: replies.unwrap_or_default(), health };
+        store.env.note_round(self.began, &result);
+        result
     }
 
     fn next_view(&self, nodes: Vec<String>) -> View {

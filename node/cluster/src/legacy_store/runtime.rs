@@ -19,12 +19,14 @@ use warren_raft::transport::{CallError, Transport};
 use super::Environment;
 use super::disk::Disk;
 use super::messages::{Header, Request, Response};
+use super::round::RoundResult;
 use crate::abandon::{EXIT_INTERNAL, EXIT_LOG_WRITE_FAILED, abandon};
 use crate::alarms::{self, Alarms};
 use crate::feature_flags::catalogue::WARREN_0_6;
 use crate::feature_flags::states::States;
 use crate::metadata::Metadata;
 use crate::metadata::gate::MetaResult;
+use crate::metadata::side::OwnRound;
 use crate::peer_calls::Method;
 
 /// The peer call that carries a [`Request`].
@@ -121,6 +123,18 @@ impl Environment for NodeEnvironment {
 
     fn publish(&self, committed: Committed, digest: u64) -> Vec<MetaResult> {
         self.metadata.publish_legacy(committed, digest)
+    }
+
+    fn set_side(&self, nodes: &[String]) {
+        self.metadata.set_legacy_side(nodes.iter().map(|name| NodeId::of_name(name)).collect());
+    }
+
+    fn note_round(&self, began: Instant, result: &RoundResult) {
+        self.metadata.note_legacy_round(OwnRound {
+            began,
+            committed: result.headers.keys().map(|name| NodeId::of_name(name)).collect(),
+            has_diverged: !result.health.partitions.is_empty(),
+        });
     }
 
     fn resume(&self, replica: &Replica) {

@@ -14,6 +14,7 @@ use warren_metastore::tree::{Changes, MetaError};
 
 pub use super::pending::MetaResult;
 use super::publish::Absent;
+use super::side::Side;
 use super::{Metadata, Shared, WriteError};
 
 /// Writes that queue for the legacy store; further callers wait.
@@ -26,6 +27,7 @@ pub(super) struct Gate {
     /// The digest of the legacy tables, while this node still serves reads from them. The lock keeps their updates from
     /// racing with the switch to the Raft store.
     legacy_digest: Mutex<Option<u64>>,
+    pub side: Mutex<Side>,
 }
 
 /// A write for the legacy store.

@@ -16,6 +16,7 @@ mod per_vhost;
 mod publish;
 mod reads;
 mod resend;
+pub(crate) mod side;
 pub mod visibility;
 mod window;
 

@@ -1,11 +1,13 @@
 //! Waits for current metadata before a worker acts on a missing route or queue.
 //!
-//! This node's metadata may be behind, and then a new binding or queue looks like a missing one.
+//! This node's metadata may be behind or, on the legacy store, have diverged. A new binding or queue then looks like a
+//! missing one.
 
 use std::time::Duration;
 
 use warren_cluster::metadata::Metadata;
 use warren_env::time::Instant;
+use warren_proto::ids::GroupId;
 
 /// How long one attempt waits. It is short because the worker does nothing else meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,10 +34,12 @@ impl Fence {
         matches!(self, Fence::Failed { retry_at } if Instant::now() < *retry_at)
     }
 
-    /// Waits for the metadata if need be, and returns whether it is current.
-    pub async fn pass(&mut self, metadata: &Metadata) -> bool {
+    /// Waits for the metadata if need be, and returns whether it is current for the letters of `source`.
+    pub async fn pass(&mut self, metadata: &Metadata, source: GroupId) -> bool {
         if *self != Fence::Passed && !self.is_backing_off() {
-            let is_current = metadata.has_majority() && metadata.fence(TIMEOUT).await.is_ok();
+            let is_current = metadata.has_majority()
+                && metadata.fence(TIMEOUT).await.is_ok()
+                && metadata.counts_for_queue(source, None);
             *self =
                 if is_current { Fence::Passed } else { Fence::Failed { retry_at: Instant::now() + RETRY_INTERVAL } };
         }

@@ -1,28 +1,43 @@
-//! Keeps a new leader from undoing a change of arguments or policies that its node has not applied yet.
+//! Keeps a leader from undoing a change of arguments or policies that its node has not applied.
 //!
-//! A member can have its queue's whole log and still be behind in the metadata. If it then led, it would bring back a
-//! former length limit or retention, and drop the messages beyond it.
+//! A member can have its queue's whole log and still be behind in the metadata, or have legacy tables that have diverged.
+//! If it then led, it would bring back a former length limit or retention, and drop the messages beyond it.
 
-use warren_proto::ids::{GroupId, Reference};
+use warren_env::time::Instant;
+use warren_proto::ids::Reference;
+use warren_raft::machine::GroupCx;
 
 use super::group::GroupContext;
 
-/// A leader's wait for the metadata that its node had heard of when the term began.
+/// A leader's wait for the metadata that its node had heard of when the term began, and for legacy tables that count.
 pub(super) struct MetadataWait {
     /// It never rises, because a slow node among constant declarations is always behind. `None` ends the wait.
     awaited: Option<Reference>,
+    /// When the leader first asked, which is after its election.
+    since: Option<Instant>,
+    is_waiting: bool,
 }
 
 impl Default for MetadataWait {
     fn default() -> Self {
-        MetadataWait { awaited: Some(Reference(u64::MAX)) }
+        MetadataWait { awaited: Some(Reference(u64::MAX)), since: None, is_waiting: false }
     }
 }
 
 impl MetadataWait {
-    /// Whether the leader may take its queue's settings from this node's metadata.
-    pub fn is_over(&mut self, context: &GroupContext, group: GroupId) -> bool {
-        self.awaited = self.awaited.and_then(|limit| context.metadata.missing_revision(group, limit));
-        self.awaited.is_none()
+    /// Whether the leader may take its queue's settings from this node's metadata. On the legacy store, a partition can
+    /// make it wait again.
+    pub fn is_over(&mut self, context: &GroupContext, cx: &GroupCx<'_>) -> bool {
+        self.awaited = self.awaited.and_then(|limit| context.metadata.missing_revision(cx.group, limit));
+
+        // A queue's first leader has no predecessor whose settings it could undo.
+        let since = (cx.term > 1).then(|| *self.since.get_or_insert_with(Instant::now));
+        self.is_waiting = self.awaited.is_some() || !context.metadata.counts_for_queue(cx.group, since);
+        !self.is_waiting
+    }
+
+    /// Whether the last check failed, so that the leader has to check again.
+    pub fn is_waiting(&self) -> bool {
+        self.is_waiting
     }
 }

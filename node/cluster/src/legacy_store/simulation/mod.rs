@@ -16,7 +16,7 @@ use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use warren_metastore::legacy::{Committed, Replica, Row, Tables};
 use warren_metastore::machine::{Machine, Meta, Write};
 use warren_metastore::migration::{Attempt, Command, Migration};
@@ -26,6 +26,7 @@ use warren_proto::ids::MachineVersion;
 
 use super::lock::WriteLock;
 use super::messages::{Header, Request, Response, View};
+use super::round::RoundResult;
 use super::{Environment, LegacyStore, PartitionHandling, State};
 use crate::metadata::gate::{LegacyWrite, MetaResult};
 
@@ -263,6 +264,10 @@ impl Environment for SimEnvironment {
         *self.tree.lock() = committed.commands.last().map(|(.., tree)| tree.clone());
         committed.commands.into_iter().map(|(_, outcome, _)| outcome.reply).collect()
     }
+
+    fn set_side(&self, _: &[String]) {}
+
+    fn note_round(&self, _: Instant, _: &RoundResult) {}
 
     fn resume(&self, replica: &Replica) {
         *self.tree.lock() = Some(replica.tables().tree().clone());

@@ -31,7 +31,7 @@ impl Worker {
         // A held message must follow the bindings that exist when it is due. A route from stale metadata could miss one
         // without any sign, so the metadata has to catch up first.
         let is_release = matches!(self.outbox.config.strategy, Strategy::Release(_));
-        if is_release && !self.fence.pass(self.cx.router.metadata()).await {
+        if is_release && !self.fence.pass(self.cx.router.metadata(), self.cx.group).await {
             if self.is_warning_due() {
                 let name = &self.cx.name;
                 tracing::warn!(queue = %name.queue, vhost = %name.vhost, "due messages wait for a metadata leader");
@@ -83,7 +83,7 @@ impl Worker {
             // Let the metadata catch up and route again before dropping the letter. Its binding may just have been
             // declared through another node.
             if self.fence != Fence::Passed {
-                if !self.fence.pass(self.cx.router.metadata()).await {
+                if !self.fence.pass(self.cx.router.metadata(), self.cx.group).await {
                     return self.intake.park(id, None, Instant::now());
                 }
                 route = self.route_of(&content);

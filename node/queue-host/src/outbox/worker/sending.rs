@@ -111,7 +111,7 @@ impl Worker {
         // metadata catch up, because an earlier leader may have routed to a new queue that this node does not know yet.
         let is_answered = self.pipelines.get(&target).is_some_and(|pipeline| !pipeline.has_unconfirmed());
         let metadata = self.cx.router.metadata();
-        if !is_answered || !self.fence.pass(metadata).await || metadata.has_queue(target) {
+        if !is_answered || !self.fence.pass(metadata, self.cx.group).await || metadata.has_queue(target) {
             return false;
         }
 

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use warren_cluster::policy::QuorumSettings;
+use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
 use warren_queues::quorum::PriorityMode;
 
@@ -34,7 +35,7 @@ pub struct GroupContext {
     /// The node's shared state and counters for dead letters.
     pub dead_letters: Arc<DeadLetters>,
     /// Takes the groups whose queues have expired and are to be deleted, each with the time of that decision.
-    pub unused: tokio::sync::mpsc::UnboundedSender<(GroupId, warren_env::time::Instant)>,
+    pub unused: tokio::sync::mpsc::UnboundedSender<(GroupId, Instant)>,
     /// Counters of deduplication and of holding queues.
     pub totals: Arc<GateTotals>,
     /// The queues that this node has come to lead.
@@ -69,6 +70,10 @@ pub trait GroupMetadata: Send + Sync {
 
     /// The newest revision up to `limit` that may concern the queue, if this node has heard of it and not applied it.
     fn missing_revision(&self, group: GroupId, limit: Reference) -> Option<Reference>;
+
+    /// Whether this node's metadata may decide the queue's settings. The legacy store's may not while it could be behind
+    /// or on another side of a partition. With `since`, that must have been ruled out after this time.
+    fn counts_for_queue(&self, group: GroupId, since: Option<Instant>) -> bool;
 
     /// Called by a leader for each unreachable node that has sessions at its queue. If that node has left the cluster,
     /// the member gets [`NodesLeft`](super::GroupRequest::NodesLeft).

@@ -60,6 +60,10 @@ impl GroupMetadata for FakeMetadata {
         self.missing.lock().iter().copied().filter(|revision| *revision <= limit).max()
     }
 
+    fn counts_for_queue(&self, _: GroupId, _: Option<warren_env::time::Instant>) -> bool {
+        true
+    }
+
     fn report_unreachable(&self, group: GroupId, node: NodeId) {
         self.unreachable.lock().push((group, node));
     }

@@ -34,14 +34,14 @@ impl StreamMachine {
     pub(super) fn next_tick_at(&self) -> Option<u64> {
         let has_sessions = self.stream.publishers() > 0 || !self.stream.consumers().is_empty();
         let check = has_sessions.then_some(self.leader.ticked_at + SESSION_CHECK_MS);
-        let configure = self.leader.config.is_none().then_some(0);
+        let configure = (self.leader.config.is_none() || self.leader.metadata_wait.is_waiting()).then_some(0);
         let due = [check, configure, self.stream.expires_at()].into_iter().flatten().min()?;
         Some(due.max(self.leader.ticked_at + MIN_TICK_MS))
     }
 
     /// Appends the configuration that the stream should have, unless it has it.
     pub(super) fn configure(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        if !self.leader.metadata_wait.is_over(&self.context, cx.group) {
+        if !self.leader.metadata_wait.is_over(&self.context, cx) {
             return;
         }
         let Some(wanted) = self.streams.metadata.stream_config(cx.group) else { return };

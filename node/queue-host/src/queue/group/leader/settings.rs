@@ -102,7 +102,7 @@ impl SettingsSync {
     /// Appends each setting that the queue should have and lacks.
     pub fn sync(&mut self, replica: &mut Replica, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         // A new log has no settings to undo, and its first message must meet the policies.
-        let is_current = self.metadata_wait.is_over(&replica.context, cx.group) || is_new(replica);
+        let is_current = self.metadata_wait.is_over(&replica.context, cx) || is_new(replica);
         let known = if is_current { replica.context.metadata.settings(cx.group) } else { None };
         self.is_unknown = known.is_none();
         self.due_at = cx.now_ms + if self.is_unknown { RECHECK_MS } else { CONFIGURE_MS };
