@@ -81,7 +81,7 @@ pub struct Member {
 pub enum Stage {
     /// These groups cannot do without the node yet.
     Waiting(Vec<String>),
-    /// Its files have changed since the plan, and it would not boot.
+    /// Since the plan, its files have changed so that it would not boot, or the legacy tables have diverged.
     Refused(String),
     /// It drains, stops or boots.
     Restarting,
@@ -97,6 +97,7 @@ pub enum Stage {
 pub async fn plan(state: &NodeState, request: &Request) -> Result<Plan> {
     let broker = state.broker()?;
     let health = survey(state).await?;
+    refuse_if_any(divergence(&health).as_slice())?;
     refuse_if_any(&health.nodes_out_of_service())?;
     refuse_if_any(&health.nodes_without_rolling_restart())?;
 
@@ -133,6 +134,11 @@ pub async fn plan(state: &NodeState, request: &Request) -> Result<Plan> {
 
     warnings.extend(members.iter().flat_map(|member| member.warnings.clone()));
     Ok(Plan { members, warnings })
+}
+
+/// A side with one node would lose its tables in that node's restart.
+fn divergence(health: &Health) -> Option<String> {
+    health.divergence().map(|finding| health::divergence_refusal(&finding.reason))
 }
 
 fn refuse_if_any(problems: &[String]) -> Result<()> {
@@ -294,7 +300,12 @@ async fn claim_turn(state: &NodeState, request: &Request) -> Result<Option<Stage
     broker.maintenance().announce_stop();
 
     let pauses = if request.flag(ACCEPT_PAUSE) { Pauses::Accepted } else { Pauses::Refused };
-    let blocking = survey(state).await?.blocking_restart(broker.me(), pauses);
+    let health = survey(state).await?;
+    if let Some(refusal) = divergence(&health) {
+        broker.maintenance().withdraw_stop();
+        return Ok(Some(Stage::Refused(refusal)));
+    }
+    let blocking = health.blocking_restart(broker.me(), pauses);
     Ok((!blocking.is_empty()).then(|| Stage::Waiting(names(&blocking))))
 }
 

@@ -1,5 +1,8 @@
 //! Where a starting or resuming node gets its tables: from a running node, or from its own disk if no node can have
 //! newer ones.
+//!
+//! After a partition, running nodes may have different tables. A node then rejoins its own side while any of that side
+//! runs, so a side's changes are discarded only once all its nodes have stopped.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -9,24 +12,14 @@ use warren_metastore::legacy::{Position, Replica, Tables};
 
 use super::messages::{Call, Header};
 use super::round::Locked;
-use super::{LegacyStore, is_majority};
+use super::{LegacyStore, PartitionHandling, is_majority};
 
 impl LegacyStore {
     /// Makes the local tables current and shows them to the broker. `None` if the node has to wait.
     pub(super) async fn load(self: &Arc<Self>, locked: &Locked) -> Option<()> {
-        // Load from the node whose view has the most nodes, so that the larger side wins after a partition.
-        let running = locked.iter().filter(|(_, peer)| peer.loaded);
-        let source = running.min_by_key(|(_, peer)| Reverse(peer.header.view.nodes.len())).map(|(node, _)| node);
-        if let Some(node) = source {
-            if self.catch_up(node).await.is_none() {
-                let (tables, position) = self.fetch_tables(node).await?;
-                self.with_state(move |store, state| {
-                    let rows = tables.rows_since(state.replica.tables());
-                    state.replica = Replica::new(tables, position);
-                    store.persist(state, &rows);
-                })
-                .await;
-            }
+        let mut source = self.name.as_str();
+        if locked.values().any(|peer| peer.loaded) {
+            source = self.load_from_peer(locked).await?;
         } else if let Err(missing) = may_start_first(&self.name, locked)
             && !self.is_newest_of_majority(locked).await
         {
@@ -39,8 +32,50 @@ impl LegacyStore {
             store.env.resume(&state.replica);
         })
         .await;
-        tracing::info!(from = source.unwrap_or(&self.name), "legacy tables loaded");
+        tracing::info!(from = source, "legacy tables loaded");
         Some(())
+    }
+
+    /// Takes the tables of a running node, and returns its name. `None` if this node has to try again.
+    async fn load_from_peer<'l>(self: &Arc<Self>, locked: &'l Locked) -> Option<&'l str> {
+        // The larger side comes first, since a node that stopped before a partition belongs to both.
+        let mut running: Vec<_> = locked.iter().filter(|(_, peer)| peer.loaded).collect();
+        running.sort_by_key(|(_, peer)| Reverse(peer.header.view.nodes.len()));
+        let mut sources: Vec<&str> = running.into_iter().map(|(node, _)| node.as_str()).collect();
+
+        // Under `pause_minority` only one side has written, so any running node will do.
+        let own_side = &locked.get(&self.name)?.header.view.nodes;
+        let is_own = |node: &&str| {
+            self.partition_handling == PartitionHandling::PauseMinority || own_side.iter().any(|own| own == node)
+        };
+        if let Some(own) = sources.iter().copied().find(is_own) {
+            sources = vec![own];
+        } else {
+            // A starting node connects to its peers one by one. Wait for those of its side that are not known to be down.
+            let mut awaited = self.env.running();
+            awaited.retain(|node| own_side.contains(node) && !locked.contains_key(node));
+            if !awaited.is_empty() {
+                self.health.lock().missing = awaited;
+                return None;
+            }
+        }
+
+        // A node that has joined this one's side since it stopped is known by continuing its history.
+        for node in &sources {
+            if self.catch_up(node).await.is_some() {
+                return Some(node);
+            }
+        }
+
+        let node = *sources.first()?;
+        let (tables, position) = self.fetch_tables(node).await?;
+        self.with_state(move |store, state| {
+            let rows = tables.rows_since(state.replica.tables());
+            state.replica = Replica::new(tables, position);
+            store.persist(state, &rows);
+        })
+        .await;
+        Some(node)
     }
 
     /// Whether this node may start first although absent nodes may have run for longer. Under `pause_minority` a

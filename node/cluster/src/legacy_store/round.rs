@@ -197,7 +197,7 @@ impl<'s> Round<'s> {
         let health = Health { partitions, missing };
         let before = std::mem::replace(&mut *store.health.lock(), health.clone());
         if health.partitions.iter().any(|node| !before.partitions.contains(node)) {
-            tracing::error!(nodes = ?health.partitions, "legacy store diverged; restart the nodes whose changes may be discarded");
+            tracing::error!(nodes = ?health.partitions, "legacy store diverged; stop all nodes of the side to discard, then start them");
         }
         let result = RoundResult { headers, replies: replies.unwrap_or_default(), health };
         store.env.note_round(self.began, &result);

@@ -178,6 +178,30 @@ fn diverged_tables_block_the_migration_until_the_loser_restarts() {
 }
 
 #[test]
+fn a_node_rejoins_its_own_side_until_all_of_that_side_has_stopped() {
+    for seed in seeds() {
+        simulate(async {
+            let world = World::form(seed, 5, PartitionHandling::Ignore).await;
+            world.isolate(&["n0", "n1"]);
+            world.write("n0", add_user("smaller")).await.unwrap();
+            world.write("n2", add_user("larger")).await.unwrap();
+            world.isolate(&[]);
+            let restart = async |nodes: &[&str]| {
+                nodes.iter().for_each(|node| world.crash(node));
+                sleep(SETTLE).await;
+                nodes.iter().for_each(|node| world.start(node));
+                sleep(SETTLE).await;
+                nodes.iter().flat_map(|node| users(&world, node)).collect::<Vec<_>>()
+            };
+
+            assert_eq!(restart(&["n3", "n4"]).await, ["larger"; 2]);
+            assert_eq!(restart(&["n1"]).await, ["smaller"]);
+            assert_eq!(restart(&["n0", "n1"]).await, ["larger"; 2]);
+        });
+    }
+}
+
+#[test]
 fn a_minority_pauses_and_resumes_with_the_majoritys_tables() {
     simulate(async {
         let world = World::form(0, 3, PartitionHandling::PauseMinority).await;

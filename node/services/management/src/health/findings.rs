@@ -47,6 +47,8 @@ pub enum Problem {
     DuplicateNode,
     /// A node's list names nodes of another cluster.
     SeparateCluster,
+    /// The sides of a former partition have different legacy tables.
+    TablesDiverged,
     /// The cluster lacks nodes that a node's configuration names or counts.
     MissingNodes,
     /// A node's disk is much slower than its peers'.
@@ -121,7 +123,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 42] = [
+    pub const ALL: [Problem; 43] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -129,6 +131,7 @@ impl Problem {
         Problem::NodeUnresponsive,
         Problem::DuplicateNode,
         Problem::SeparateCluster,
+        Problem::TablesDiverged,
         Problem::MissingNodes,
         Problem::SlowDisk,
         Problem::LinkDown,
@@ -176,6 +179,7 @@ impl Problem {
             Problem::NodeUnresponsive => "node_unresponsive",
             Problem::DuplicateNode => "duplicate_node",
             Problem::SeparateCluster => "separate_cluster",
+            Problem::TablesDiverged => "tables_diverged",
             Problem::MissingNodes => "missing_nodes",
             Problem::SlowDisk => "slow_disk",
             Problem::LinkDown => "link_down",

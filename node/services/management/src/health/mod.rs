@@ -7,6 +7,7 @@ mod backups;
 mod bindings;
 mod checks;
 mod commits;
+mod divergence;
 mod findings;
 mod group;
 mod network;
@@ -28,6 +29,7 @@ pub use checks::{
     has_port_listener, has_protocol_listener, leaderless_queues, metadata_has_data, mirror_sync_critical,
     quorum_critical, syncing_replicas, unreplicated_queues, vhosts_down,
 };
+pub use divergence::divergence_refusal;
 pub use findings::{Finding, Problem, Severity, describe, status_of};
 pub use group::{Condition, Group, GroupName, Member};
 pub(crate) use node::Signs;

@@ -158,13 +158,14 @@ impl Node {
     }
 
     /// Whether the node may lead, and its own report shows no fault either: it has no alarm or slow disk, needs no
-    /// relay, and reaches the metadata leader.
+    /// relay, reaches the metadata leader, and has no diverged tables.
     pub(crate) fn is_fit_to_lead(&self) -> bool {
         let is_well_connected = |facts: &NodeFacts| facts.relays.is_empty() && !facts.signs.lacks_metadata_leader;
         self.state == NodeState::Running
             && self.may_lead
             && self.alarms.is_empty()
             && !self.has_slow_disk()
+            && self.partitions().is_empty()
             && self.facts.as_ref().is_some_and(is_well_connected)
     }
 }

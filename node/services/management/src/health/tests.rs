@@ -82,6 +82,20 @@ fn a_member_that_trails_a_busy_leader_counts_and_one_that_catches_up_does_not() 
 }
 
 #[test]
+fn diverged_tables_are_a_warning_that_names_the_sides() {
+    let mut diverged = nodes(3, &[]);
+    for (node, others) in diverged.iter_mut().zip([vec!["n3"], vec!["n3"], vec!["n1", "n2"]]) {
+        node.facts.as_mut().unwrap().partitions = others.into_iter().map(str::to_owned).collect();
+    }
+    assert!(!diverged.iter().any(Node::is_fit_to_lead));
+
+    let findings = Health::new(diverged, vec![queue(&[100; 3])], Vec::new()).findings();
+    let [finding] = &findings[..] else { panic!("{findings:?}") };
+    assert!(finding.problem == Problem::TablesDiverged && finding.fails(Severity::Warning, Some("n3")));
+    assert!(finding.reason.contains("[n1, n2] and [n3]"), "{}", finding.reason);
+}
+
+#[test]
 fn an_accepted_pause_covers_neither_a_lagging_replica_nor_a_lost_node() {
     let waits = |nodes: Vec<Node>, applied: &[u64], pauses: Pauses| {
         !Health::new(nodes, vec![queue(applied)], Vec::new()).blocking_restart(NodeId(1), pauses).is_empty()

@@ -70,7 +70,7 @@ pub struct NodeFacts {
     /// Warren's own version. Warren 0.1 does not report it.
     pub(crate) product_version: Option<String>,
     pub(crate) ready: bool,
-    partitions: Vec<String>,
+    pub(crate) partitions: Vec<String>,
     pub(crate) relays: Relays,
     pub(crate) signs: Signs,
 }

@@ -14,6 +14,7 @@ use warren_metastore::records::{Queue, Stored};
 use warren_proto::ids::NodeId;
 use warren_raft::transport::CallTarget;
 
+use crate::health::divergence_refusal;
 use crate::peer_commands::{FORGET_NODE, LOCAL_SEES, LOCAL_VOTE};
 use crate::progress::{CONCURRENT_QUEUES, concurrently};
 use crate::wire::Request;
@@ -95,6 +96,7 @@ pub async fn plan(broker: &Broker, actor: &Actor, name: &str) -> Result<Vec<Stri
     } else if let Err(error) = broker.node_removal().check_forgettable(name).await {
         warnings.push(refusal(error.to_string()));
     }
+    warnings.extend(check_not_diverged(broker).err().map(|error| refusal(error.message)));
     Ok(warnings)
 }
 
@@ -218,9 +220,21 @@ pub async fn sees(broker: &Broker, name: &str) -> bool {
     !broker.node_removal().is_voting(node).await && broker.node_removal().sends_heartbeats(node).await
 }
 
-async fn checked_leader(broker: &Broker, name: &str) -> Result<NodeId, ForgetError> {
+async fn checked_leader(broker: &Broker, name: &str) -> Result<NodeId> {
+    // This check compares the legacy tables too, so the next one sees a divergence however recent.
     broker.node_removal().check_forgettable(name).await?;
-    broker.metadata().leader().ok_or(ForgetError::NoMajority)
+    check_not_diverged(broker)?;
+    Ok(broker.metadata().leader().ok_or(ForgetError::NoMajority)?)
+}
+
+/// A removal would reach only one side's tables, and miss the queues that only the other side knows.
+fn check_not_diverged(broker: &Broker) -> Result<()> {
+    let others = broker.legacy().partitions();
+    if others.is_empty() {
+        return Ok(());
+    }
+    let reason = format!("The legacy tables of {} differ from those of {}.", broker.name(), others.join(", "));
+    Err(Error::new(Code::Unavailable, divergence_refusal(&reason)))
 }
 
 async fn remove(broker: &Arc<Broker>, name: &str, last: LastReplica, progress: &Progress) -> Result<()> {

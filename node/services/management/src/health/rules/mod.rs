@@ -38,6 +38,7 @@ impl Health {
         }
         rules.slow_writes();
         rules.formation();
+        rules.found.extend(self.divergence());
         rules.found.extend(self.outlook());
         rules.outages();
         rules.redundancy();
