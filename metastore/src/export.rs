@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use warren_proto::ids::Reference;
 
 use crate::machine::{self, Write};
-use crate::records::{Record, User, described};
+use crate::records::{Record, User, described, record_name};
 use crate::tree::{
     AbortCode, Condition, FieldValue, Guard, Keep, KeepWhile, Node, Op, Path, Pattern, Payload, Step, TextError, Tree,
     Watch,
@@ -63,6 +63,14 @@ pub enum ImportError {
 
 /// The lines of a tree, without line ends.
 pub fn lines(tree: &Tree, revision: Reference, secrets: Secrets) -> impl Iterator<Item = String> + use<> {
+    lines_with(tree, revision, move |path, node| line(path, node, secrets))
+}
+
+/// Like [`lines`], with each node as `show` returns it. That may add fields to its [`line()`].
+pub fn lines_with<F>(tree: &Tree, revision: Reference, show: F) -> impl Iterator<Item = String> + use<F>
+where
+    F: Fn(&Path, &Node) -> Value,
+{
     // A stack of the nodes that are still to be written. It holds `Arc`s, because an iterator for each level would
     // borrow from the tree.
     let mut open: Vec<(Path, Arc<Node>)> = beneath(&Path::new(Vec::new()), tree.root());
@@ -71,7 +79,7 @@ pub fn lines(tree: &Tree, revision: Reference, secrets: Secrets) -> impl Iterato
     let rest = std::iter::from_fn(move || {
         let (path, node) = open.pop()?;
         open.extend(beneath(&path, &node));
-        Some(line(&path, &node, secrets).to_string())
+        Some(show(&path, &node).to_string())
     });
     std::iter::once(head).chain(rest)
 }
@@ -94,8 +102,10 @@ pub fn line(path: &Path, node: &Node, secrets: Secrets) -> Value {
         if secrets == Secrets::Included || payload.kind != User::KIND {
             out.insert("payload".into(), hex(&payload.bytes).into());
         }
-        if let Some((what, fields)) = described(payload) {
-            out.insert("record".into(), what.into());
+        if let Some(name) = record_name(payload) {
+            out.insert("record".into(), name.into());
+        }
+        if let Some((_, fields)) = described(payload) {
             let fields = fields.into_iter().map(|(name, value)| (name.to_owned(), json(&value)));
             out.insert("fields".into(), Value::Object(fields.collect()));
         }

@@ -30,6 +30,14 @@ fn the_tree_is_shown_on_every_node_without_hashes_of_passwords() {
         let tree = node.ctl_ok(&["metadata", "tree"]);
         assert!(tree.starts_with("/:warren\n") && tree.contains("\n        amq.topic [exchange]\n"), "{tree}");
     }
+    let as_json =
+        |action: &str| cluster[0].ctl_rows(&["metadata", action, ":vhosts/pro%2Fd/:user_permissions"]).unwrap();
+    let path = "/:warren/:vhosts/pro%2Fd/:user_permissions/alice";
+    let permission = serde_json::json!({"path": path, "record": "permission", "child_list_length": 0});
+    assert!(as_json("list").contains(&permission) && as_json("tree").contains(&permission));
+    let exchange = cluster[0].ctl_ok(&["metadata", "get", ":vhosts/pro%2Fd/:exchanges/amq.topic"]);
+    let exchange: Value = serde_json::from_str(&exchange).unwrap();
+    assert!(exchange["fields"]["arguments"].is_string() && exchange["readable"]["arguments"].is_object(), "{exchange}");
     // An export has a line for each node and one that says what it is.
     let export = cluster[1].ctl_ok(&["metadata", "export"]);
     let mut lines = export.lines().map(|line| serde_json::from_str::<Value>(line).expect("each line is JSON"));
@@ -61,7 +69,7 @@ fn changes_are_told_to_who_watches_them_on_any_node() {
     let mut watching = cluster[2].start_ctl(&["metadata", "watch", ":vhosts/*"]);
     let mut lines = BufReader::new(watching.stdout.take().unwrap()).lines();
     let mut next = || serde_json::from_str::<Value>(&lines.next().expect("another line").unwrap()).unwrap();
-    assert!(next()["revision"].is_u64());
+    let start = next()["revision"].as_u64().unwrap();
     cluster[0].ctl_ok(&["add_vhost", "orders"]);
     cluster[0].ctl_ok(&["add_user", "nobody", "is_told"]);
     cluster[1].ctl_ok(&["update_vhost_metadata", "orders", "--description", "of all shops"]);
@@ -73,6 +81,17 @@ fn changes_are_told_to_who_watches_them_on_any_node() {
     }
     watching.kill().unwrap();
     watching.wait().unwrap();
+
+    let mut resumed = cluster[2].start_ctl(&["metadata", "watch", ":users/*", "--from", &start.to_string()]);
+    let lines = BufReader::new(resumed.stdout.take().unwrap()).lines().take(2);
+    let lines: Vec<Value> = lines.map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect();
+    resumed.kill().unwrap();
+    resumed.wait().unwrap();
+    assert_eq!((&lines[0]["revision"], &lines[1]["path"]), (&start.into(), &"/:warren/:users/nobody".into()));
+
+    let too_late = cluster[2].ctl(&["metadata", "watch", "--from", "1"]);
+    assert!(too_late.status.code() == Some(69) && String::from_utf8_lossy(&too_late.stderr).contains("compacted"));
+    assert_eq!(cluster[2].ctl(&["metadata", "list", "--from", "1"]).status.code(), Some(64));
 }
 
 #[test]

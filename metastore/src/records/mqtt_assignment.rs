@@ -8,7 +8,7 @@ use super::layout;
 use crate::machine::Write;
 use crate::tree::{Component, Condition, Guard, Node, Op, Path, Payload, Tree};
 
-const KIND: u16 = 23;
+pub(super) const KIND: u16 = 23;
 /// Settled assignments that are kept of each publishing connection. Only its last messages can be enqueued again.
 const KEPT_PER_ORIGIN: usize = 128;
 /// Assignments of one shared subscription beyond which the oldest are evicted.
@@ -92,7 +92,11 @@ impl MqttAssignment {
 
 /// Whether it is settled, and its member.
 fn read(node: &Node) -> Option<(bool, &str)> {
-    let (settled, member) = node.payload().filter(|payload| payload.kind == KIND)?.bytes.split_first()?;
+    decode(node.payload().filter(|payload| payload.kind == KIND)?)
+}
+
+pub(super) fn decode(payload: &Payload) -> Option<(bool, &str)> {
+    let (settled, member) = payload.bytes.split_first()?;
     Some((*settled != 0, std::str::from_utf8(member).ok()?))
 }
 

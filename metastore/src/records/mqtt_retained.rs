@@ -12,7 +12,7 @@ use super::policy::put_in_vhost;
 use crate::machine::Write;
 use crate::tree::{Changes, Comparison, Component, Condition, Guard, Node, Op, Path, Payload, Tree};
 
-const KIND: u16 = 21;
+pub(super) const KIND: u16 = 21;
 /// Levels that become directories. The depth of the tree is limited, and that of a topic hardly.
 const DIRECTORIES: usize = 4;
 

@@ -10,7 +10,7 @@ use crate::machine::Write;
 use crate::tree::{AbortCode, Comparison, Component, Condition, Guard, Op, Path, Payload, Tree};
 
 /// The payload kind of a member of a shared subscription. The payload is empty.
-const MEMBER_KIND: u16 = 22;
+pub(super) const MEMBER_KIND: u16 = 22;
 
 /// What an MQTT session has besides its queues and bindings.
 ///

@@ -10,7 +10,7 @@ use super::layout;
 use crate::machine::Write;
 use crate::tree::{AbortCode, Comparison, Component, Condition, Guard, Node, Op, Path, Payload, Tree};
 
-const KIND: u16 = 24;
+pub(super) const KIND: u16 = 24;
 /// Bytes of the records for one node, if all were the size of the one to add.
 const MAX_BYTES: usize = 32 << 20;
 /// Bytes of a record in memory, besides its name.
@@ -82,6 +82,10 @@ fn directory(node: NodeId) -> Path {
 
 /// The epoch, and the command that stored it.
 fn read(node: &Node) -> Option<(u64, Reference)> {
-    let bytes = &node.payload().filter(|payload| payload.kind == KIND)?.bytes;
-    Some((u64::from_be_bytes(*bytes.first_chunk()?), node.properties().mod_revision))
+    let epoch = decode(node.payload().filter(|payload| payload.kind == KIND)?)?;
+    Some((epoch, node.properties().mod_revision))
+}
+
+pub(super) fn decode(payload: &Payload) -> Option<u64> {
+    Some(u64::from_be_bytes(*payload.bytes.first_chunk()?))
 }

@@ -12,7 +12,7 @@ use crate::machine::Write;
 use crate::tree::{AbortCode, Comparison, Component, Condition, Guard, Node, Op, Path, Payload, Tree};
 
 /// The payload kind of a claim. The payload is empty.
-const CLAIM_KIND: u16 = 32;
+pub(super) const CLAIM_KIND: u16 = 32;
 
 /// What a cluster does with the virtual hosts that it has claimed. It serves no client in them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]

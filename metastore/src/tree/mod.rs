@@ -47,7 +47,7 @@ pub use predicate::{FieldTest, FieldValue, Predicate};
 pub use report::{Report, Touched};
 pub use text::TextError;
 pub use transaction::{Answered, Assignment, Guard, MAX_ANSWERED, MAX_OPS, MAX_VISITED, Op, OpResult};
-pub(crate) use transaction::{run, set_elements};
+pub(crate) use transaction::{COUNTER_KIND, counter_value, run, set_elements};
 use watch_index::WatchIndex;
 
 /// One version of the tree. Cloning copies a pointer or two.

@@ -190,7 +190,12 @@ struct StoredCounter {
 }
 
 /// The payload kind of counters.
-const COUNTER_KIND: u16 = 2;
+pub(crate) const COUNTER_KIND: u16 = 2;
+
+/// The value of a counter's payload.
+pub(crate) fn counter_value(payload: &Payload) -> Option<i64> {
+    StoredCounter::decode(&payload.bytes[..]).ok().map(|counter| counter.value)
+}
 
 /// The elements of a set's payload.
 pub(crate) fn set_elements(payload: &Payload) -> Result<Vec<Vec<u8>>, prost::DecodeError> {
@@ -489,10 +494,7 @@ fn set_remove(
 
 fn counter_add(edit: &mut Edit, path: &Path, delta: i64, initial: i64) -> Result<OpResult, MetaError> {
     let old = match payload_of(edit, path, COUNTER_KIND)? {
-        Some(payload) => match StoredCounter::decode(&payload.bytes[..]) {
-            Ok(counter) => Some(counter.value),
-            Err(_) => return Err(MetaError::WrongKind { path: path.clone() }),
-        },
+        Some(payload) => Some(counter_value(&payload).ok_or_else(|| MetaError::WrongKind { path: path.clone() })?),
         None => None,
     };
     let value = old.map_or(initial, |old| old.wrapping_add(delta));

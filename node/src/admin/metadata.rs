@@ -4,80 +4,69 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use warren_broker::Broker;
+use warren_management::metadata_tree::{self, pattern};
 use warren_management::wire::{LINE, Request, Row};
 use warren_management::{Code, Error};
 use warren_metastore::export::{self, Secrets};
-use warren_metastore::records::described;
-use warren_metastore::subscription::Event;
-use warren_metastore::tree::{Component, Node, Path, Pattern, Step, Symbol, Tree};
-use warren_proto::ids::Reference;
+use warren_metastore::records::record_name;
+use warren_metastore::tree::{Node, Path, Payload, Tree};
 
-use super::response::{CommandResult, Response, row};
+use super::OPERATOR;
+use super::response::{CommandResult, Response, reply, row};
 
+/// What `list` and `tree` tell programs of each tree node. A row has these beside its line of text.
+pub const COLUMNS: [&str; 3] = ["path", "record", "child_list_length"];
 /// Lines of one reply, at most.
 const MAX_LINES: usize = 200_000;
 
-type Lines = Result<Vec<String>, Error>;
+type Rows = Result<Vec<Row>, Error>;
 
 /// `metadata get|list|tree|export|watch [path]`.
 pub async fn show(broker: &Broker, request: &Request) -> CommandResult {
     let action = request.text("action")?.to_owned();
     let text = request.optional("path").unwrap_or_default().to_owned();
     if action == "watch" {
-        return changes(broker, &text, request).await;
+        let pattern = pattern(if text.is_empty() { "/**" } else { &text })?;
+        let from = request.args.get("from").and_then(Value::as_u64);
+        let timeout = Duration::from_millis(request.timeout_ms / 2);
+        return reply(metadata_tree::changes(broker, OPERATOR, &pattern, from, timeout).await);
     }
-    let tree = broker.metadata().tree();
-    let revision = broker.metadata().projections().peek().applied();
+
+    // A whole export names its revision, from which a watch may want to go on.
+    if action == "export" && text.is_empty() {
+        broker.metadata().keep_changes();
+    }
+    let (tree, revision) = {
+        let view = broker.metadata().projections().peek();
+        (view.tree().clone(), view.applied())
+    };
+
     // Walking a large tree is slow, so it runs on a blocking thread. `tree` is an immutable snapshot.
     let work = warren_env::blocking::spawn(move || match action.as_str() {
         "get" => get(&tree, &text),
         "list" => list(&tree, &text),
         "tree" => outline(&tree, &text),
-        "export" if text.is_empty() => bounded(export::lines(&tree, revision, Secrets::Hidden)),
-        "export" => export_some(&tree, &text),
+        "export" if text.is_empty() => bounded(export::lines_with(&tree, revision, entry).map(plain)),
+        "export" => matching(&tree, &text, |path, node| plain(entry(path, node).to_string())),
         other => Err(Error::new(Code::Invalid, format!("unknown action `{other}`: get, list, tree, export or watch"))),
     });
-    let lines = work.await.map_err(|error| Error::new(Code::Internal, error.to_string()))??;
-    Ok(Response::Rows(lines.into_iter().map(|line| -> Row { row([(LINE, Value::String(line))]) }).collect()))
+    work.await.map_err(Error::internal)?.map(Response::Rows)
 }
 
-/// What has changed since the command that the last reply named, and the command up to which that is all.
-async fn changes(broker: &Broker, text: &str, request: &Request) -> CommandResult {
-    let pattern = if text.is_empty() { pattern("/**")? } else { pattern(text)? };
-    let from = request.args.get("from").and_then(Value::as_u64).map(Reference);
-    let timeout = Duration::from_millis(request.timeout_ms / 2);
-    let (events, revision) = broker
-        .metadata()
-        .changes(&pattern, from, timeout)
-        .await
-        .map_err(|compacted| Error::new(Code::Unavailable, compacted.to_string()))?;
-    let lines: Vec<Value> = events.iter().map(event).collect();
-    Ok(Response::Value(json!({"revision": revision.0, "changes": lines})))
-}
-
-fn event(event: &Event) -> Value {
-    let what = match (&event.change.old, &event.change.new) {
-        (_, None) => "deleted",
-        (None, _) => "created",
-        _ => "changed",
-    };
-    let payload = event.change.new_payload().or(event.change.old_payload());
-    let record = payload.and_then(described).map(|(record, _)| record.to_string());
-    json!({"revision": event.revision.0, "path": event.path.to_string(), "change": what, "record": record})
-}
-
-/// The pattern of a text; what does not begin with `/` lies where records do.
-fn pattern(text: &str) -> Result<Pattern, Error> {
-    let base = Symbol::new("warren").map(|word| Step::Literal(Component::Symbol(word)));
-    Pattern::parse(text, &Pattern::new(base.into_iter().collect()))
-        .map_err(|error| Error::new(Code::Invalid, error.to_string()))
+/// A node as an export has it, and its fields as the HTTP API shows them.
+fn entry(path: &Path, node: &Node) -> Value {
+    let mut shown = export::line(path, node, Secrets::Hidden);
+    if let Some(fields) = metadata_tree::fields(path, node) {
+        shown["readable"] = fields.into();
+    }
+    shown
 }
 
 /// One node, which must be there.
-fn get(tree: &Tree, text: &str) -> Lines {
+fn get(tree: &Tree, text: &str) -> Rows {
     let (path, _) = pattern(text)?.target().map_err(|error| Error::new(Code::Invalid, error.to_string()))?;
     let node = tree.node(&path).ok_or_else(|| not_found(&path))?;
-    let mut shown = export::line(&path, node, Secrets::Hidden);
+    let mut shown = entry(&path, node);
     let children: Vec<String> = node.children().map(|(component, _)| component.to_string()).collect();
     if let Some(object) = shown.as_object_mut() {
         // The raw payload would only repeat the decoded fields.
@@ -88,7 +77,7 @@ fn get(tree: &Tree, text: &str) -> Lines {
         children_shown(object, children);
     }
     let pretty = serde_json::to_string_pretty(&shown).map_err(|e| Error::new(Code::Internal, e.to_string()))?;
-    Ok(pretty.lines().map(str::to_owned).collect())
+    Ok(pretty.lines().map(str::to_owned).map(plain).collect())
 }
 
 /// Names of children that `get` shows.
@@ -104,65 +93,66 @@ fn children_shown(object: &mut serde_json::Map<String, Value>, mut children: Vec
 }
 
 /// The paths of all nodes that match, each with its kind of record; of one node, those of its children.
-fn list(tree: &Tree, text: &str) -> Lines {
-    let pattern = pattern(text)?;
-    if let Some(path) = pattern.as_path() {
-        let node = tree.node(&path).ok_or_else(|| not_found(&path))?;
-        return bounded(node.children().map(|(name, child)| labelled(&path.child(name.clone()).to_string(), child)));
-    }
-    let mut lines = Vec::new();
-    tree.visit(&pattern, &mut |at, node| {
-        lines.push(labelled(&Path::new(at.to_vec()).to_string(), node));
-        lines.len() <= MAX_LINES
-    });
-    bounded(lines.into_iter())
+fn list(tree: &Tree, text: &str) -> Rows {
+    let listed = |path: &Path, node: &Node| labelled(path.to_string(), path, node);
+    let Some(path) = pattern(text)?.as_path() else { return matching(tree, text, listed) };
+    let node = tree.node(&path).ok_or_else(|| not_found(&path))?;
+    bounded(node.children().map(|(name, child)| listed(&path.child(name.clone()), child)))
 }
 
 /// A node and all beneath it, each deeper level further to the right.
-fn outline(tree: &Tree, text: &str) -> Lines {
-    fn walk(depth: usize, name: &str, node: &Node, lines: &mut Vec<String>) {
-        if lines.len() > MAX_LINES {
+fn outline(tree: &Tree, text: &str) -> Rows {
+    fn walk(depth: usize, name: &str, path: &Path, node: &Node, rows: &mut Vec<Row>) {
+        if rows.len() > MAX_LINES {
             return;
         }
-        lines.push(format!("{}{}", "  ".repeat(depth), labelled(name, node)));
+        rows.push(labelled(format!("{}{name}", "  ".repeat(depth)), path, node));
         for (component, child) in node.children() {
-            walk(depth + 1, &component.to_string(), child, lines);
+            walk(depth + 1, &component.to_string(), &path.child(component.clone()), child, rows);
         }
     }
     let path = pattern(text)?.as_path().ok_or_else(|| Error::new(Code::Invalid, "`tree` shows one node"))?;
     let node = tree.node(&path).ok_or_else(|| not_found(&path))?;
-    let mut lines = Vec::new();
-    walk(0, &path.to_string(), node, &mut lines);
-    bounded(lines.into_iter())
+    let mut rows = Vec::new();
+    walk(0, &path.to_string(), &path, node, &mut rows);
+    bounded(rows.into_iter())
 }
 
-/// Lines of an export about some nodes, without its first.
-fn export_some(tree: &Tree, text: &str) -> Lines {
-    let mut lines = Vec::new();
+/// A row for each node that matches the pattern `text`.
+fn matching(tree: &Tree, text: &str, to_row: impl Fn(&Path, &Node) -> Row) -> Rows {
+    let mut rows = Vec::new();
     tree.visit(&pattern(text)?, &mut |at, node| {
-        lines.push(export::line(&Path::new(at.to_vec()), node, Secrets::Hidden).to_string());
-        lines.len() <= MAX_LINES
+        rows.push(to_row(&Path::new(at.to_vec()), node));
+        rows.len() <= MAX_LINES
     });
-    bounded(lines.into_iter())
+    bounded(rows.into_iter())
 }
 
-fn labelled(name: &str, node: &Node) -> String {
-    match node.payload() {
-        None => name.to_owned(),
-        Some(payload) => {
-            let what = described(payload).map_or_else(|| format!("kind {}", payload.kind), |(what, _)| what.to_owned());
-            format!("{name} [{what}]")
-        }
-    }
+fn plain(line: String) -> Row {
+    row([(LINE, line.into())])
 }
 
-fn bounded(lines: impl Iterator<Item = String>) -> Lines {
-    let lines: Vec<String> = lines.take(MAX_LINES + 1).collect();
-    if lines.len() > MAX_LINES {
+/// The `label` and the node's kind of record as a line, and the [`COLUMNS`].
+fn labelled(label: String, path: &Path, node: &Node) -> Row {
+    let name = |payload: &Payload| record_name(payload).map_or_else(|| format!("kind {}", payload.kind), str::to_owned);
+    let record = node.payload().map(name);
+    let mut row = plain(match &record {
+        Some(record) => format!("{label} [{record}]"),
+        None => label,
+    });
+
+    let cells: [Value; 3] = [path.to_string().into(), record.into(), node.properties().child_list_length.into()];
+    row.extend(COLUMNS.map(str::to_owned).into_iter().zip(cells));
+    row
+}
+
+fn bounded(rows: impl Iterator<Item = Row>) -> Rows {
+    let rows: Vec<Row> = rows.take(MAX_LINES + 1).collect();
+    if rows.len() > MAX_LINES {
         let text = format!("more than {MAX_LINES} nodes match: name a path or a pattern that fewer match");
         return Err(Error::new(Code::Invalid, text));
     }
-    Ok(lines)
+    Ok(rows)
 }
 
 fn not_found(path: &Path) -> Error {
@@ -173,8 +163,13 @@ fn not_found(path: &Path) -> Error {
 mod tests {
     use warren_metastore::machine::{Machine, Meta};
     use warren_metastore::records::{User, Vhost};
+    use warren_proto::ids::Reference;
 
     use super::*;
+
+    fn lines(rows: Rows) -> Vec<String> {
+        rows.unwrap().iter().map(|row| row[LINE].as_str().unwrap().to_owned()).collect()
+    }
 
     fn tree() -> Tree {
         let mut machine = Machine::new();
@@ -191,8 +186,8 @@ mod tests {
     fn paths_are_given_from_the_root_or_from_where_records_lie() {
         let tree = tree();
         let expected = ["/:warren/:vhosts/a%2Fb [virtual host]"];
-        assert_eq!(list(&tree, "/:warren/:vhosts/*").unwrap(), expected);
-        assert_eq!(list(&tree, ":vhosts").unwrap(), expected);
+        assert_eq!(lines(list(&tree, "/:warren/:vhosts/*")), expected);
+        assert_eq!(lines(list(&tree, ":vhosts")), expected);
         let found = list(&tree, "/**/guest").unwrap();
         assert_eq!(found.len(), 2, "{found:?}");
         assert_eq!(get(&tree, ":vhosts/x").unwrap_err().code, Code::NotFound);
@@ -204,16 +199,16 @@ mod tests {
     #[test]
     fn no_hash_of_a_password_is_shown() {
         let tree = tree();
-        let shown = get(&tree, ":users/guest").unwrap().join("\n");
+        let shown = lines(get(&tree, ":users/guest")).join("\n");
         assert!(shown.contains("administrator") && !shown.contains("07070707"), "{shown}");
-        let lines = export_some(&tree, "/**").unwrap();
+        let lines = lines(matching(&tree, "/**", |path, node| plain(entry(path, node).to_string())));
         assert!(lines.iter().all(|line| !line.contains("07070707")) && lines.len() > 10);
     }
 
     #[test]
     fn the_outline_has_a_line_for_each_node() {
         let tree = tree();
-        let lines = outline(&tree, "/").unwrap();
+        let lines = lines(outline(&tree, "/"));
         assert_eq!(lines.len() as u64, tree.count());
         assert_eq!(lines[..2], ["/", "  :warren"]);
         assert!(lines.contains(&"          amq.topic [exchange]".to_owned()), "{lines:?}");

@@ -27,7 +27,7 @@ const POLL: Duration = Duration::from_millis(200);
 /// One question.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// One question that the node asks others about.
-const CLUSTER_QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const CLUSTER_QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long `stop` waits for the process to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -223,26 +223,6 @@ async fn follow_events(call: &Call) -> Exit {
         Ok(Ok(NodeReply { refusal: Some(refusal), .. })) => call.refused(&refusal),
         Ok(Err(failure)) => call.failed(&failure),
         Ok(Ok(_)) | Err(_) => Exit::Ok,
-    }
-}
-
-/// Prints what changes in the metadata, a line each, until it is ended. The first line says from where on.
-pub async fn watch(call: &Call) -> Exit {
-    let mut from = Value::Null;
-    loop {
-        let reply = match call.call_with(call.command.name, CLUSTER_QUERY_TIMEOUT, [("from", from.clone())]).await {
-            Ok(reply) => reply,
-            Err(failure) => return call.failed(&failure),
-        };
-        if let Some(refusal) = &reply.refusal {
-            return call.refused(refusal);
-        }
-        let beginning = from.is_null().then(|| json!({"revision": reply.value["revision"]}));
-        let changes = reply.value["changes"].as_array().into_iter().flatten();
-        if !beginning.iter().chain(changes).all(|line| heard(format_args!("{line}"))) {
-            return Exit::Ok;
-        }
-        from = reply.value["revision"].clone();
     }
 }
 

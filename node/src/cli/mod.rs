@@ -23,6 +23,7 @@ mod input;
 mod jobs;
 mod limits;
 mod meanings;
+mod metadata;
 pub mod migrate;
 mod offline;
 mod plugins;
@@ -128,7 +129,7 @@ impl Call {
         block_on(async {
             match (self.command.kind, self.command.flow) {
                 (Kind::Own(own), _) => client_side::run(&self, own).await,
-                (_, Flow::Watchable) if self.text("action") == "watch" => client_side::watch(&self).await,
+                (_, Flow::Metadata) => metadata::run(&self).await,
                 (_, Flow::Convert) => self.convert().await,
                 (_, Flow::Promote) => self.promote().await,
                 _ => self.ask().await,

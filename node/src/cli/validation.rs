@@ -106,6 +106,11 @@ fn check_values(command: &Command, args: &Map<String, Value>) -> Result<(), Usag
     {
         return Err(UsageError::InvalidNumber { option: "priority", text: priority.clone() });
     }
+    if let Some(Value::String(revision)) = args.get("from")
+        && revision.parse::<u64>().is_err()
+    {
+        return Err(UsageError::InvalidNumber { option: "from", text: revision.clone() });
+    }
     for name in ["limit", "per-connection-delay", "iterations", "number", "duration"]
         .into_iter()
         .filter(|name| command.options.contains(name))

@@ -39,3 +39,26 @@ def test_an_administrator_reaches_every_tree_node_and_no_secret(node):
     node.api("GET", "metadata", status=404, path="/nothing")
     node.api("GET", "metadata", status=401, login="eve:hunter2")
     node.api("DELETE", "metadata", status=405)
+
+
+def test_a_watch_goes_on_from_the_revision_of_a_search(node):
+    node.boot("")
+    for name in ("orders", "refunds"):
+        node.api("PUT", f"queues/%2F/{name}", {"durable": True})
+    queues = ":vhosts/*/:queues/*"
+    found = node.api("GET", "metadata/matches", pattern=queues, limit=1)
+    assert ([match["fields"]["name"] for match in found["matches"]], found["has_more"]) == (["orders"], True)
+
+    node.api("POST", "bindings/%2F/e/amq.topic/q/orders", {"routing_key": "eu.#", "arguments": {"tier": 1}})
+    node.api("DELETE", "queues/%2F/refunds")
+    changed = node.api("GET", "metadata/changes", pattern=queues, **{"from": found["revision"]})
+    assert [(change["change"], change["path"]) for change in changed["changes"]] == [("deleted", "/:warren/:vhosts/%2F/:queues/refunds")]
+    assert node.api("GET", "metadata/changes", pattern=queues, wait=0, **{"from": changed["revision"]})["changes"] == []
+
+    tree = node.api("GET", "metadata/matches", pattern=":vhosts/*/:exchanges/amq.topic/**")["matches"]
+    bindings = [match["fields"] for match in tree if match["record"] == "binding" and match["fields"]["arguments"]]
+    assert [(it["destination"], it["routing_key"], it["arguments"]) for it in bindings] == [("orders", "eu.#", [{"tier": 1}])]
+
+    node.api("GET", "metadata/changes", status=410, **{"from": 1})
+    for query in [{"from": "now"}, {"wait": 31}, {"pattern": "/:Bad"}]:
+        node.api("GET", "metadata/changes", status=400, **query)

@@ -23,7 +23,7 @@ RULES = [
     (r"\w+ /(user|definitions|all-conf|auth/|.*permissions)|(POST|DELETE) /queues/quorum/", "administrator"),
     (r"POST /policy-preview/", "policymaker"),
     (r"\w+ /(backups|backup-schedule|quarantine)|POST /queues/.*/(import|take)$", "administrator"),
-    (r"GET /(config/|metadata$)|POST .*/actions$", "administrator"),
+    (r"GET /(config/|metadata($|/))|POST .*/actions$", "administrator"),
     (r"DELETE /connections/username/", "administrator"),  # Of another user.
     (r"GET |\w+ /(queues|exchanges|bindings|connections|v2|stream)/", "management"),
     (r"", "administrator"),

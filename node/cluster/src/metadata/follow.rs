@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use warren_metastore::subscription::{Compacted, Event, History};
@@ -46,6 +46,15 @@ impl Followed {
         }
     }
 
+    /// Keeps the changes from now on, as if somebody had just polled. `applied` supplies the current revision.
+    pub fn keep(&self, applied: impl Fn() -> Reference) -> MappedMutexGuard<'_, History> {
+        MutexGuard::map(self.kept.lock(), |kept| {
+            let (asked, history) = kept.get_or_insert_with(|| (Instant::now(), History::after(applied())));
+            *asked = Instant::now();
+            history
+        })
+    }
+
     /// Returns the changes after `from` that match `pattern`, and the revision to continue from. Waits up to `timeout`
     /// for one. Without `from` it returns only the current revision, which `applied` supplies.
     pub async fn next(
@@ -60,12 +69,10 @@ impl Followed {
         loop {
             let more = self.more.notified();
             {
-                let mut kept = self.kept.lock();
-                let (asked, history) = kept.get_or_insert_with(|| (Instant::now(), History::after(applied())));
-                *asked = Instant::now();
+                let history = self.keep(&applied);
                 let Some(from) = seen else { return Ok((Vec::new(), history.newest())) };
                 let mut subscription = history.watch(pattern.clone(), from)?;
-                let events = subscription.next(history, AT_ONCE)?;
+                let events = subscription.next(&history, AT_ONCE)?;
                 if !events.is_empty() || Instant::now() >= deadline {
                     return Ok((events, subscription.seen()));
                 }

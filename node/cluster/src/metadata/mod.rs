@@ -338,6 +338,12 @@ impl Metadata {
         self.shared.followed.next(pattern, from, timeout, applied).await
     }
 
+    /// Keeps the changes of the next minute, so that a caller who reads the tree now can follow its
+    /// [`changes`](Self::changes) from that revision.
+    pub fn keep_changes(&self) {
+        drop(self.shared.followed.keep(|| self.shared.projections.peek().applied()));
+    }
+
     /// The read models fed by the tree.
     pub fn projections(&self) -> &Projections {
         &self.shared.projections

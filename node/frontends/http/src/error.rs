@@ -67,6 +67,7 @@ impl<E: Into<Error>> From<E> for ApiError {
             Code::NotFound | Code::NoSuchUser | Code::NoSuchVhost => {
                 Self::new(StatusCode::NOT_FOUND, "not_found", message)
             }
+            Code::Unavailable if cause == Some(Cause::Compacted) => Self::new(StatusCode::GONE, "compacted", message),
             // The API is served only by a running broker, so `Unavailable` means that an object's state forbids the
             // request.
             Code::Invalid | Code::Exists | Code::Unavailable | Code::WrongState => Self::bad_request(message),

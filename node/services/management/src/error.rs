@@ -38,6 +38,8 @@ pub enum Cause {
     NotMember,
     /// An import stopped at an object that the cluster does not take.
     ImportRejected,
+    /// The changes of the metadata that a watch asks for are no longer kept.
+    Compacted,
 }
 
 /// The causes that are sent over the admin protocol, each with its error code on the wire.
@@ -53,7 +55,7 @@ impl Error {
     pub fn because(cause: Cause, message: impl Into<String>) -> Self {
         let code = match cause {
             Cause::NoQuorum => Code::Timeout,
-            Cause::NotMember | Cause::ImportRejected => Code::Unavailable,
+            Cause::NotMember | Cause::ImportRejected | Cause::Compacted => Code::Unavailable,
         };
         Error { code, message: message.into(), cause: Some(cause) }
     }

@@ -105,10 +105,12 @@ pub const COMMANDS: &[Command] = &[
         .about("Shows the Raft state of each member of the metadata store")
         .runs(&async |c| rows(groups::metadata_status(c.broker()?).await)),
     query("metadata", &["action", "path?"], "", Kind::Lines)
-        .flow(Flow::Watchable)
+        .flow(Flow::Metadata)
         .of(DIAGNOSTICS)
         .within(60)
         .about("Inspects the metadata tree; the action is get, list, tree, export or watch")
+        .options(&["from"])
+        .meanings(&[("from", "For `watch`: begins with the changes after this revision (default: the current one)")])
         .example("tree :vhosts")
         .runs(&async |c| metadata::show(c.broker()?, c.request).await),
     query(

@@ -145,8 +145,8 @@ pub enum Flow {
     Convert,
     /// Names the links that the promotion would start first.
     Promote,
-    /// Polls for changes if the action is `watch`, and sends one request otherwise.
-    Watchable,
+    /// Depends on the action of `metadata`: `watch` polls for changes, and the others send one request.
+    Metadata,
     /// Starts and watches a relocation with `--replicas`, and sends one request otherwise.
     Rebalance,
     /// Starts and watches a relocation.

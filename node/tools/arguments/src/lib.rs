@@ -165,6 +165,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("json", None, true),
     ("pem", None, true),
     ("pem-file", None, true),
+    ("from", None, true),
     ("to", None, true),
     ("count", None, true),
     ("rate", None, true),

@@ -1,14 +1,15 @@
-//! This node's copy of the metadata tree, one tree node at a time and without secrets.
+//! This node's copy of the metadata tree, without secrets: one tree node, the nodes that match a pattern, and changes.
+
+use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 use warren_broker::{Broker, field_json};
-use warren_metastore::export;
-use warren_metastore::records::{GlobalParameter, Parameter, Record, User, described};
-use warren_metastore::tree::{Component, FieldValue, Node, Path, Pattern, Payload};
+use warren_metastore::records::{readable_fields, record_name};
+use warren_metastore::subscription::{Compacted, Event};
+use warren_metastore::tree::{Component, Node, Path, Pattern, Step, Symbol};
+use warren_proto::ids::Reference;
 
-use crate::{Actor, Code, Error, Result};
-
-const MASK: &str = "[redacted]";
+use crate::{Actor, Cause, Code, Error, Result};
 
 /// Which children of a tree node to list.
 #[derive(Debug, Clone, Copy)]
@@ -38,11 +39,73 @@ pub fn browse(broker: &Broker, actor: &Actor, path: &str, page: Children<'_>) ->
     let mut shown = summary(&path, node);
     shown["children"] = children.collect();
     shown["has_more"] = rest.next().is_some().into();
-    shown["fields"] = json!(node.payload().and_then(fields));
+    shown["fields"] = json!(fields(&path, node));
     shown["node"] = broker.name().into();
     shown["node_names"] = node_names(broker).into();
     shown["revision"] = view.applied().0.into();
     Ok(shown)
+}
+
+/// The pattern of a text. One that does not begin with `/` is relative to `/:warren`, where the records lie.
+pub fn pattern(text: &str) -> Result<Pattern> {
+    let base = Symbol::new("warren").map(|word| Step::Literal(Component::Symbol(word)));
+    Pattern::parse(text, &Pattern::new(base.into_iter().collect()))
+        .map_err(|error| Error::new(Code::Invalid, error.to_string()))
+}
+
+/// A page of the tree nodes that match `pattern`, with their records. It blocks while it walks the tree.
+pub fn matches(broker: &Broker, actor: &Actor, pattern: &Pattern, offset: usize, limit: usize) -> Result<Value> {
+    actor.require_administrator()?;
+    broker.metadata().keep_changes();
+    let view = broker.metadata().projections().load();
+
+    let mut found = Vec::new();
+    let mut seen = 0;
+    view.tree().visit(pattern, &mut |at, node| {
+        seen += 1;
+        if seen > offset {
+            let path = Path::new(at.to_vec());
+            let mut shown = summary(&path, node);
+            shown["fields"] = json!(fields(&path, node));
+            found.push(shown);
+        }
+        found.len() <= limit
+    });
+
+    let has_more = found.len() > limit;
+    found.truncate(limit);
+    Ok(json!({"matches": found, "has_more": has_more, "node": broker.name(), "revision": view.applied().0}))
+}
+
+/// The changes after the revision `from` that match `pattern`, and the revision to go on from. It waits up to `timeout`
+/// for a change. Without `from`, it returns the current revision at once.
+#[warren_env::boxed]
+pub async fn changes(
+    broker: &Broker,
+    actor: &Actor,
+    pattern: &Pattern,
+    from: Option<u64>,
+    timeout: Duration,
+) -> Result<Value> {
+    actor.require_administrator()?;
+    let compacted = |Compacted(Reference(floor))| {
+        let text =
+            format!("compacted: changes up to revision {floor} are not kept; read the tree, and watch from there");
+        Error::because(Cause::Compacted, text)
+    };
+    let (events, revision) =
+        broker.metadata().changes(pattern, from.map(Reference), timeout).await.map_err(compacted)?;
+    Ok(json!({"revision": revision.0, "changes": events.iter().map(event).collect::<Value>()}))
+}
+
+fn event(event: &Event) -> Value {
+    let what = match (&event.change.old, &event.change.new) {
+        (_, None) => "deleted",
+        (None, _) => "created",
+        _ => "changed",
+    };
+    let record = event.change.new_payload().or(event.change.old_payload()).and_then(record_name);
+    json!({"revision": event.revision.0, "path": event.path.to_string(), "change": what, "record": record})
 }
 
 /// The names of the cluster's nodes, by both forms that their ids have in the tree: in a field, and as a step of a path.
@@ -66,7 +129,7 @@ fn summary(path: &Path, node: &Node) -> Value {
     json!({
         "path": path.to_string(),
         "name": path.last().map(label),
-        "record": node.payload().and_then(described).map(|(record, _)| record),
+        "record": node.payload().and_then(record_name),
         "payload_bytes": node.payload().map(|payload| payload.bytes.len()),
         "payload_version": properties.payload_version,
         "child_list_version": properties.child_list_version,
@@ -76,22 +139,8 @@ fn summary(path: &Path, node: &Node) -> Value {
     })
 }
 
-/// The named fields of a record, with secrets masked. The raw payload is never shown, since it may be a password's hash
-/// or a retained message.
-fn fields(payload: &Payload) -> Option<Map<String, Value>> {
-    let (_, named) = described(payload)?;
-    let shown = named.into_iter().map(|(name, value)| match (name, value) {
-        ("arguments", FieldValue::Bytes(table)) => (name.to_owned(), field_json::encoded(&table)),
-        (_, value) => (name.to_owned(), export::json(&value)),
-    });
-    let mut fields: Map<String, Value> = shown.collect();
-
-    // A parameter's value has no schema, so any part of it may be a secret.
-    let secret = match payload.kind {
-        User::KIND => "password_hash",
-        Parameter::KIND | GlobalParameter::KIND => "value",
-        _ => return Some(fields),
-    };
-    fields.insert(secret.to_owned(), MASK.into());
-    Some(fields)
+/// The readable fields of a tree node's record. The raw payload is never among them, since it may be a password's hash or
+/// a retained message.
+pub fn fields(path: &Path, node: &Node) -> Option<Map<String, Value>> {
+    readable_fields(path, node.payload()?, field_json::encoded)
 }
