@@ -47,8 +47,8 @@ pub(super) enum MigrationError {
     #[error("missing_clustered_nodes: all nodes of the cluster must be running; these are not: {}", .0.join(", "))]
     MissingNodes(Vec<String>),
     #[error(
-        "legacy_store_diverged: the tables of {node} differ from this node's ({keys}); restart the nodes whose changes \
-         may be discarded"
+        "legacy_store_diverged: the tables of {node} differ from this node's ({keys}); stop all nodes of the side \
+         whose changes may be discarded, and then start them"
     )]
     Diverged { node: String, keys: String },
     #[error("insufficient_disk_space: {node} has {spare} bytes above its disk_free_limit, and the copy needs {needed}")]
