@@ -137,7 +137,12 @@ impl Faults {
     /// Boots the nodes on a sound network.
     pub fn new(mut rng: Rng, world: &World) -> Self {
         let step = world.plan.step_ms;
-        let latency = [(); HOSTS.len()].map(|()| [(); HOSTS.len()].map(|()| step + pick(&mut rng, &[0, 0, 0, 1, 4])));
+        // All plans of up to five nodes draw for five, so a further host changes no seed's run.
+        let drawn = world.plan.nodes.max(5);
+        let mut latency = [[step; HOSTS.len()]; HOSTS.len()];
+        for link in latency[..drawn].iter_mut().flat_map(|from| &mut from[..drawn]) {
+            *link += pick(&mut rng, &[0, 0, 0, 1, 4]);
+        }
         let mut faults = Faults {
             rng,
             active: Vec::new(),

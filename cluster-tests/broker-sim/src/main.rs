@@ -1,4 +1,4 @@
-//! Simulates a whole cluster: three or five brokers as they are shipped, and their clients, in one thread and in
+//! Simulates a whole cluster: up to seven brokers as they are shipped, and their clients, in one thread and in
 //! virtual time. Only sockets, files, RocksDB, clocks and randomness are replaced, and everything follows from one
 //! seed.
 //!
@@ -29,6 +29,7 @@ mod interruptions;
 mod jobs;
 mod leavers;
 mod ledger;
+mod legacy;
 mod node;
 mod one_message;
 mod pairs;
@@ -51,6 +52,7 @@ mod upgrade;
 mod watchdog;
 mod workloads;
 mod world;
+mod zones;
 
 use std::process::ExitCode;
 use std::sync::mpsc;

@@ -3,6 +3,7 @@
 //! Each seed leaves many of them out. A few faults that come often reach deeper than all of them at once.
 
 use fastrand::Rng;
+use warren_broker::legacy_store::PartitionHandling;
 use warren_metastore::records::QueueKind;
 
 use crate::departure::Departure;
@@ -43,6 +44,10 @@ pub struct Plan {
     /// Drawn queues may get delayed messages.
     pub has_delays: bool,
     pub upgrade: Option<Upgrade>,
+    /// Set if the cluster stays on the [legacy store](crate::legacy), and may be partitioned.
+    pub partition_handling: Option<PartitionHandling>,
+    /// A letter for each node's zone, or none.
+    pub zones: &'static str,
     pub classic_fsync: bool,
     /// How often the kernel syncs all files.
     pub writeback_ms: u64,
@@ -113,7 +118,7 @@ impl Plan {
 
     /// The plan that a run of this seed draws.
     pub fn of_seed(seed: u64) -> Self {
-        Plan::draw(seed, &mut Rng::with_seed(seed)).with_grey_faults(seed)
+        Plan::draw(seed, &mut Rng::with_seed(seed)).with_grey_faults(seed).with_legacy_partitions(seed)
     }
 
     /// Consecutive seeds take their first workload in turn, so that a few of them run every workload.
@@ -164,7 +169,8 @@ impl Plan {
             _ => None,
         };
 
-        // The legacy store lets the sides of a partition diverge, and forgets what one of them has confirmed.
+        // The legacy store lets the sides of a partition diverge, and forgets what one of them has confirmed. Most
+        // workloads cannot bear that, so `with_legacy_partitions` brings these faults back with its own.
         let is_allowed = |fault: &Fault| upgrade != Some(Upgrade::Khepri) || !fault.can_split_the_cluster();
         let faults: Vec<Fault> = Fault::ALL.iter().copied().filter(is_allowed).collect();
         let fault_kinds = pick(rng, &[1, 2, 2, 3, 4, 6, Fault::ALL.len()]);
@@ -196,6 +202,8 @@ impl Plan {
             draws_features: true,
             has_delays: rng.bool(),
             upgrade,
+            partition_handling: None,
+            zones: "",
             classic_fsync: rng.bool(),
             writeback_ms: pick(rng, &[1_000, 5_000, 30_000]),
             segment_bytes: pick(rng, &[None, Some(SMALLEST_SEGMENT_BYTES), Some(32 << 10)]),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tokio::task::LocalSet;
+use warren_broker::legacy_store::PartitionHandling;
 
 use crate::bounds;
 use crate::bystanders::{self, Cast};
@@ -23,6 +24,7 @@ use crate::system::{self, now};
 use crate::trace::{self, note, violation};
 use crate::workloads::{self, Workload};
 use crate::world::{CLIENTS_IP, PROGRESS_BOUND_MS, Phase, World};
+use crate::zones;
 
 const BOOT_TIMEOUT_MS: u64 = 120_000;
 /// Longer than a queue keeps the messages of a consumer whose node is gone, and than an operator's command takes.
@@ -65,10 +67,13 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_plann
         Some(Script::SlowRequester | Script::StoppedRequester) => {
             Plan { small_bounds: true, ..Plan::quiet(3, &mut rng) }
         }
+        Some(Script::DivergedTables) => Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::Ignore),
+        Some(Script::PausedMinority) => Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::PauseMinority),
+        Some(Script::ZonesFail) => Plan { zones: zones::LAYOUT, ..Plan::quiet(zones::LAYOUT.len(), &mut rng) },
         Some(script) => Plan::quiet(script.nodes(), &mut rng),
         None if control.is_some() => Plan::quiet(controls::NODES, &mut rng),
         None if is_planned => Plan::draw_planned(seed, &mut rng),
-        None => Plan::draw(seed, &mut rng).with_grey_faults(seed),
+        None => Plan::draw(seed, &mut rng).with_grey_faults(seed).with_legacy_partitions(seed),
     };
     note!("{plan:?}");
     if plan.has_narrow_windows() {
@@ -219,6 +224,12 @@ async fn set_up(world: Rc<World>) {
     // Bystanders rely on queues that stay where they are, so planned maintenance has clients of its own instead.
     if world.plan.is_planned {
         tokio::join!(crate::planned::start_clients(&world), workloads::start(Rc::clone(&world)));
+        return;
+    }
+
+    // Bystanders declare queues, which one side of a partition may forget.
+    if world.plan.partition_handling.is_some() {
+        tokio::join!(crate::legacy::start(&world), workloads::start(Rc::clone(&world)));
         return;
     }
 

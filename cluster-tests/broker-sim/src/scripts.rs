@@ -88,6 +88,12 @@ pub enum Script {
     ReplicaAfterChange,
     /// A leader that lacks the metadata does not bring back a removed argument
     LeaderWithoutMetadata,
+    /// Diverged legacy tables bring back no lifted limit, and a node that restarts stays on its side
+    DivergedTables,
+    /// Nor does a leader on a node that `pause_minority` has paused bring back a limit
+    PausedMinority,
+    /// Seven nodes keep their metadata and a queue while each of three zones fails in turn
+    ZonesFail,
     /// A queue's limit keeps changing amid restarts, conversions and new replicas
     ChangesAmidConversions,
     /// A replica that had no room for a message catches up as soon as its disk has some
@@ -282,6 +288,9 @@ impl Script {
             Script::OneMessage => crate::one_message::run(&world).await,
             Script::ReplicaAfterChange => crate::arguments::replica_after_change(&world).await,
             Script::LeaderWithoutMetadata => crate::arguments::leader_without_metadata(&world).await,
+            Script::DivergedTables => crate::legacy::scripts::diverged_tables(&world).await,
+            Script::PausedMinority => crate::legacy::scripts::paused_minority(&world).await,
+            Script::ZonesFail => crate::zones::fail_in_turn(&world).await,
             Script::ChangesAmidConversions => crate::arguments::changes_amid_conversions(&world).await,
             Script::FanOut => crate::costs::fan_out(&world).await,
             Script::DeclarationsInStall => routes::scripts::declarations_in_stall(&world).await,

@@ -29,6 +29,26 @@ fn seeds_from_17() {
 }
 
 #[test]
+fn the_metadata_outlasts_each_of_three_zones() {
+    passes("run 1 --script zones-fail");
+}
+
+#[test]
+fn outdated_legacy_tables_bring_back_no_limit() {
+    passes("run 1 --script diverged-tables");
+    passes("run 1 --script paused-minority");
+}
+
+#[test]
+fn quorum_queues_keep_their_guarantees_in_partitions_of_the_legacy_store() {
+    for (seed, handling) in [(2246, "Ignore"), (2278, "PauseMinority")] {
+        let plan = simulate(&format!("sweep --from {seed} --count 1 --list")).unwrap();
+        assert!(plan.contains(&format!("partition_handling=Some({handling})")), "{plan}");
+        passes(&format!("run {seed}"));
+    }
+}
+
+#[test]
 fn planned_maintenance_loses_nothing() {
     let count = if is_full_size() { 6 } else { 3 };
     passes(&format!("sweep --from 1 --count {count} --jobs 1 --planned"));

@@ -40,6 +40,13 @@ fn replicas_are_spread_when_declared_grown_and_rebalanced() {
     }
     cluster[1].configure(|text| text + "quorum_queue.member_placement_tag = az\n");
     cluster.start_all();
+    // Three of the five voters share a zone. Only the second node has the key that says so.
+    let findings = |index: usize| cluster[index].ctl_ok(&["cluster_status", "--formatter", "json"]);
+    wait_for("a finding", LIMIT, || findings(1).contains("The metadata store stops with one zone").then_some(()));
+    assert!(!findings(0).contains("weak_placement"));
+    let plan = cluster[1].ctl(&["decommission", cluster[4].name(), "--dry-run"]);
+    assert!(String::from_utf8_lossy(&plan.stderr).contains("one zone would stop the metadata store"), "{plan:?}");
+
     let node = &cluster[0];
     node.ctl_ok(&["set_policy", "spread", "^policy", r#"{"member-placement-tag": "az"}"#]);
 

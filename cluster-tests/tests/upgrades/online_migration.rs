@@ -251,7 +251,11 @@ fn a_forced_boot_can_diverge_and_blocks_the_migration_until_one_side_restarts() 
     });
     assert_refused(&cluster[0], ENABLE, &["legacy_store_diverged", "rabbit_vhost", "/kept", "/lost"]);
     assert_refused(&cluster[0], &["check_health"], &["tables_diverged", "[w1@localhost] and [w2@localhost]"]);
-    assert_refused(&cluster[0], &["rolling_restart", "--accept-pause"], &["legacy_store_diverged", "Stop all its nodes"]);
+    assert_refused(
+        &cluster[0],
+        &["rolling_restart", "--accept-pause"],
+        &["legacy_store_diverged", "Stop all its nodes"],
+    );
     let removal = cluster[0].ctl(&["forget_cluster_node", "w2@localhost", "--dry-run"]);
     assert!(String::from_utf8_lossy(&removal.stderr).contains("legacy_store_diverged"), "{removal:?}");
     cluster[1].stop(Stop::Terminate);

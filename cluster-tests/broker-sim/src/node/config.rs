@@ -21,6 +21,7 @@ use super::{DATA, HOSTS, PEER_PORT, name};
 use crate::plan::{DEFAULT_TIMEOUT_MS, Plan};
 use crate::workloads::Workload;
 
+const ZONE_TAG: &str = "zone";
 const TOTAL_MEMORY: u64 = 1 << 30;
 pub const DISK_FREE_LIMIT: u64 = 50_000_000;
 
@@ -63,6 +64,7 @@ pub fn shrink_stores(host: &Host, bytes: usize) {
 fn queue_settings(plan: &Plan) -> QueueSettings {
     let timeout_ms = Some(plan.consumer_disconnected_timeout_ms).filter(|ms| *ms != DEFAULT_TIMEOUT_MS);
     let mut queues = QueueSettings {
+        member_placement_tag: (!plan.zones.is_empty()).then(|| ZONE_TAG.to_owned()),
         consumer_disconnected_timeout: timeout_ms.map(Duration::from_millis),
         dead_letter_retry: Duration::from_millis(plan.dead_letter_retry_ms),
         classic_fsync: plan.classic_fsync,
@@ -74,6 +76,15 @@ fn queue_settings(plan: &Plan) -> QueueSettings {
         queues.dead_letter_prefetch = 8;
     }
     queues
+}
+
+fn metadata_settings(plan: &Plan) -> MetadataSettings {
+    let mut metadata = MetadataSettings { snapshot_interval: plan.metadata_snapshot_interval, ..Default::default() };
+    metadata.legacy.partition_handling = Some(plan.partition_handling.unwrap_or_default());
+    if !plan.zones.is_empty() {
+        metadata.voter_replacement = crate::zones::VOTER_REPLACEMENT;
+    }
+    metadata
 }
 
 pub fn config(node: usize, plan: &Plan) -> NodeConfig {
@@ -102,7 +113,13 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         discovery: Discovery::Static,
         cluster_name: None,
         cluster_tags: Default::default(),
-        node_tags: Default::default(),
+        node_tags: plan
+            .zones
+            .chars()
+            .nth(node)
+            .map(|zone| (ZONE_TAG.to_owned(), zone.to_string()))
+            .into_iter()
+            .collect(),
         net_ticktime: Duration::from_millis(plan.net_ticktime_ms),
         disk_stall: Duration::from_secs(10),
         scrub_rate: 4 << 20,
@@ -116,7 +133,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
             forced: plan.upgrade.map(|upgrade| without(upgrade.flag())).unwrap_or_default(),
             ..FlagSettings::default()
         },
-        metadata: MetadataSettings { snapshot_interval: plan.metadata_snapshot_interval, ..Default::default() },
+        metadata: metadata_settings(plan),
         queues: queue_settings(plan),
         defaults: Default::default(),
         loads_definitions: false,

@@ -29,7 +29,7 @@ use config::{DISK_FREE_LIMIT, MemoryPressure};
 pub use intervention::Intervention;
 use server::Control;
 
-pub const HOSTS: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
+pub const HOSTS: [&str; 7] = ["n0", "n1", "n2", "n3", "n4", "n5", "n6"];
 pub const AMQP_PORT: u16 = 5672;
 pub const MQTT_PORT: u16 = 1883;
 pub const STOMP_PORT: u16 = 61613;

@@ -143,7 +143,8 @@ pub async fn start(world: Rc<World>) {
             Workload::JobQueues => queues::start_features(world, name).await,
         }
     }
-    if let Some(upgrade) = world.plan.upgrade {
+    // Diverged tables cannot be migrated.
+    if let Some(upgrade) = world.plan.upgrade.filter(|_| world.plan.partition_handling.is_none()) {
         world.spawn_duty(operator::enable_flags(Rc::clone(world), upgrade.flags()));
     }
 }

@@ -1,0 +1,111 @@
+//! Stories in which one of three nodes on the legacy store is cut off while a length limit is lifted.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_json::json;
+use tokio::time::sleep;
+use warren_broker::operations::Actor;
+use warren_broker::policy::Kind;
+use warren_metastore::records::QueueKind;
+use warren_proto::amqp091::ConfirmSelect;
+use warren_proto::ids::NodeId;
+
+use super::move_leader;
+use crate::clients::{Queue, connect, publisher};
+use crate::clocks::site::Site;
+use crate::drawn::policy;
+use crate::faults::Fault;
+use crate::grey::scripts::{await_repair, inject};
+use crate::node::name;
+use crate::scripts::confirmed;
+use crate::world::{Attempt, TICK, World};
+
+const JOBS: &str = "jobs";
+const MESSAGES: u64 = 20;
+/// The node that is cut off. Its name comes first, so it would win a tie between sides of one node each.
+const LONE: usize = 0;
+/// Longer than a silent node counts as running, and than a new leader takes to compare its settings.
+const SETTLE: Duration = Duration::from_secs(5);
+
+pub async fn fill(node: usize, queue: &str, count: u64) -> Attempt {
+    let mut client = connect(node).await?;
+    client.call(ConfirmSelect::default()).await?;
+    for _ in 0..count {
+        publisher::publish(&mut client, "", queue, &Bytes::from("job"));
+        confirmed(&mut client).await?;
+    }
+    client.close().await;
+    Ok(())
+}
+
+pub async fn expect_depth(world: &World, node: usize, queue: &'static str, expected: u64) -> Attempt {
+    let (broker, _) = world.nodes[node].borrow().broker().ok_or("the node is not running")?;
+    let target = broker.metadata().queue_target("/", queue).ok_or(format!("{queue} is gone"))?;
+    let stats = world.operate(node, |broker| async move { broker.router().queue_stats(&target, SETTLE).await });
+    match stats.await?.ready {
+        ready if ready == expected => Ok(()),
+        ready => Err(format!("{queue} has {ready} of its {expected} messages").into()),
+    }
+}
+
+/// Returns while [`LONE`] is still cut off, and the queue has more messages than its former limit.
+async fn lift_limit_in_partition(world: &World) -> Attempt {
+    policy::set(world, JOBS, json!({"max-length": 5})).await?;
+    Queue::new(JOBS, QueueKind::Quorum, 3).declare_at(1).await?;
+
+    inject(world, Fault::Isolate, LONE, 2 * SETTLE.as_millis() as u64).await;
+    sleep(SETTLE).await;
+    let clear = world.operate(1, |broker| async move {
+        broker.parameters().clear_policy(&Actor::Operator, Kind::Policy, "/", JOBS).await
+    });
+    clear.await?;
+    sleep(TICK).await;
+    fill(1, JOBS, MESSAGES).await
+}
+
+/// Has [`LONE`] lead the queue as soon as it can. Raft is asked directly, since a command would write metadata.
+async fn lead_from_lone_node(world: &World) -> Attempt {
+    let group = world.group_at(1, JOBS).ok_or("the queue is missing")?;
+    let lone = Some(NodeId::of_name(&name(LONE)));
+    while world.nodes[LONE].borrow().broker().and_then(|(broker, _)| broker.queues().leader(group)) != lone {
+        let transfer =
+            world.operate(1, move |broker| async move { broker.queues().transfer_leadership(group, lone, TICK).await });
+        // It fails until the partition has ended.
+        let _ = transfer.await;
+        sleep(Duration::from_millis(world.plan.step_ms)).await;
+    }
+    sleep(SETTLE).await;
+    expect_depth(world, 1, JOBS, MESSAGES).await
+}
+
+pub async fn diverged_tables(world: &World) -> Attempt {
+    lift_limit_in_partition(world).await?;
+    Queue::new("replies", QueueKind::Classic, 1).declare_at(LONE).await?;
+    Queue::new("orders", QueueKind::Classic, 1).declare_at(1).await?;
+    fill(1, "orders", MESSAGES).await?;
+    await_repair(world).await;
+    lead_from_lone_node(world).await?;
+
+    // While one node of the larger side restarts, each side has one running node.
+    let site = Site::new(world);
+    site.switch_off(&[1]).await;
+    sleep(SETTLE).await;
+    site.boot(&[1]).await;
+    expect_depth(world, 1, "orders", MESSAGES).await?;
+
+    // The lone node is a whole side, so its restart ends the divergence. It then applies policies again.
+    site.switch_off(&[LONE]).await;
+    site.boot(&[LONE]).await;
+    expect_depth(world, LONE, "orders", MESSAGES).await?;
+    sleep(SETTLE).await;
+    move_leader(world, JOBS, LONE).await?;
+    policy::set(world, JOBS, json!({"max-length": 7})).await?;
+    sleep(SETTLE).await;
+    expect_depth(world, LONE, JOBS, 7).await
+}
+
+pub async fn paused_minority(world: &World) -> Attempt {
+    lift_limit_in_partition(world).await?;
+    lead_from_lone_node(world).await
+}
