@@ -343,7 +343,7 @@ fn a_release_that_cannot_take_over_restarts_no_node() {
     });
     wait_for("the queue's replicas", SOON, || {
         let replicas = cluster[0].ctl_rows(&["versions"])?;
-        (replicas.iter().filter(|replica| replica["effective"] == 8).count() == 3).then_some(())
+        (replicas.iter().filter(|replica| replica["effective"] == 9).count() == 3).then_some(())
     });
     cluster[0].ctl_ok(&["rolling_restart", "--dry-run"]);
     cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.8.0"]);
@@ -352,7 +352,7 @@ fn a_release_that_cannot_take_over_restarts_no_node() {
     // A limit that is set too late has the effect of an old release.
     install(&warren_binary(), &installed);
     add_line(&cluster[1], LIMIT);
-    assert_fails(&cluster[0], &[], 69, "machine version 8, and it would offer only 7");
+    assert_fails(&cluster[0], &[], 69, "machine version 9, and it would offer only 7");
     assert_eq!(boots(&cluster), [1, 1, 1]);
 
     // A supervisor makes no check, so the next plan has to name the node.

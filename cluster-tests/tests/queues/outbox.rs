@@ -42,7 +42,7 @@ fn a_machine_version_without_an_outbox_dead_letters_and_its_upgrade_repeats_noth
     }
     wait_for("the newest version", SOON, || {
         let rows = cluster[0].ctl_rows(&["versions", "--queue-pattern", "^source$"])?;
-        (rows.first()?["effective"] == 8).then_some(())
+        (rows.first()?["effective"] == 9).then_some(())
     });
 
     let (_connection, channel) = runtime.block_on(amqp::confirm_channel(&cluster[0])).unwrap();

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use warren_proto::ids::MachineVersion;
+
 use super::command::Mode;
 use super::effects::Delivered;
 use super::messages::{Message, When};
+use super::version::MV9;
 use crate::checked_out::CheckedOut;
 use crate::consumer::ConsumerMeta;
 use crate::consumers::{ConsumerCommon, Schedulable};
@@ -31,6 +34,21 @@ pub(super) enum Lifecycle {
     Cancelled,
 }
 
+/// Whether a consumer's timeout changes with the queue's configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TimeoutSource {
+    /// The consumer asked for its timeout, attached before version 9, or was handed over by a classic queue.
+    Fixed,
+    /// The consumer has the queue's timeout, or its node's default while the queue has none.
+    Queue { default_ms: Option<u64> },
+}
+
+impl TimeoutSource {
+    pub fn new(version: MachineVersion, own_ms: Option<u64>, default_ms: Option<u64>) -> Self {
+        if version >= MV9 && own_ms.is_none() { TimeoutSource::Queue { default_ms } } else { TimeoutSource::Fixed }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Consumer {
     pub common: ConsumerCommon,
@@ -44,6 +62,7 @@ pub(super) struct Consumer {
     pub suspected: Option<u64>,
     /// How long it may hold a message, in ms.
     pub timeout_ms: Option<u64>,
+    pub timeout_source: TimeoutSource,
     /// The ids of deliveries that timed out and were requeued. The consumer gets no messages until it has settled them.
     pub timed_out: BTreeSet<u64>,
     pub held: CheckedOut<Message>,
@@ -115,6 +134,19 @@ impl Consumer {
         let since_ms = self.suspected?;
         let waits = !self.held.is_empty() || (single_active && self.attached() && !self.waiting);
         waits.then(|| since_ms.saturating_add(timeout_ms))
+    }
+
+    /// Takes the queue's new timeout, unless its own is fixed. As in a classic queue, the timeout of a held message
+    /// counts from its delivery. Only a deadline tells that time, so without one it counts from now.
+    pub fn follow_timeout(&mut self, queue_ms: Option<u64>, now_ms: u64) {
+        let TimeoutSource::Queue { default_ms } = self.timeout_source else { return };
+        let new_ms = queue_ms.or(default_ms);
+        let old_ms = std::mem::replace(&mut self.timeout_ms, new_ms);
+
+        for message in self.held.values_mut() {
+            let delivered_ms = message.deadline.get().zip(old_ms).and_then(|(due, old_ms)| due.checked_sub(old_ms));
+            message.deadline = When::from(new_ms.map(|new_ms| delivered_ms.unwrap_or(now_ms).saturating_add(new_ms)));
+        }
     }
 
     /// Hands it a message.

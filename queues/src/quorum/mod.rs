@@ -14,6 +14,7 @@
 //! | [`MV6`] | [`Options`] let groups take turns without an order, limit the rate of deliveries, and dead-letter the publishes that a full queue refuses. A publish with a [`Schedule`] replaces or cancels a delayed message. A mirrored queue can [withhold](Mirroring::Withhold) deliveries. |
 //! | [`MV7`] | A fair queue that exceeds its limit in bytes drops from the group with the most bytes. A [retried](crate::Put::Retried) publish that is refused is not dead-lettered. |
 //! | [`MV8`] | After a change of leader, a mirrored queue does not mark its backlog as redelivered for a consumer with the [`EXACT_MARKS_ARGUMENT`]. A [`Commit`] settles deliveries and accepts their results in one entry. The [results](Queue::results) wait in a second outbox, which prevents expiry, and stops deliveries when it is full. |
+//! | [`MV9`] | A new [`Config::consumer_timeout_ms`] reaches the consumers that have no timeout of their own, and the messages that they hold. Consumers that attached at an earlier version keep their timeout. |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 
@@ -74,7 +75,7 @@ pub use options::{DeliveryRate, Options, Schedule, Scheduled, Via};
 pub use outbox::Stamped;
 pub use overview::{ConsumerInfo, ConsumerStatus, GateCounts, Overview};
 pub use state::{Meta, Queue};
-pub use version::{LATEST, MV1, MV2, MV3, MV4, MV5, MV6, MV7, MV8, SUPPORTED};
+pub use version::{LATEST, MV1, MV2, MV3, MV4, MV5, MV6, MV7, MV8, MV9, SUPPORTED};
 
 /// The reply to a command of a quorum queue.
 pub type Reply = crate::reply::Reply<Delivered>;

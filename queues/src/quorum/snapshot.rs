@@ -44,7 +44,7 @@ use warren_proto::ids::Reference;
 use super::codec;
 use super::commit::codec::CommitsPrefix;
 use super::config::PriorityMode;
-use super::consumer::{Consumer, Kind, Lifecycle};
+use super::consumer::{Consumer, Kind, Lifecycle, TimeoutSource};
 use super::dlx::{Dead, Dlx, Worker};
 use super::effects::DeadReason;
 use super::messages::{
@@ -555,6 +555,8 @@ const WAITING: u8 = 1;
 const DRAIN: u8 = 2;
 const WITH_UNSENT: u8 = 4;
 const WITH_WITHHOLDING: u8 = 8;
+/// From version 9: the consumer follows the queue's timeout, and its node's default is stored after its timeout.
+const FOLLOWS_TIMEOUT: u8 = 16;
 
 fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
     put_varint(out, consumer.common.key.0);
@@ -573,12 +575,16 @@ fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
         Lifecycle::Quiescing => 2,
     });
     let flags = if consumer.waiting { WAITING } else { 0 } | if consumer.drain { DRAIN } else { 0 };
+    let flags = flags | if consumer.timeout_source == TimeoutSource::Fixed { 0 } else { FOLLOWS_TIMEOUT };
     let withholding = Some(consumer.withholding).filter(|withholding| *withholding != Withholding::default());
     out.put_u8(flags | consumer.unsent.map_or(0, |_| WITH_UNSENT) | withholding.map_or(0, |_| WITH_WITHHOLDING));
     consumer.unsent.into_iter().for_each(|unsent| put_varint(out, unsent.into()));
     withholding.iter().for_each(|withholding| withholding.encode(out));
     put_option(out, consumer.suspected);
     put_option(out, consumer.timeout_ms);
+    if let TimeoutSource::Queue { default_ms } = consumer.timeout_source {
+        put_option(out, default_ms);
+    }
 
     put_varint(out, consumer.timed_out.len() as u64);
     let mut last_id = 0;
@@ -615,13 +621,17 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
         _ => return Err(DecodeError::Value("consumer status")),
     };
     let flags = r.u8()?;
-    if flags & !(WAITING | DRAIN | WITH_UNSENT | WITH_WITHHOLDING) != 0 {
+    if flags & !(WAITING | DRAIN | WITH_UNSENT | WITH_WITHHOLDING | FOLLOWS_TIMEOUT) != 0 {
         return Err(DecodeError::Value("consumer flags"));
     }
     let unsent = (flags & WITH_UNSENT != 0).then(|| r.u32("unsent messages")).transpose()?;
     let withholding = (flags & WITH_WITHHOLDING != 0).then(|| Withholding::decode(r)).transpose()?.unwrap_or_default();
     let suspected = option(r)?;
     let timeout_ms = option(r)?;
+    let timeout_source = match flags & FOLLOWS_TIMEOUT {
+        0 => TimeoutSource::Fixed,
+        _ => TimeoutSource::Queue { default_ms: option(r)? },
+    };
 
     let mut timed_out = BTreeSet::new();
     let mut last_id = 0u64;
@@ -644,6 +654,7 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
         waiting: flags & WAITING != 0,
         suspected,
         timeout_ms,
+        timeout_source,
         timed_out,
         held,
         granted,

@@ -18,7 +18,7 @@ use super::mirror::Mirror;
 use super::moved::Moves;
 use super::options::Options;
 use super::put::Puts;
-use super::version::{MV1, MV2, MV3, MV4, MV5, MV6, MV8};
+use super::version::{MV1, MV2, MV3, MV4, MV5, MV6, MV8, MV9};
 use crate::consumer::ConsumerKey;
 use crate::consumers::Consumers;
 use crate::drops::Drops;
@@ -550,6 +550,7 @@ impl Queue {
     fn update_config(&mut self, meta: &Meta, config: Config, fx: &mut Effects) -> Reply {
         let kept_dead = self.keeps_dead_letters();
         let rearm = config.consumer_disconnected_timeout_ms != self.config.consumer_disconnected_timeout_ms;
+        let is_retimed = config.consumer_timeout_ms != self.config.consumer_timeout_ms;
 
         if meta.version >= MV2 && config.expires_ms != self.config.expires_ms {
             // A new expiry counts from now, so that a queue that has long been idle is not deleted at once.
@@ -573,6 +574,9 @@ impl Queue {
         self.dlx_switched(kept_dead, fx);
         if rearm {
             self.arm_timers(fx);
+        }
+        if is_retimed && meta.version >= MV9 {
+            self.retime_consumers(meta, fx);
         }
         Reply::Ok
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Reply;
 use super::command::{Attach, Mode};
-use super::consumer::{Consumer, Kind, Lifecycle, delivered};
+use super::consumer::{Consumer, Kind, Lifecycle, TimeoutSource, delivered};
 use super::effects::{Effect, Effects, TimerKey};
 use super::messages::When;
 use super::state::{Meta, Queue};
@@ -39,6 +39,7 @@ impl Queue {
 
         if let Some(consumer) = self.consumers.get_mut(key) {
             consumer.timeout_ms = timeout_ms;
+            consumer.timeout_source = TimeoutSource::new(meta.version, attach.timeout_ms, attach.default_timeout_ms);
         }
         self.consumers.reschedule(key);
         self.activate(fx);
@@ -129,6 +130,7 @@ impl Queue {
         } else {
             let mut consumer = new_consumer(key, id, Kind::Dequeue, Mode::SimplePrefetch(1));
             consumer.timeout_ms = self.config.consumer_timeout_ms.or(default_timeout_ms);
+            consumer.timeout_source = TimeoutSource::new(meta.version, None, default_timeout_ms);
             let timeout = consumer.timeout_ms.filter(|_| meta.version >= MV2);
             let deadline = When::from(timeout.map(|timeout| meta.ts_ms.saturating_add(timeout)));
             let message = consumer.assign(message, deadline);
@@ -200,6 +202,7 @@ pub(super) fn new_consumer(key: ConsumerKey, id: &ConsumerId, kind: Kind, mode: 
         waiting: false,
         suspected: None,
         timeout_ms: None,
+        timeout_source: TimeoutSource::Fixed,
         timed_out: BTreeSet::new(),
         held: CheckedOut::default(),
         granted: 0,

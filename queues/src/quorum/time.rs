@@ -98,6 +98,17 @@ impl Queue {
         }
     }
 
+    /// Passes the configuration's consumer timeout on to the consumers that follow it.
+    pub(super) fn retime_consumers(&mut self, meta: &Meta, fx: &mut Effects) {
+        let keys: Vec<ConsumerKey> = self.consumers.iter().map(|consumer| consumer.common.key).collect();
+        for key in keys {
+            if let Some(consumer) = self.consumers.get_mut(key) {
+                consumer.follow_timeout(self.config.consumer_timeout_ms, meta.ts_ms);
+            }
+        }
+        self.arm_deadline(When::from(self.next_deadline()), fx);
+    }
+
     /// The first deadline of all.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.consumers.iter().flat_map(|c| c.held.iter()).filter_map(|(_, message)| message.deadline.get()).min()

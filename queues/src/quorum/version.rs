@@ -20,7 +20,9 @@ pub const MV6: MachineVersion = MachineVersion(6);
 pub const MV7: MachineVersion = MachineVersion(7);
 /// The eighth version.
 pub const MV8: MachineVersion = MachineVersion(8);
+/// The ninth version.
+pub const MV9: MachineVersion = MachineVersion(9);
 /// The version that a new group starts at if all its members support it.
-pub const LATEST: MachineVersion = MV8;
+pub const LATEST: MachineVersion = MV9;
 /// What this binary can apply.
-pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV8;
+pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV9;

@@ -185,3 +185,53 @@ fn a_consumer_that_attaches_again_is_served_again() {
     m.settle(key, [0]);
     assert_eq!(m.queue.overview().unacked, 1);
 }
+
+fn set_timeout(m: &mut Member, consumer_timeout_ms: Option<u64>) {
+    m.apply(Command::UpdateConfig(Config { consumer_timeout_ms, ..Config::default() }));
+}
+
+/// A queue with a timeout of 100 ms, whose consumer has held a message for 50 ms. Its node's default is 300 ms.
+fn holding(version: MachineVersion, own_ms: Option<u64>) -> Member {
+    let mut m = Member::with(version, Config { consumer_timeout_ms: Some(100), ..Config::default() });
+    m.publish(1);
+    let Command::Attach(mut attach) = attach(&consumer(1, "c"), 5, 0) else { unreachable!() };
+    (attach.timeout_ms, attach.default_timeout_ms) = (own_ms, Some(300));
+    m.apply(Command::Attach(attach));
+    m.ts_ms += 50;
+    m.queue = Queue::decode_state(&m.queue.encode_state()).unwrap();
+    m
+}
+
+#[test]
+fn from_version_9_a_new_timeout_reaches_consumers_without_their_own() {
+    for (version, own_ms, queue_ms, left_ms) in [
+        (MV9, None, Some(1_000), 950),
+        (MV9, None, Some(60), 10),
+        (MV9, None, None, 250),
+        (MV9, Some(100), Some(1_000), 50),
+        (MV8, None, Some(1_000), 50),
+    ] {
+        let mut m = holding(version, own_ms);
+        set_timeout(&mut m, queue_ms);
+        m.publish(1);
+
+        pass(&mut m, left_ms - 1);
+        assert_eq!(released(&m), [], "{version:?} {own_ms:?} {queue_ms:?}");
+        pass(&mut m, 1);
+        assert_eq!(released(&m)[0].1, [0]);
+    }
+}
+
+#[test]
+fn a_timeout_that_is_added_counts_from_then_and_can_be_removed_again() {
+    let mut m = Member::new(MV9);
+    m.publish(1);
+    m.get("g");
+    m.ts_ms += 5_000;
+    set_timeout(&mut m, Some(100));
+    assert!(m.effects().contains(&deadline_timer(m.ts_ms + 100)));
+
+    set_timeout(&mut m, None);
+    pass(&mut m, 100);
+    assert_eq!(m.queue.overview().unacked, 1);
+}
