@@ -15,6 +15,16 @@ pub struct Depth {
     pub held_bytes: u64,
 }
 
+/// What may make a queue's messages dead letters later, whether they wait or consumers hold them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Outlook {
+    /// Messages that have an expiry time.
+    pub expiring: u64,
+    /// The most failed deliveries of one message. It is 0 in a classic queue, which has no delivery limit.
+    pub most_failures: u32,
+}
+
 /// The delivery that a consumer has held the longest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OldestDelivery {

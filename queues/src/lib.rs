@@ -68,7 +68,7 @@ mod withholding;
 #[cfg(feature = "defects")]
 pub use defect::{Defect, break_rule};
 
-pub use backlog::{Arrival, Depth, OldestDelivery};
+pub use backlog::{Arrival, Depth, OldestDelivery, Outlook};
 pub use consumer::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef};
 pub use credit::CreditState;
 pub use drops::Drops;

@@ -56,6 +56,12 @@ impl Machine {
         Depth { ready: self.deliverable(), held: held.messages, held_bytes: held.bytes }
     }
 
+    /// What may make its messages dead letters later, in constant time.
+    pub fn outlook(&self) -> crate::Outlook {
+        let totals = self.messages.totals();
+        crate::Outlook { expiring: totals.ready.expiring + totals.held.expiring, most_failures: 0 }
+    }
+
     /// Notes the time of the message that gets the next position.
     pub(super) fn note_arrival(&mut self, now_ms: u64) {
         if self.arrivals.is_due(now_ms) {

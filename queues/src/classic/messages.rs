@@ -12,6 +12,8 @@ pub(super) struct Tally {
     /// How many of the messages are not durable.
     pub transient: u64,
     pub transient_bytes: u64,
+    /// How many of the messages have an expiry time.
+    pub expiring: u64,
 }
 
 impl Tally {
@@ -20,6 +22,9 @@ impl Tally {
         let bytes = sign * i64::from(entry.body_size);
         self.messages = self.messages.wrapping_add_signed(sign);
         self.bytes = self.bytes.wrapping_add_signed(bytes);
+        if entry.expires_at_ms != Entry::NEVER {
+            self.expiring = self.expiring.wrapping_add_signed(sign);
+        }
         if !entry.durable {
             self.transient = self.transient.wrapping_add_signed(sign);
             self.transient_bytes = self.transient_bytes.wrapping_add_signed(bytes);

@@ -2,15 +2,35 @@
 
 use warren_proto::ids::{Reference, SessionRef};
 
+use super::messages::When;
 use super::state::Queue;
 use crate::ConsumerKey;
-use crate::backlog::{Arrival, Depth, OldestDelivery, SEARCH_DEPTH};
+use crate::backlog::{Arrival, Depth, OldestDelivery, Outlook, SEARCH_DEPTH};
 
 impl Queue {
     /// How far consumers are behind, in constant time.
     pub fn depth(&self) -> Depth {
         let totals = self.messages.totals();
         Depth { ready: self.deliverable(), held: totals.held, held_bytes: totals.held_bytes }
+    }
+
+    /// What may make its messages dead letters later. This reads each message outside the packed bands, so it is not
+    /// meant for listings.
+    pub fn outlook(&self) -> Outlook {
+        let gates = || self.messages.gates().into_iter();
+        let not_ready = || {
+            let held = self.consumers.iter().flat_map(|consumer| consumer.held.iter()).map(|(_, message)| message);
+            held.chain(self.messages.delayed().values()).chain(gates().flat_map(|gates| gates.optional.fair.messages()))
+        };
+
+        let pending = gates().flat_map(|gates| gates.never_ready()).map(|pending| pending.expiry);
+        let expiries = not_ready().map(|message| message.expiry).chain(pending);
+        let expiring = self.messages.expiring() + expiries.filter(|expiry| *expiry != When::NEVER).count() as u64;
+
+        let admitted = self.messages.bands().admitted().map(|(.., message)| message);
+        let blocked = gates().flat_map(|gates| gates.groups.requeued.values());
+        let delivered = not_ready().chain(self.messages.returns().iter()).chain(admitted).chain(blocked);
+        Outlook { expiring, most_failures: delivered.map(|message| message.delivery_count).max().unwrap_or(0) }
     }
 
     /// The arrival of the oldest message that is ready or unacknowledged.

@@ -419,7 +419,7 @@ impl Messages {
         self.reclaimable = 0;
     }
 
-    /// For the invariants: how many it believes to have an expiry time.
+    /// How many ready messages have an expiry time.
     pub fn expiring(&self) -> u64 {
         self.expiring
     }
