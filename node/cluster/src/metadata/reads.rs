@@ -67,6 +67,22 @@ impl Metadata {
         view.vhost(vhost).map(|vhost| vhost.policies().of_queue(name, kind)).unwrap_or_default()
     }
 
+    /// A queue's record and its policies as of one revision. An import changes both in one command, and the arguments
+    /// of one side with the policies of the other could drop messages that neither side drops.
+    pub fn queue_with_policies(&self, group: GroupId) -> Option<(Arc<Stored<Queue>>, Applied)> {
+        let view = self.projections().peek();
+        let mut queue = view.queue_of_group(group)?.record();
+
+        // A target has the newest record, whereas the view's tree has the one that belongs to its policies.
+        if queue.mod_revision > view.applied()
+            && let Ok(Some(earlier)) = Queue::get(view.tree(), &queue.vhost, &queue.name)
+        {
+            queue = Arc::new(earlier);
+        }
+        let applied = view.vhost(&queue.vhost).map(|vhost| vhost.policies().of_queue(&queue.name, queue.kind));
+        Some((queue, applied.unwrap_or_default()))
+    }
+
     /// The policies that apply to an exchange.
     pub fn exchange_policies(&self, vhost: &str, name: &str) -> Applied {
         let view = self.projections().peek();
@@ -81,8 +97,10 @@ impl Metadata {
 
     /// [`quorum_config`](Self::quorum_config) together with the queue's other settings.
     pub fn quorum_settings(&self, group: GroupId) -> Option<policy::QuorumSettings> {
-        let queue = self.queue_of_group(group).filter(|_| self.shared.current.load(Ordering::Acquire))?;
-        let applied = self.queue_policies(&queue.vhost, &queue.name, queue.kind);
+        if !self.shared.current.load(Ordering::Acquire) {
+            return None;
+        }
+        let (queue, applied) = self.queue_with_policies(group)?;
         let mut settings = policy::QuorumSettings::new(&queue, &applied, &self.shared.queue_defaults);
 
         // The holding queue of a deduplicating exchange follows the exchange's policies.
@@ -100,9 +118,8 @@ impl Metadata {
         if !self.shared.current.load(Ordering::Acquire) {
             return None;
         }
-        let queue = self.queue_of_group(group)?;
+        let (queue, policies) = self.queue_with_policies(group)?;
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
-        let policies = self.queue_policies(&queue.vhost, &queue.name, queue.kind);
         Some((queue, arguments, policy::merged(&policies)))
     }
 
