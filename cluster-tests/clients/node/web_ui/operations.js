@@ -116,6 +116,8 @@ module.exports = {
     await ui.sees('node.failover');
     await ui.open('');
     await ui.sees(/stranded\s*unavailable\s*Its node is down/, ui.card('Needs attention'));
+    await ui.card('Queued messages').getByLabel('Chart range').selectOption('600');
+    await ui.sees('The shaded period is incomplete', ui.card('Queued messages'));
     for (const page of ['', 'attention']) {
       await ui.open(page);
       await ui.sees('node down', ui.card('Cluster health'));

@@ -1,5 +1,7 @@
 //! Readings in RabbitMQ's form: `NAME` and `NAME_details`.
 
+use std::cmp::Reverse;
+
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 use warren_broker::stats::{INTERVAL_S, Metric};
@@ -17,6 +19,7 @@ pub const PARAMETERS: &[&str] = &[
     "data_rates_incr:integer?",
     "node_stats_age:integer?",
     "node_stats_incr:integer?",
+    "incomplete_samples:boolean?",
 ];
 const MAX_STEPS: u32 = 500;
 /// Objects times steps in one list.
@@ -24,21 +27,26 @@ const MAX_LIST_STEPS: usize = 200_000;
 
 /// The history that a request asks for. The default is none.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Rates(Ranges);
+pub struct Rates {
+    ranges: Ranges,
+    /// Whether to include the samples that lack some node's share. They are marked.
+    with_incomplete: bool,
+}
 
 impl Rates {
     pub fn parse(call: &Call) -> Result<Self> {
-        Ok(Rates(Ranges {
+        let ranges = Ranges {
             lengths: range(call, "lengths")?,
             msg_rates: range(call, "msg_rates")?,
             data_rates: range(call, "data_rates")?,
             node_stats: range(call, "node_stats")?,
-        }))
+        };
+        Ok(Rates { ranges, with_incomplete: call.flag("incomplete_samples")? })
     }
 
     /// A query for these objects with that history. Fails if the response would be huge.
     pub fn query(&self, kind: Kind, keys: Vec<String>) -> Result<Query> {
-        let ranges = [self.0.lengths, self.0.msg_rates, self.0.data_rates, self.0.node_stats];
+        let ranges = [self.ranges.lengths, self.ranges.msg_rates, self.ranges.data_rates, self.ranges.node_stats];
         if ranges.iter().flatten().any(|range| usize::from(range.steps) * keys.len() > MAX_LIST_STEPS) {
             return Err(invalid("too many samples: ask for a smaller page or a shorter range".to_owned()));
         }
@@ -46,7 +54,7 @@ impl Rates {
     }
 
     pub fn all(&self, kind: Kind) -> Query {
-        Query { ranges: self.0, ..Query::all(kind) }
+        Query { ranges: self.ranges, ..Query::all(kind) }
     }
 
     /// Adds metrics to a view. A value that the view has already is more recent, and stays.
@@ -65,14 +73,14 @@ impl Rates {
             view[name] = sum.value.into();
         }
         view[format!("{name}_details")] = match metrics.first() {
-            Some(&metric) => details(row, metric, &sum, self.0.of(metric)),
+            Some(&metric) => details(row, metric, &sum, self.ranges.of(metric), self.with_incomplete),
             None => json!({"rate": sum.rate}),
         };
     }
 
     /// Adds the mean milliseconds of an operation since the node started. The details have those of each interval.
     pub fn add_mean_time(&self, view: &mut Value, row: &Row, name: &str, micros: Metric, count: Metric) {
-        let range = self.0.of(count);
+        let range = self.ranges.of(count);
         let is_known = move |&(at, time): &(usize, u64)| at == 0 || row.knows_sample(count, at, time);
         let [micros, count] =
             [micros, count].map(|metric| row.readings.get(metric.name()).cloned().unwrap_or_default());
@@ -105,7 +113,7 @@ impl Rates {
             let key = link_key(link["name"].as_str().unwrap_or_default(), metric);
             let reading = node.readings.get(&key).cloned().unwrap_or_default();
             link["stats"][name] = reading.value.into();
-            link["stats"][format!("{name}_details")] = details(node, metric, &reading, self.0.node_stats);
+            link["stats"][format!("{name}_details")] = details(node, metric, &reading, self.ranges.node_stats, false);
         }
     }
 
@@ -159,24 +167,35 @@ fn invalid(reason: String) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, "invalid_range_parameters", reason)
 }
 
-/// The rate of one of the row's readings, and those of its samples in `range` that are known.
-fn details(row: &Row, metric: Metric, reading: &Reading, range: Option<Range>) -> Value {
+/// The rate of one of the row's readings, and those of its samples in `range` that are known. The incomplete ones are
+/// only listed: the averages leave them out.
+fn details(row: &Row, metric: Metric, reading: &Reading, range: Option<Range>, with_incomplete: bool) -> Value {
     let Some(range) = range else { return json!({"rate": reading.rate}) };
-    let known = range.times().enumerate().filter(|(at, time)| row.knows_sample(metric, *at, *time));
-    let mut samples: Vec<(u64, u64)> =
-        known.map(|(at, time)| (time, reading.samples.get(at).copied().unwrap_or(0))).collect();
+    let sample_at = |(at, time): (usize, u64)| (time, reading.samples.get(at).copied().unwrap_or(0));
+    let (known, unknown): (Vec<_>, Vec<_>) =
+        range.times().enumerate().partition(|(at, time)| row.knows_sample(metric, *at, *time));
+    let mut samples: Vec<(u64, u64)> = known.into_iter().map(sample_at).collect();
     // Programs read the newest sample without checking that there is one, so the current value stands in for it.
     if !row.knows_sample(metric, 0, range.end) {
         samples.insert(0, (range.end, reading.value));
     }
 
+    let mut points: Vec<Value> =
+        samples.iter().map(|(time, sample)| json!({"timestamp": time * 1000, "sample": sample})).collect();
+    if with_incomplete {
+        let partial = unknown.into_iter().filter(|(at, time)| *at > 0 && row.has_part_of_sample(*time)).map(sample_at);
+        points.extend(
+            partial.map(|(time, sample)| json!({"timestamp": time * 1000, "sample": sample, "incomplete": true})),
+        );
+        points.sort_by_key(|point| Reverse(point["timestamp"].as_u64()));
+    }
+
     let (end, newest) = samples[0];
     let (start, oldest) = samples[samples.len() - 1];
-    let points = samples.iter().map(|(time, sample)| json!({"timestamp": time * 1000, "sample": sample}));
     json!({
         "rate": reading.rate,
         "avg": samples.iter().map(|(_, sample)| sample).sum::<u64>() as f64 / samples.len() as f64,
         "avg_rate": (newest as f64 - oldest as f64) / (end - start).max(1) as f64,
-        "samples": points.collect::<Value>(),
+        "samples": points,
     })
 }

@@ -11,6 +11,8 @@ declare namespace Api {
   interface Sample {
     sample: number;
     timestamp: number;
+    /** Some node's share is missing. */
+    incomplete?: boolean;
   }
 
   interface Named {
@@ -484,6 +486,14 @@ declare namespace Api {
     changes: { key: string; from: unknown; to: unknown }[];
     dropped: number | null;
     warning: string | null;
+    notice?: string | null;
+  }
+
+  /** Nodes before 0.9 send no totals. */
+  interface QueueChanges extends Page<QueueChange> {
+    queues_at_risk?: number;
+    dropped_total?: number;
+    endangered_total?: number;
   }
 
   interface ClientNames {

@@ -21,6 +21,9 @@ pub struct Coverage {
     pub(super) since: u64,
     /// For a queue, the time from which its present leader has sampled its depth.
     pub(super) led_since: Option<u64>,
+    /// From this time on, some node has samples. The node that adds up the rows derives it from their `since`.
+    #[serde(skip)]
+    earliest: Option<u64>,
 }
 
 impl Coverage {
@@ -29,6 +32,7 @@ impl Coverage {
     }
 
     pub(super) fn intersect(&mut self, other: Coverage) {
+        self.earliest = [self.earliest, other.earliest].into_iter().flatten().min();
         self.since = self.since.max(other.since);
         self.led_since = self.led_since.max(other.led_since);
     }
@@ -37,7 +41,7 @@ impl Coverage {
 impl Row {
     /// Whether a metric's sample is known. `index` is the position of `time` in the range that was asked for.
     pub fn knows_sample(&self, metric: Metric, index: usize, time: u64) -> bool {
-        let Coverage { since, led_since } = self.coverage;
+        let Coverage { since, led_since, .. } = self.coverage;
         if since == 0 || !DEPTHS.contains(&metric) {
             return time >= since;
         }
@@ -52,6 +56,18 @@ impl Row {
             None => time >= since.saturating_add(INTERVAL_S),
         }
     }
+
+    /// Whether some nodes have their share of a sample, although the whole may not be [known](Self::knows_sample).
+    pub fn has_part_of_sample(&self, time: u64) -> bool {
+        self.coverage.earliest.is_some_and(|earliest| earliest < self.coverage.since && time >= earliest)
+    }
+}
+
+/// Notes from when a row of one node has samples, if it is a row that states that.
+pub(super) fn note_earliest(row: &mut Row, query: &Query) {
+    if query.kind == Kind::Nodes || (query.with_coverage && row.key == NODE_KEY) {
+        row.coverage.earliest = Some(row.coverage.since);
+    }
 }
 
 /// Whether a query asks for samples that are sums over nodes.
@@ -63,7 +79,7 @@ pub(super) fn is_needed(query: &Query) -> bool {
 
 /// The row in which this node states its coverage.
 pub(super) fn node_row(broker: &Broker) -> Row {
-    let coverage = Coverage { since: broker.stats().complete_since(), led_since: None };
+    let coverage = Coverage { since: broker.stats().complete_since(), ..Coverage::default() };
     Row { key: NODE_KEY.to_owned(), coverage, ..Row::default() }
 }
 
@@ -98,7 +114,7 @@ mod tests {
     fn known(metric: Metric, since: u64, led_since: Option<u64>) -> Vec<u64> {
         let depths = Reading { samples: vec![0, 0, 0, 7], ..Reading::default() };
         let readings = [(Metric::Messages.name().to_owned(), depths)].into();
-        let row = Row { readings, coverage: Coverage { since, led_since }, ..Row::default() };
+        let row = Row { readings, coverage: Coverage { since, led_since, earliest: None }, ..Row::default() };
         let times = [40, 30, 20, 10].into_iter().enumerate();
         times.filter(|(index, time)| row.knows_sample(metric, *index, *time)).map(|(_, time)| time).collect()
     }
@@ -108,6 +124,22 @@ mod tests {
         assert_eq!(known(Metric::Publish, 0, None), [40, 30, 20, 10]);
         assert_eq!(known(Metric::Publish, 30, Some(10)), [40, 30]);
         assert_eq!(known(Metric::Ready, 30, None), [40]);
+    }
+
+    #[test]
+    fn a_sum_has_a_part_since_its_oldest_node_started() {
+        let partial = |starts: &[u64]| {
+            let mut sum = Row::default();
+            for since in starts {
+                let mut row = Row { coverage: Coverage { since: *since, ..Coverage::default() }, ..Row::default() };
+                note_earliest(&mut row, &Query::all(Kind::Nodes));
+                sum.merge(row);
+            }
+            [10, 20].map(|time| sum.has_part_of_sample(time))
+        };
+        assert_eq!(partial(&[30, 0]), [true, true]);
+        assert_eq!(partial(&[30, 20]), [false, true]);
+        assert_eq!(partial(&[30]), [false, false]);
     }
 
     #[test]

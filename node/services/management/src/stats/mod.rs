@@ -203,6 +203,7 @@ pub async fn gather(process: &dyn Process, query: Query) -> Result<Report> {
     nodes.retain(|node| replies.iter().all(|(replied, _)| replied != node));
     let mut report = Report { rows: BTreeMap::new(), missing: peers::names(broker, &nodes) };
     for mut row in replies.into_iter().flat_map(|(_, rows)| rows) {
+        coverage::note_earliest(&mut row, &query);
         report.rows.entry(std::mem::take(&mut row.key)).or_default().merge(row);
     }
 

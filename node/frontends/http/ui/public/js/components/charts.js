@@ -22,6 +22,7 @@ const RANGES = [
 ];
 const COLORS = ["#14a38b", "#4c86f0", "#e0941b", "#a56be8", "#e5566a", "#7d8b99", "#7fa821", "#d660b4"];
 const GAP = "A gap means that there are no samples. A node loses its samples when it stops.";
+const INCOMPLETE = "The shaded period is incomplete: it lacks the samples of a node that has stopped since.";
 const NO_SAMPLES = "No samples for this period.";
 
 const DEPTHS = { messages_ready: "Ready", messages_unacknowledged: "Unacked" };
@@ -109,9 +110,12 @@ const linesOf = ({ labels, counters }, source, stepMs, hasGap) =>
 export class Charts {
   #ranges;
   #range;
+  /** Whether the charts add up many queues, so that the other nodes' samples are worth showing when one has lost its own. */
+  #isSum;
 
   /** @param {keyof typeof RETENTION} subject */
   constructor(subject) {
+    this.#isSum = subject === "cluster" || subject === "vhost";
     this.#ranges = RANGES.filter(({ age }) => age <= RETENTION[subject]);
     const chosen = Number(stored("range"));
     this.#range = this.#ranges.findLast(({ age }) => age <= chosen) ?? RANGES[0];
@@ -129,6 +133,7 @@ export class Charts {
       data_rates_incr: step,
       node_stats_age: age,
       node_stats_incr: step,
+      ...(this.#isSum ? { incomplete_samples: "true" } : {}),
     };
   }
 
@@ -140,10 +145,17 @@ export class Charts {
     const { title, labels, format } = KINDS[kind];
     const { age, step } = this.#range;
     const binary = format === bytes || format === byteRate;
-    const known = Math.max(...Object.keys(labels).map((field) => samplesOf(source, field).length));
-    const hasGap = known <= age / step;
+    const samples = Object.keys(labels).map((field) => samplesOf(source, field));
+    const hasGap = Math.max(...samples.map(({ length }) => length)) <= age / step;
+    const incomplete = samples.flat().filter((sample) => sample.incomplete).map(({ timestamp }) => timestamp);
     /** @type {Chart} */
-    const chart = { lines: linesOf(KINDS[kind], source, step * 1000, hasGap), format, binary, spanMs: (age - step) * 1000 };
+    const chart = {
+      lines: linesOf(KINDS[kind], source, step * 1000, hasGap),
+      format,
+      binary,
+      spanMs: (age - step) * 1000,
+      shaded: incomplete.length ? [Math.min(...incomplete), Math.max(...incomplete) + step * 1000] : undefined,
+    };
     const choices = picker(
       "Chart range",
       this.#ranges.map((range) => [String(range.age), range.label]),
@@ -151,6 +163,7 @@ export class Charts {
       (chosen) => setPreference("range", chosen),
     );
     if (!chart.lines.length) return card(title, empty(hasGap ? NO_SAMPLES : "No activity in this period."), choices);
-    return card(title, html`<time-chart .chart=${chart}></time-chart>${when(hasGap, note(GAP))}`, choices);
+    const notes = [when(chart.shaded, note(INCOMPLETE)), when(hasGap, note(GAP))];
+    return card(title, html`<time-chart .chart=${chart}></time-chart>${notes}`, choices);
   }
 }

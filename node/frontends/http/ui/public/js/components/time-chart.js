@@ -9,6 +9,7 @@ import { uPlot } from "../vendor.js";
  * @property {number} spanMs
  * @property {(value: unknown) => string} format For the legend.
  * @property {boolean} binary Whether the vertical axis counts bytes.
+ * @property {[number, number]} [shaded] The start and end of a period whose values are incomplete.
  */
 
 const HEIGHT = 180;
@@ -56,6 +57,17 @@ class TimeChart extends HTMLElement {
     this.#plot = new uPlot(this.#options(this.#chart), data, this);
   }
 
+  /** @param {uPlot} plot */
+  #shade(plot) {
+    if (!this.#chart?.shaded) return;
+    const { left, top, width, height } = plot.bbox;
+    const [start, end] = this.#chart.shaded.map((time) => Math.min(left + width, Math.max(left, plot.valToPos(time, "x", true))));
+    plot.ctx.save();
+    plot.ctx.fillStyle = "#8883";
+    plot.ctx.fillRect(start, top, end - start, height);
+    plot.ctx.restore();
+  }
+
   /**
    * @param {Chart} chart
    * @returns {uPlot.Options}
@@ -81,7 +93,10 @@ class TimeChart extends HTMLElement {
       series: [{}, ...series],
       cursor: { y: false, drag: { x: false } },
       legend: { markers: { fill: (_, line) => lines[line - 1].color } },
-      hooks: { setCursor: [(plot) => (this.title = dateTime(plot.data[0][plot.cursor.idx ?? -1]))] },
+      hooks: {
+        setCursor: [(plot) => (this.title = dateTime(plot.data[0][plot.cursor.idx ?? -1]))],
+        drawClear: [(plot) => this.#shade(plot)],
+      },
       scales: {
         x: { range: ({ data: [times] }) => [times[times.length - 1] - spanMs, times[times.length - 1]] },
         y: { range: (_plot, _min, max) => [0, Math.max(4, max * 1.1)] },
