@@ -18,6 +18,8 @@ const PROTECTED: &str = "protected";
 pub enum Actor {
     /// Whoever has the admin socket or the cluster secret: the command line, a peer, the node itself. May do anything.
     Operator,
+    /// The node itself, such as its backup schedule. It may do what an operator may.
+    Internal,
     /// An authenticated user, limited by tags and permissions.
     User(Arc<Principal>),
 }
@@ -38,6 +40,7 @@ impl Actor {
     pub fn name(&self) -> &str {
         match self {
             Actor::Operator => "rmq-cli",
+            Actor::Internal => warren_cluster::events::INTERNAL_USER,
             Actor::User(user) => &user.name,
         }
     }
@@ -45,7 +48,7 @@ impl Actor {
     /// The account that a long-running job checks periodically, to notice that its user is gone. Operators have none.
     pub fn account(&self, metadata: &Metadata) -> Option<Account> {
         match self {
-            Actor::Operator => None,
+            Actor::Operator | Actor::Internal => None,
             Actor::User(user) => Account::of(user, metadata),
         }
     }
@@ -60,7 +63,7 @@ impl Actor {
     /// Admits operators and administrators.
     pub fn require_administrator(&self) -> Result<(), Denied> {
         match self {
-            Actor::Operator => Ok(()),
+            Actor::Operator | Actor::Internal => Ok(()),
             Actor::User(user) if user.has_tag(ADMINISTRATOR) => Ok(()),
             Actor::User(_) => Err(Denied::Tag(ADMINISTRATOR)),
         }
@@ -78,7 +81,7 @@ impl Actor {
 
     fn policymaker_in(&self, vhost: &str, has_access: impl Fn(&Principal) -> bool) -> Result<(), Denied> {
         match self {
-            Actor::Operator => Ok(()),
+            Actor::Operator | Actor::Internal => Ok(()),
             Actor::User(user) if user.has_tag(ADMINISTRATOR) => Ok(()),
             Actor::User(user) if !user.has_tag(POLICYMAKER) => Err(Denied::Tag(POLICYMAKER)),
             Actor::User(user) if has_access(user) => Ok(()),
@@ -91,6 +94,7 @@ impl fmt::Display for Actor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Actor::Operator => f.write_str("operator"),
+            Actor::Internal => f.write_str("internal"),
             Actor::User(user) => write!(f, "user:{}", user.name.escape_debug()),
         }
     }

@@ -130,7 +130,7 @@ impl Topology {
         name: &str,
     ) -> Result<Arc<QueueTarget>, AdminError> {
         match actor {
-            Actor::Operator => {}
+            Actor::Operator | Actor::Internal => {}
             Actor::User(user) => self.access.check(user, vhost, permission, Resource::Queue(name))?,
         }
 

@@ -160,7 +160,7 @@ async fn await_stall(progress: &Progress) -> Error {
 
 /// The node as the schedule uses it. It imports no messages, so their size does not matter.
 fn operator(broker: Arc<Broker>) -> Node {
-    Node { broker, actor: Actor::Operator, max_message_size: 0 }
+    Node { broker, actor: Actor::Internal, max_message_size: 0 }
 }
 
 #[cfg(test)]
