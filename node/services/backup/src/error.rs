@@ -74,7 +74,7 @@ pub enum Error {
     #[error("the queue is at its length limit, and rejects messages")]
     Rejected,
     #[error(
-        "the messages would exceed the queue's length limit: consume some, lift the limit with a policy of a higher priority, or let the queue drop or reject them with --allow-overflow"
+        "the messages would exceed the queue's length limit: consume some, lift the limit (with set_arguments if it is an argument, which no policy can raise), or let the queue drop or reject them with --allow-overflow"
     )]
     OverLimit,
     #[error("the metadata has no majority, so recent queues and definitions may be missing")]
