@@ -7,7 +7,8 @@ use bytes::Bytes;
 use serde_json::json;
 use tokio::time::sleep;
 use warren_broker::operations::Actor;
-use warren_broker::operations::admin::arguments::Mode;
+use warren_broker::operations::admin::AdminError;
+use warren_broker::operations::admin::arguments::{Mode, Refusal};
 use warren_broker::replicas::{InitialRole, MemberError};
 use warren_metastore::records::{Conversion, QueueKind};
 use warren_proto::amqp091::{ConfirmSelect, FieldTable, FieldValue, Properties};
@@ -33,7 +34,7 @@ async fn set(world: &World, queue: &'static str, argument: &str, value: impl Int
     let change = world.operate(1, |broker| async move {
         let target = broker.topology().existing_queue("/", queue)?;
         broker.forget_arguments(&Actor::Operator, &target).await?;
-        broker.set_arguments(&Actor::Operator, &target, &patch, None, Mode::Force).await
+        broker.set_arguments(&Actor::Operator, &target, &patch, Mode::Force).await
     });
     change.await.map(drop)
 }
@@ -119,6 +120,28 @@ pub async fn leader_without_metadata(world: &World) -> Attempt {
         sleep(TICK).await;
     }
     expect_depth(world, 5).await
+}
+
+/// The queue is empty when its leader is paused. The operator's command already waits there when that node resumes.
+pub async fn change_at_former_leader(world: &World) -> Attempt {
+    Queue::new(QUEUE, QueueKind::Quorum, 3).declare_at(0).await?;
+    sleep(SETTLE).await;
+    inject(world, Fault::Pause, 0, 8_000).await;
+    publish(QUEUE, 5).await?;
+
+    let patch = FieldTable::new().with("x-max-length", 1_i64);
+    let change = world.operate(0, |broker| async move {
+        let target = broker.topology().existing_queue("/", QUEUE)?;
+        match broker.set_arguments(&Actor::Operator, &target, &patch, Mode::Safe).await {
+            Err(AdminError::ArgumentsRefused { reason: Refusal::NeedsForce(_), .. }) => Ok(true),
+            outcome => outcome.map(|_| false),
+        }
+    });
+    let is_refused = change.await?;
+
+    await_repair(world).await;
+    expect_depth(world, 5).await?;
+    if is_refused { Ok(()) } else { Err("the change was allowed".into()) }
 }
 
 /// Takes a classic queue through random numbers of mirrors and then to a quorum queue. In each form it overflows, gets

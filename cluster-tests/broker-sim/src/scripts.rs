@@ -94,6 +94,8 @@ pub enum Script {
     PausedMinority,
     /// Seven nodes keep their metadata and a queue while each of three zones fails in turn
     ZonesFail,
+    /// A former leader that was paused does not allow a change of arguments by the backlog that it knew
+    ChangeAtFormerLeader,
     /// A queue's limit keeps changing amid restarts, conversions and new replicas
     ChangesAmidConversions,
     /// A replica that had no room for a message catches up as soon as its disk has some
@@ -291,6 +293,7 @@ impl Script {
             Script::DivergedTables => crate::legacy::scripts::diverged_tables(&world).await,
             Script::PausedMinority => crate::legacy::scripts::paused_minority(&world).await,
             Script::ZonesFail => crate::zones::fail_in_turn(&world).await,
+            Script::ChangeAtFormerLeader => crate::arguments::change_at_former_leader(&world).await,
             Script::ChangesAmidConversions => crate::arguments::changes_amid_conversions(&world).await,
             Script::FanOut => crate::costs::fan_out(&world).await,
             Script::DeclarationsInStall => routes::scripts::declarations_in_stall(&world).await,

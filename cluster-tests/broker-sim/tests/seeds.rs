@@ -361,6 +361,11 @@ fn replicas_stay_alike_when_arguments_change() {
 }
 
 #[test]
+fn a_former_leader_does_not_judge_a_change_by_its_old_backlog() {
+    passes("run 1 --script change-at-former-leader");
+}
+
+#[test]
 fn a_removed_argument_stays_removed() {
     guards_against("leader-without-metadata", &["revive-arguments"], "of its 5 messages");
 }

@@ -46,7 +46,7 @@ fn queues_are_paused_and_protected_and_their_deletions_are_logged() {
 #[test]
 fn the_arguments_of_running_queues_change() {
     let (cluster, claim) = start();
-    pass(&cluster, &claim, &[0, 1, 2], "arguments");
+    pass(&cluster, &claim, &[0, 1, 2], "arguments,costs");
 }
 
 #[test]

@@ -137,6 +137,11 @@ impl Machine {
         Machine { tree, dedups: Dedups::default(), applied, version }
     }
 
+    /// A machine of no cluster, for trying out writes on `tree`. The tree's revisions must be at most `applied`.
+    pub fn detached(tree: Tree, applied: Reference) -> Self {
+        Self::with_tree(tree, applied, *Self::VERSIONS.end())
+    }
+
     /// A handle to the tree as it is now.
     pub fn tree(&self) -> Tree {
         self.tree.clone()

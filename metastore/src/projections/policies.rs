@@ -194,6 +194,16 @@ impl Policies {
         Policies { policies: self.policies.clone(), operators: with_unstored(&self.operators, draft) }
     }
 
+    /// The policies as they would be if the policy `name` were removed.
+    pub fn without(&self, name: &str) -> Self {
+        self.with_policy(name, None)
+    }
+
+    /// The policies as they would be if the operator policy `name` were removed.
+    pub fn without_operator(&self, name: &str) -> Self {
+        self.with_operator_policy(name, None)
+    }
+
     /// A copy in which the policy `name` is set, or removed if `policy` is `None`.
     pub(super) fn with_policy(&self, name: &str, policy: Option<Stored<Policy>>) -> Self {
         Policies { policies: with(&self.policies, name, policy), operators: self.operators.clone() }

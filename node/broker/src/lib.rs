@@ -12,6 +12,7 @@
 pub mod access;
 mod announce;
 pub mod browse;
+pub mod changes;
 mod config;
 pub mod connections;
 pub mod definitions;

@@ -3,8 +3,8 @@
 use serde_json::json;
 use warren_broker::definitions::Document;
 use warren_broker::field_json;
-use warren_management::Error;
-use warren_management::queues::arguments::{self, Mode, Updates};
+use warren_management::queues::arguments::{self, Mode};
+use warren_management::{Error, definitions};
 
 use super::dispatch::Call;
 use super::response::{CommandResult, reply, value};
@@ -15,6 +15,8 @@ use super::{OPERATOR, invalid};
 pub const PLAN_UPDATES: &str = "plan_argument_updates";
 /// The field of an import's reply that lists the changed queues.
 pub const UPDATED_QUEUES: &str = "updated_queues";
+/// The field of the dry run's reply that lists the other queues which would lose messages to the document's policies.
+pub const AFFECTED_QUEUES: &str = "affected_queues";
 
 /// Serves `set_arguments`.
 pub async fn set(call: Call<'_>) -> CommandResult {
@@ -30,7 +32,6 @@ pub async fn plan_updates(call: Call<'_>) -> CommandResult {
         warren_env::blocking::spawn(move || Document::parse(text.as_bytes())).await.map_err(Error::internal)?;
     let document = parsed.map_err(|fault| invalid(fault.to_string()))?;
 
-    let updates = Updates::check(call.state, OPERATOR, &document, Mode::DryRun).await?;
-    let outcomes = updates.apply(call.state, OPERATOR).await?;
-    value(json!({UPDATED_QUEUES: outcomes}))
+    let forecast = definitions::forecast(call.broker()?, OPERATOR, &document).await?;
+    value(json!({UPDATED_QUEUES: forecast.updated, AFFECTED_QUEUES: forecast.affected}))
 }

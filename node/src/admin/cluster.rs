@@ -10,7 +10,7 @@ use warren_broker::membership::formation::Peer;
 use warren_management::feature_flags::{self, Selection};
 use warren_management::forget::{self, Forgotten, LastReplica};
 use warren_management::lifecycle::Expected;
-use warren_management::queues::arguments::{Mode, Updates};
+use warren_management::queues::arguments::Mode;
 use warren_management::wire::Request;
 use warren_management::{App, Code, Error, Process, Progress, Result, definitions, lifecycle, migration};
 
@@ -192,9 +192,10 @@ pub async fn import_definitions(state: &NodeState, request: &Request, progress: 
         return reply(definitions::import(state.broker()?, OPERATOR, document, hash, progress).await);
     }
 
-    // Queues change last, so that a new dead-letter exchange has its bindings when the first message reaches it.
-    let updates = Updates::check(state, OPERATOR, &document, Mode::of(false, request.flag("force"))).await?;
-    let mut summary = json!(definitions::import(state.broker()?, OPERATOR, document, hash, progress).await?);
-    summary[UPDATED_QUEUES] = json!(updates.apply(state, OPERATOR).await?);
+    let mode = Mode::of(false, request.flag("force"));
+    let (summary, updated) =
+        definitions::import_with_arguments(state.broker()?, OPERATOR, (document, hash), mode, progress).await?;
+    let mut summary = json!(summary);
+    summary[UPDATED_QUEUES] = json!(updated);
     value(summary)
 }

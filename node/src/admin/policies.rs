@@ -6,7 +6,7 @@ use warren_broker::operations::policy::{self, LIMITS, PolicySpec, SetError, VHOS
 use warren_broker::policy::Kind;
 use warren_management::policies::{self, PolicyInfo};
 use warren_management::wire::Request;
-use warren_management::{Process, Result, access, policy_changes, policy_effect, vhosts};
+use warren_management::{Result, access, policy_changes, policy_effect, vhosts};
 
 use super::response::{CommandResult, done, reply, rows, rows_with_document, rows_with_json_text, value};
 use super::{OPERATOR, invalid};
@@ -53,8 +53,16 @@ pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> CommandResul
 }
 
 /// `--preview` of `set_policy` and `set_operator_policy`.
-pub async fn preview(process: &dyn Process, request: &Request, kind: Kind) -> CommandResult {
-    let queues = policy_changes::list(process, kind, spec(request)?).await?;
+pub async fn preview(broker: &Broker, request: &Request, kind: Kind) -> CommandResult {
+    changed_queues(&policy_changes::of_setting(broker, kind, spec(request)?).await?)
+}
+
+/// `--preview` of `clear_policy` and `clear_operator_policy`.
+pub async fn preview_clearing(broker: &Broker, request: &Request, kind: Kind) -> CommandResult {
+    changed_queues(&policy_changes::of_clearing(broker, kind, &request.vhost, request.text("name")?).await?)
+}
+
+fn changed_queues(queues: &[policy_changes::QueueChange]) -> CommandResult {
     rows(queues.iter().map(|queue| {
         let mut view = json!(queue);
         view["changes"] = queue.impact.changes.iter().map(ToString::to_string).collect();

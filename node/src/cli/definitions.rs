@@ -10,7 +10,7 @@ use warren_management::{Code, Error};
 
 use super::Call;
 use super::format::Formatter;
-use crate::admin::arguments::{PLAN_UPDATES, UPDATED_QUEUES};
+use crate::admin::arguments::{AFFECTED_QUEUES, PLAN_UPDATES, UPDATED_QUEUES};
 use crate::boot::definitions::read;
 use crate::config::components::node_config_of;
 use crate::config::settings::Settings;
@@ -124,7 +124,7 @@ fn updates_arguments(call: &Call) -> bool {
 }
 
 fn print_updates(reply: &Value) {
-    for queue in reply[UPDATED_QUEUES].as_array().into_iter().flatten() {
+    for queue in [UPDATED_QUEUES, AFFECTED_QUEUES].into_iter().filter_map(|field| reply[field].as_array()).flatten() {
         let summary = super::document::summary(queue, "  ");
         print(&format!("Queue {} in vhost {}:\n{summary}", queue["name"], queue["vhost"]));
     }

@@ -15,4 +15,6 @@ mod unsupported;
 use crate::definitions_document as document;
 
 pub use document::{Document, Fault};
-pub use import::{Count, ImportError, ImportFailure, Imported, Rehearsal, RehearsalError};
+pub use import::{
+    Costs, Count, Forecast, ForecastError, ImportError, ImportFailure, Imported, Rehearsal, RehearsalError,
+};

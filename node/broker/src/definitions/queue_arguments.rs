@@ -1,5 +1,6 @@
 //! What definitions say about queues whose arguments have changed, or are to change.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -36,19 +37,32 @@ pub fn with_former_sets(queue: Queue, sets: &Value, flags: &FeatureFlags) -> Res
     Ok(queue.with_former_arguments(sets.iter().map(encode).collect::<Result<_, _>>()?))
 }
 
+/// A queue, with the arguments to set. Those that are void are to be removed.
+pub(super) type Patch = (Arc<QueueTarget>, FieldTable);
+/// Patches by virtual host.
+pub(super) type Patches = BTreeMap<Arc<str>, Vec<Patch>>;
+
 /// The existing queues to which a document gives other arguments, each with the values that differ. An argument that
 /// the document lacks is void.
-pub fn differences(document: &Document, metadata: &Metadata) -> Result<Vec<(Arc<QueueTarget>, FieldTable)>, NotATable> {
-    let mut found = Vec::new();
+pub(super) fn differences(document: &Document, metadata: &Metadata) -> Result<Patches, NotATable> {
+    let mut found = Patches::new();
+    let mut seen = BTreeSet::new();
     // An import leaves out queues with reserved names.
     for of in document.queues.iter().filter(|queue| !queue.name.starts_with("amq.")) {
         let Some(queue) = metadata.queue_target(of.vhost.as_deref().unwrap_or_default(), &of.name) else { continue };
         let patch = difference(of, &queue.record())?;
-        if !patch.is_empty() {
-            found.push((queue, patch));
+        // A queue that the document has twice counts as it comes first, as it does for a new queue.
+        if seen.insert(queue.group) && !patch.is_empty() {
+            found.entry(Arc::clone(&queue.vhost)).or_default().push((queue, patch));
         }
     }
     Ok(found)
+}
+
+/// The part of a document that can only change arguments: the queues that exist already.
+pub fn existing_queues(document: Document, metadata: &Metadata) -> Document {
+    let exists = |of: &document::Queue| metadata.queue(of.vhost.as_deref().unwrap_or_default(), &of.name).is_some();
+    Document { queues: document.queues.into_iter().filter(exists).collect(), ..Document::default() }
 }
 
 fn difference(of: &document::Queue, queue: &Queue) -> Result<FieldTable, NotATable> {

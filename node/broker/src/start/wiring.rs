@@ -95,6 +95,7 @@ fn register_calls(broker: &Arc<Broker>, calls: &Arc<PeerCalls>) {
     broker.reply_addresses.register_reply_calls(calls);
     broker.register_browse_calls(calls);
     broker.register_argument_calls(calls);
+    broker.register_backlog_call(calls);
     crate::secret_rotation::register_calls(broker, calls);
     broker.register_eviction_calls(calls);
     #[cfg(feature = "test-service")]

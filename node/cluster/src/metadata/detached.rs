@@ -18,6 +18,17 @@ impl Metadata {
         metadata
     }
 
+    /// A [detached](Self::detached) copy of this node's metadata. It blocks while it builds projections of its own:
+    /// views share their queues' records, so a write to a cloned view would show in the original.
+    pub fn fork(&self) -> Self {
+        let view = self.projections().load();
+        let fork = Metadata::detached(self.shared.node);
+        *fork.shared.detached.get_or_init(Mutex::default).lock() =
+            Machine::detached(view.tree().clone(), view.applied());
+        fork.shared.projections.install(view.tree().clone(), view.applied());
+        fork
+    }
+
     /// Applies `write` if this metadata is detached, and returns `None` otherwise.
     pub(super) fn try_detached(&self, write: &Write) -> Option<Result<Reply, WriteError>> {
         let mut machine = self.shared.detached.get()?.lock();

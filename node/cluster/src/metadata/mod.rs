@@ -393,6 +393,8 @@ impl Metadata {
 
     async fn write_by(&self, write: Write, deadline: Deadline) -> Result<Reply, WriteError> {
         if let Some(result) = self.try_detached(&write) {
+            // A rehearsal of a large import would otherwise never let other tasks run.
+            tokio::task::yield_now().await;
             return result;
         }
         if self.fails_fast() {

@@ -1,5 +1,5 @@
-//! What a change of a queue's settings would do, whether it comes from policies or from arguments. All functions here
-//! are pure.
+//! The settings that a queue has in force, whether they come from policies or from arguments, and how two sets of them
+//! differ. All functions here are pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,19 +22,22 @@ use crate::field_json;
 pub struct EffectiveSettings {
     /// By policy key, or by argument for a setting that has no key. Defaults are absent.
     values: BTreeMap<&'static str, Value>,
-    limits: Limits,
+    pub(super) limits: Limits,
+    /// The length limits in messages and in bytes, whatever the overflow.
+    pub(super) capacity: (Option<u64>, Option<u64>),
     is_at_least_once: bool,
 }
 
 /// The limits that remove messages which are already in a queue. A TTL is not among them, since a message's expiry is
 /// fixed when it arrives. Nor is a length limit that only refuses publishes.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Limits {
-    length: Option<u64>,
-    bytes: Option<u64>,
-    retained_bytes: Option<u64>,
-    retained_ms: Option<u64>,
-    expires_ms: Option<u64>,
+pub(super) struct Limits {
+    pub length: Option<u64>,
+    pub bytes: Option<u64>,
+    pub deliveries: Option<u64>,
+    pub retained_bytes: Option<u64>,
+    pub retained_ms: Option<u64>,
+    pub expires_ms: Option<u64>,
 }
 
 /// One setting that would get another value.
@@ -46,40 +49,6 @@ pub struct SettingChange {
     pub from: Option<Value>,
     /// The new value; `None` if the setting would no longer be set.
     pub to: Option<Value>,
-}
-
-/// The messages in a queue.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Backlog {
-    /// The number of those that count towards its length limits: the ready and the delayed ones.
-    pub messages: u64,
-    /// The size of their bodies.
-    pub bytes: u64,
-    /// The number of those that consumers hold. They count once they are requeued.
-    pub unacked: u64,
-    /// The size of their bodies.
-    pub unacked_bytes: u64,
-    /// The number of at-least-once dead letters that no target has accepted yet.
-    pub dead_letters: u64,
-}
-
-/// What new settings would remove from a queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Loss {
-    /// All messages would stay.
-    Nothing,
-    /// This many messages exceed the length limit.
-    Exactly(u64),
-    /// This many messages of average size exceed the limit in bytes.
-    About(u64),
-    /// A stricter limit has room for the waiting messages, but not for the unacknowledged ones as well.
-    IfRequeued,
-    /// A limit gets stricter, and the backlog is not known.
-    Unknown,
-    /// A stream would delete the whole segments that are beyond its new retention.
-    Segments,
-    /// The queue would be deleted with its messages once it is unused for long enough.
-    QueueIfUnused,
 }
 
 impl EffectiveSettings {
@@ -110,6 +79,7 @@ impl EffectiveSettings {
                 Limits {
                     length: config.max_length.filter(|_| drops_head),
                     bytes: config.max_length_bytes.filter(|_| drops_head),
+                    deliveries: config.delivery_limit.map(u64::from),
                     expires_ms: config.expires_ms,
                     ..Limits::default()
                 }
@@ -121,7 +91,11 @@ impl EffectiveSettings {
             QueueKind::MqttQos0 => Limits::default(),
         };
         let is_at_least_once = queue.kind == QueueKind::Quorum && config.at_least_once();
-        EffectiveSettings { values: values.collect(), limits, is_at_least_once }
+        let capacity = match queue.kind {
+            QueueKind::Classic | QueueKind::Quorum => (config.max_length, config.max_length_bytes),
+            QueueKind::Stream | QueueKind::MqttQos0 => (None, None),
+        };
+        EffectiveSettings { values: values.collect(), limits, capacity, is_at_least_once }
     }
 
     /// The value of the setting with this policy key, if an argument or a policy sets it.
@@ -129,9 +103,19 @@ impl EffectiveSettings {
         self.values.get(key)
     }
 
-    /// The exchange that gets the messages which a length limit removes.
+    /// The exchange that gets the dead letters.
     pub fn dead_letter_exchange(&self) -> Option<&str> {
         self.values.get("dead-letter-exchange")?.as_str()
+    }
+
+    /// The routing key that replaces the dead letters' own.
+    pub fn dead_letter_routing_key(&self) -> Option<&str> {
+        self.values.get("dead-letter-routing-key")?.as_str()
+    }
+
+    /// Whether dead letters are kept until a target has accepted them.
+    pub fn is_at_least_once(&self) -> bool {
+        self.is_at_least_once
     }
 
     /// The settings that differ in `new`, by key.
@@ -139,59 +123,6 @@ impl EffectiveSettings {
         let keys: BTreeSet<&'static str> = self.values.keys().chain(new.values.keys()).copied().collect();
         let change = |key| SettingChange { key, from: self.values.get(key).cloned(), to: new.values.get(key).cloned() };
         keys.into_iter().map(change).filter(|change| change.from != change.to).collect()
-    }
-
-    /// Whether a change to `new` ends at-least-once dead-lettering while dead letters may be waiting. The queue then
-    /// drops those that have no route or whose target is full.
-    pub fn endangers_dead_letters(&self, new: &Self, backlog: Option<Backlog>) -> bool {
-        self.is_at_least_once && !new.is_at_least_once && backlog.is_none_or(|backlog| backlog.dead_letters > 0)
-    }
-
-    /// What a change to `new` would remove from a queue with this backlog, which is `None` if it is not known.
-    pub fn loss_under(&self, new: &Self, backlog: Option<Backlog>) -> Loss {
-        let tightens = |limit: fn(&Limits) -> Option<u64>| {
-            limit(&new.limits).is_some_and(|new| limit(&self.limits).is_none_or(|old| new < old))
-        };
-        if backlog.is_some_and(|backlog| backlog.messages + backlog.unacked == 0) {
-            return Loss::Nothing;
-        }
-
-        // A restore can leave a queue above its limits. Any change of them, even a raise, then drops the excess.
-        let is_enforced_anew = (self.limits.length, self.limits.bytes) != (new.limits.length, new.limits.bytes);
-        let is_shorter = tightens(|limits| limits.length) || tightens(|limits| limits.bytes);
-        if let Some(excess) = backlog.filter(|_| is_enforced_anew).and_then(|backlog| new.limits.excess(backlog)) {
-            excess
-        } else if is_shorter && backlog.is_none() {
-            Loss::Unknown
-        } else if is_shorter && backlog.is_some_and(|backlog| new.limits.excess(backlog.requeued()).is_some()) {
-            Loss::IfRequeued
-        } else if tightens(|limits| limits.retained_bytes) || tightens(|limits| limits.retained_ms) {
-            Loss::Segments
-        } else if tightens(|limits| limits.expires_ms) {
-            Loss::QueueIfUnused
-        } else {
-            Loss::Nothing
-        }
-    }
-}
-
-impl Backlog {
-    /// The backlog once all consumers have gone, as they do when a new release is deployed.
-    fn requeued(self) -> Self {
-        Backlog { messages: self.messages + self.unacked, bytes: self.bytes + self.unacked_bytes, ..Backlog::default() }
-    }
-}
-
-impl Limits {
-    fn excess(&self, Backlog { messages, bytes, .. }: Backlog) -> Option<Loss> {
-        let by_length = self.length.map_or(0, |limit| messages.saturating_sub(limit));
-        match self.bytes.filter(|limit| bytes > *limit) {
-            Some(limit) => {
-                let fitting = u128::from(messages) * u128::from(limit) / u128::from(bytes);
-                Some(Loss::About(by_length.max(messages - fitting as u64)))
-            }
-            None => (by_length > 0).then_some(Loss::Exactly(by_length)),
-        }
     }
 }
 
@@ -221,26 +152,28 @@ impl fmt::Display for SettingChange {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::sync::Arc;
 
     use serde_json::json;
-    use warren_metastore::records::QueueKind::{Classic, Quorum, Stream};
+    use warren_metastore::records::QueueKind::{Classic, Quorum};
     use warren_metastore::records::{Policy, Stored};
     use warren_proto::ids::Reference;
     use warren_queues::quorum::MV8;
 
     use super::*;
 
-    const BACKLOG: Option<Backlog> =
-        Some(Backlog { messages: 100, bytes: 1000, unacked: 0, unacked_bytes: 0, dead_letters: 0 });
-
-    fn settings(kind: QueueKind, arguments: Value, policy: Value) -> EffectiveSettings {
+    pub fn queue(kind: QueueKind, arguments: Value, policy: Value) -> (Queue, Applied) {
         let arguments = field_json::table(&arguments).unwrap().to_bytes()[..].into();
         let queue = Queue { kind, arguments, machine_version: MV8.0, ..Queue::default() };
         let record = Policy { definition: serde_json::from_value(policy).unwrap(), ..Policy::default() };
         let policy = Arc::new(Stored { record, create_revision: Reference(1), mod_revision: Reference(1) });
-        EffectiveSettings::new(&queue, &Applied { policy: Some(policy), operator_policy: None })
+        (queue, Applied { policy: Some(policy), operator_policy: None })
+    }
+
+    pub fn settings(kind: QueueKind, arguments: Value, policy: Value) -> EffectiveSettings {
+        let (queue, applied) = queue(kind, arguments, policy);
+        EffectiveSettings::new(&queue, &applied)
     }
 
     fn changes(old: &EffectiveSettings, new: &EffectiveSettings) -> Vec<String> {
@@ -263,21 +196,5 @@ mod tests {
         let old = settings(Quorum, json!({"x-max-length": 10, "x-overflow": "reject-publish"}), json!({}));
         let new = settings(Quorum, json!({"x-max-length": 10}), json!({}));
         assert_eq!(changes(&old, &new), [r#"overflow: "reject-publish" -> unset"#]);
-        assert_eq!([BACKLOG, None].map(|backlog| old.loss_under(&new, backlog)), [Loss::Exactly(90), Loss::Unknown]);
-    }
-
-    #[test]
-    fn only_limits_that_remove_waiting_messages_are_a_loss() {
-        let loss =
-            |kind, policy| settings(kind, json!({}), json!({})).loss_under(&settings(kind, json!({}), policy), BACKLOG);
-        for kind in [Classic, Quorum] {
-            assert_eq!(loss(kind, json!({"max-length": 30})), Loss::Exactly(70));
-            assert_eq!(loss(kind, json!({"max-length": 30, "max-length-bytes": 105})), Loss::About(90));
-            assert_eq!(loss(kind, json!({"max-length": 100, "message-ttl": 1})), Loss::Nothing);
-            assert_eq!(loss(kind, json!({"max-length": 1, "overflow": "reject-publish"})), Loss::Nothing);
-            assert_eq!(loss(kind, json!({"max-length": 1, "overflow": "reject-publish-dlx"})), Loss::Nothing);
-            assert_eq!(loss(kind, json!({"expires": 1})), Loss::QueueIfUnused);
-        }
-        assert_eq!(loss(Stream, json!({"max-age": "1h"})), Loss::Segments);
     }
 }

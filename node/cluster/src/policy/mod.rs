@@ -3,6 +3,7 @@
 //! Which policy applies to what is the metadata's business ([`Policies`](warren_metastore::projections::Policies)).
 
 mod change;
+mod cost;
 mod effective;
 mod features;
 mod keys;
@@ -16,7 +17,8 @@ pub mod settings;
 mod sources;
 mod stream;
 
-pub use change::{Backlog, EffectiveSettings, Loss, SettingChange};
+pub use change::{EffectiveSettings, SettingChange};
+pub use cost::{Backlog, Cost, DeadLetterRoute, Loss, Risk};
 pub use effective::{
     classic_config, disconnected_timeout_ms, leader_locator, locator, quorum_config, target_group_size,
     warn_of_fallback,
@@ -34,5 +36,5 @@ pub use options::{
     quorum_options,
 };
 pub use priority_mode::priority_mode;
-pub use protection::PROTECTION_KEY;
+pub use protection::{PROTECTION_KEY, protector};
 pub use stream::{initial_cluster_size, stream_config, stream_config_under_quota};

@@ -1,6 +1,7 @@
 //! Protection of queues from deletion.
 
 use serde_json::Value;
+use warren_metastore::projections::Applied;
 use warren_metastore::records::{Definition, Queue};
 
 use crate::metadata::Metadata;
@@ -13,12 +14,16 @@ pub(super) fn protects(policies: &Definition) -> bool {
     policies.get(PROTECTION_KEY) == Some(&Value::Bool(true))
 }
 
+/// The name of the one among a queue's policies that protects it from deletion, if one does.
+pub fn protector(applied: &Applied) -> Option<String> {
+    let mut policies = applied.operator_policy.iter().chain(&applied.policy);
+    let decisive = policies.find(|policy| policy.definition.contains_key(PROTECTION_KEY))?;
+    protects(&decisive.definition).then(|| decisive.name.to_string())
+}
+
 impl Metadata {
     /// The name of the policy that protects a queue from deletion, if one does.
     pub fn protecting_policy(&self, queue: &Queue) -> Option<String> {
-        let applied = self.queue_policies(&queue.vhost, &queue.name, queue.kind);
-        let mut policies = applied.operator_policy.iter().chain(&applied.policy);
-        let decisive = policies.find(|policy| policy.definition.contains_key(PROTECTION_KEY))?;
-        protects(&decisive.definition).then(|| decisive.name.to_string())
+        protector(&self.queue_policies(&queue.vhost, &queue.name, queue.kind))
     }
 }

@@ -134,13 +134,21 @@ impl<'a> Listing<'a> {
 
     /// Writes the selected items one by one: as text they take a tenth of the memory.
     pub fn respond(&self, items: &mut dyn Iterator<Item = Value>) -> Result {
+        self.respond_with(Value::Null, items)
+    }
+
+    /// The same, where a page also has the fields of `totals`.
+    pub fn respond_with(&self, totals: Value, items: &mut dyn Iterator<Item = Value>) -> Result {
         let items: Vec<String> = blocking::in_place(|| items.map(|item| self.project(item).to_string()).collect());
         let mut body = format!("[{}]", items.join(","));
         if let Some(page) = self.page {
-            let counts = json!({
+            let mut counts = json!({
                 "filtered_count": self.filtered, "item_count": items.len(), "total_count": self.total,
                 "page": page, "page_count": self.filtered.div_ceil(self.page_size), "page_size": self.page_size,
             });
+            if let (Value::Object(counts), Value::Object(totals)) = (&mut counts, totals) {
+                counts.extend(totals);
+            }
             body = format!("{},\"items\":{body}}}", counts.to_string().trim_end_matches('}'));
         }
         Ok(([("content-type", "application/json")], body).into_response())

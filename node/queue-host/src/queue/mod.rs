@@ -1,6 +1,7 @@
 //! The queues that run on this node.
 
 mod ages;
+pub mod backlogs;
 mod check_budget;
 pub mod classic;
 pub mod cursor;

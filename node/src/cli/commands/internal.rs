@@ -27,6 +27,8 @@ pub const COMMANDS: &[Command] = &[
     step(peer::LOCAL_VOTE.name).runs_anytime(&async |c| cluster::vote(c.state, c.request)),
     super::policies::PREVIEW_POLICY,
     super::policies::PREVIEW_OPERATOR_POLICY,
+    super::policies::PREVIEW_CLEAR_POLICY,
+    super::policies::PREVIEW_CLEAR_OPERATOR_POLICY,
     reads(arguments::PLAN_UPDATES).runs(&async |c| arguments::plan_updates(c).await),
     reads(wire::PLAN_CONVERSION).runs(&async |c| queues::plan_conversion(c.broker()?, &*c.queue()?, c.request).await),
     reads(wire::PLAN_FEATURE_FLAG).runs(&async |c| cluster::plan_flags(c.state, c.request).await),

@@ -29,11 +29,26 @@ const fn preview(name: &'static str) -> Command {
 
 pub const PREVIEW_POLICY: Command = preview("preview_policy")
     .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Policy)))
-    .runs(&async |c| policies::preview(c.state, c.request, policy::Kind::Policy).await);
+    .runs(&async |c| policies::preview(c.broker()?, c.request, policy::Kind::Policy).await);
 
 pub const PREVIEW_OPERATOR_POLICY: Command = preview("preview_operator_policy")
     .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Operator)))
-    .runs(&async |c| policies::preview(c.state, c.request, policy::Kind::Operator).await);
+    .runs(&async |c| policies::preview(c.broker()?, c.request, policy::Kind::Operator).await);
+
+const fn preview_clearing(name: &'static str) -> Command {
+    query(
+        name,
+        &["name"],
+        "Listing the queues that clearing policy \"{name}\" would change in vhost \"{vhost}\", without clearing it ...",
+        Kind::Listing { columns: CHANGES, default: &[] },
+    )
+}
+
+pub const PREVIEW_CLEAR_POLICY: Command = preview_clearing("preview_clear_policy")
+    .runs(&async |c| policies::preview_clearing(c.broker()?, c.request, policy::Kind::Policy).await);
+
+pub const PREVIEW_CLEAR_OPERATOR_POLICY: Command = preview_clearing("preview_clear_operator_policy")
+    .runs(&async |c| policies::preview_clearing(c.broker()?, c.request, policy::Kind::Operator).await);
 
 pub const COMMANDS: &[Command] = &[
     command(
@@ -53,6 +68,8 @@ pub const COMMANDS: &[Command] = &[
     .example(r#"backlog '^orders' '{"max-length": 100000}' --apply-to queues"#)
     .runs(&async |c| policies::set(c.broker()?, c.request, policy::Kind::Policy).await),
     command("clear_policy", &["name"], "Clearing policy \"{name}\" on vhost \"{vhost}\" ...", Kind::Done(""))
+        .options(&["preview"])
+        .preview(&PREVIEW_CLEAR_POLICY)
         .own_entries()
         .about("Removes a policy")
         .example("backlog")
@@ -107,6 +124,8 @@ pub const COMMANDS: &[Command] = &[
         "Clearing operator policy \"{name}\" on vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .options(&["preview"])
+    .preview(&PREVIEW_CLEAR_OPERATOR_POLICY)
     .own_entries()
     .about("Removes an operator policy")
     .example("cap")

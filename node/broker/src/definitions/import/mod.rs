@@ -1,12 +1,15 @@
 //! Imports a document, one kind of object after the other, with many objects in each metadata command.
 //!
 //! Existing queues, exchanges and bindings stay as they are, other existing objects are overwritten, and nothing is
-//! deleted. So an import that stopped halfway can simply be repeated.
+//! deleted. So an import that stopped halfway can simply be repeated. The settings of existing queues change
+//! in one [`step`] for each virtual host.
 
+mod forecast;
 mod identities;
 mod rehearsal;
 mod rejection;
 mod settings;
+mod step;
 mod target;
 mod topology;
 
@@ -20,15 +23,21 @@ use serde_json::Value;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::metadata::batch::{Item, MANY, Refused, write_all};
 use warren_metastore::machine::Write;
+use warren_metastore::projections::Policies;
 use warren_metastore::tree::{AbortCode, MetaError};
 
 use super::document::{self, Document};
+use super::queue_arguments::{self, Patches};
 use crate::access::{Account, Revoked};
 use crate::node::Broker;
-use crate::operations::policy::{SetError, VHOST_LIMITS};
+use crate::operations::admin::AdminError;
+use crate::operations::admin::arguments::{Mode, Plan};
+use crate::operations::policy::{OPERATOR_POLICY, SetError, VHOST_LIMITS};
 use crate::operations::{Actor, rules};
+pub use forecast::{Forecast, ForecastError};
 pub use rehearsal::{Rehearsal, RehearsalError};
 use rejection::Rejection;
+use step::Step;
 use target::Target;
 
 /// The user that imported objects name as their creator.
@@ -57,8 +66,19 @@ impl Count {
     }
 }
 
+/// How an import treats what it costs existing queues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Costs {
+    /// No queue is asked, as while a node boots.
+    Ignored,
+    /// The notices name the queues that lose messages to the document's policies.
+    Reported,
+    /// Existing queues also get the document's arguments, as far as this mode allows.
+    WithArguments(Mode),
+}
+
 /// What an import did.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 pub struct Imported {
     /// Objects of the document.
     pub objects: usize,
@@ -66,6 +86,8 @@ pub struct Imported {
     pub notices: Vec<String>,
     /// Some of it waits for more nodes.
     pub is_partial: bool,
+    /// The changes of arguments that were stored. The queues may not have applied them yet.
+    pub updated: Vec<Plan>,
 }
 
 /// Why an import stopped. The objects before the one that it names were imported.
@@ -100,6 +122,8 @@ struct Run<'a> {
     /// The account from which the actor's rights come, as it was when the import began.
     account: Mutex<Option<Account>>,
     count: &'a Count,
+    costs: Costs,
+    updated: Mutex<Vec<Plan>>,
     notices: Mutex<Vec<String>>,
     more_notices: AtomicUsize,
     fault: Mutex<Option<ImportError>>,
@@ -110,13 +134,13 @@ struct Run<'a> {
 type Prepared = Result<Option<(Write, usize)>, Rejection>;
 
 impl Broker {
-    /// [`import_definitions_as`](Self::import_definitions_as) for operators.
+    /// [`import_definitions_as`](Self::import_definitions_as) for a node that boots.
     pub async fn import_definitions(
         self: &Arc<Self>,
         document: Document,
         count: &Count,
     ) -> Result<Imported, ImportError> {
-        self.import_definitions_as(&Actor::Operator, document, count).await
+        self.import_definitions_as(&Actor::Operator, document, count, Costs::Ignored).await
     }
 
     /// Imports a document for an administrator. Queues and bindings are deferred until the cluster has its target size.
@@ -126,11 +150,18 @@ impl Broker {
         actor: &Actor,
         document: Document,
         count: &Count,
+        costs: Costs,
     ) -> Result<Imported, ImportError> {
+        let patches = match costs {
+            Costs::WithArguments(_) => queue_arguments::differences(&document, &self.metadata)
+                .map_err(|error| Failure::from(Rejection::from(error)).of("a queue's arguments".to_owned()))?,
+            Costs::Ignored | Costs::Reported => Patches::new(),
+        };
+
         let target = self.config.target_cluster_size;
         let nodes = self.metadata.nodes().len();
         let (now, later) = if nodes < target { document.split() } else { (document, Document::default()) };
-        let mut imported = self.import_now(actor, &now, count).await?;
+        let mut imported = Run::new(Target::of(self), actor, count, costs).import(&now, patches).await?;
 
         let waiting = later.queues.len() + later.bindings.len();
         if waiting > 0 {
@@ -146,17 +177,6 @@ impl Broker {
             }
         }
         Ok(imported)
-    }
-
-    async fn import_now(&self, actor: &Actor, document: &Document, count: &Count) -> Result<Imported, ImportError> {
-        let run = Run::new(Target::of(self), actor, count);
-        run.all(document).await?;
-        let mut notices = run.notices.into_inner();
-        match run.more_notices.into_inner() {
-            0 => {}
-            more => notices.push(format!("and {more} more of the kind, which are in the node's log")),
-        }
-        Ok(Imported { objects: count.get().0, notices, is_partial: false })
     }
 }
 
@@ -175,7 +195,10 @@ async fn import_later(broker: Weak<Broker>, target: usize) {
         }
 
         let Some(document) = here.waiting_definitions.lock().front().cloned() else { return };
-        match here.import_now(&Actor::Operator, &document, &Count::default()).await {
+        let count = Count::default();
+        let run = Run::new(Target::of(&here), &Actor::Operator, &count, Costs::Ignored);
+        let outcome = run.import(&document, Patches::new()).await;
+        match outcome {
             Ok(imported) => {
                 tracing::info!(objects = imported.objects, "queues and bindings of definitions were imported");
                 imported.notices.iter().for_each(|notice| tracing::warn!("{notice}"));
@@ -199,12 +222,14 @@ async fn import_later(broker: Weak<Broker>, target: usize) {
 }
 
 impl<'a> Run<'a> {
-    fn new(target: Target<'a>, actor: &'a Actor, count: &'a Count) -> Self {
+    fn new(target: Target<'a>, actor: &'a Actor, count: &'a Count, costs: Costs) -> Self {
         Run {
             target,
             actor,
             account: Mutex::new(actor.account(target.metadata)),
             count,
+            costs,
+            updated: Mutex::default(),
             notices: Mutex::default(),
             more_notices: AtomicUsize::new(0),
             fault: Mutex::default(),
@@ -212,7 +237,17 @@ impl<'a> Run<'a> {
         }
     }
 
-    async fn all(&self, document: &Document) -> Result<(), ImportError> {
+    async fn import(self, document: &Document, patches: Patches) -> Result<Imported, ImportError> {
+        self.all(document, patches).await?;
+        let mut notices = self.notices.into_inner();
+        match self.more_notices.into_inner() {
+            0 => {}
+            more => notices.push(format!("and {more} more of the kind, which are in the node's log")),
+        }
+        Ok(Imported { objects: self.count.get().0, notices, is_partial: false, updated: self.updated.into_inner() })
+    }
+
+    async fn all(&self, document: &Document, patches: Patches) -> Result<(), ImportError> {
         let objects = [
             document.users.len(),
             document.vhosts.len(),
@@ -253,12 +288,7 @@ impl<'a> Run<'a> {
         self.each(&document.topic_permissions, what, |permission| self.topic_permission(permission)).await?;
 
         self.global_parameters(&document.global_parameters).await?;
-        let what = |of: &document::Policy| format!("policy '{}' in virtual host '{}'", of.name, of.vhost);
-        self.each(&document.policies, what, |policy| self.policy(policy)).await?;
 
-        let what = |of: &document::Parameter| {
-            format!("parameter '{}' of component '{}' in virtual host '{}'", of.name, of.component, of.vhost)
-        };
         let (vhost_limits, others): (Vec<_>, Vec<_>) =
             document.parameters.iter().partition(|parameter| parameter.component == VHOST_LIMITS);
         let names: Vec<_> =
@@ -268,6 +298,17 @@ impl<'a> Run<'a> {
             why: lines(&error),
             kind: ImportFailure::Rejected,
         })?;
+
+        // Settings that send dead letters wait for the document's bindings, since a new limit removes messages at once.
+        let (operator_policies, others): (Vec<_>, Vec<_>) =
+            others.into_iter().partition(|parameter| parameter.component == OPERATOR_POLICY);
+        let steps = self.plan_steps(&document.policies, &operator_policies, patches).await?;
+        let (late, early): (Vec<_>, Vec<_>) = steps.into_iter().partition(Step::needs_bindings);
+        for step in early {
+            self.take(step).await?;
+        }
+
+        let what = named_parameter;
         self.each(&others, |of| what(of), |parameter| self.parameter(parameter)).await?;
 
         // Limits also change the virtual host's own record, so they are set one at a time.
@@ -285,8 +326,14 @@ impl<'a> Run<'a> {
         }
 
         let what = |of: &document::Queue| format!("queue '{}' in virtual host '{}'", of.name, vhost_of(&of.vhost));
-        self.each(&document.queues, what, |queue| self.queue(queue)).await?;
-        self.each(&document.bindings, named_binding, |binding| self.binding(binding)).await
+        let coming: HashMap<&str, &Policies> = late.iter().map(Step::policies).collect();
+        self.each(&document.queues, what, |of| self.queue(of, coming.get(vhost_of(&of.vhost)).copied())).await?;
+        self.each(&document.bindings, named_binding, |binding| self.binding(binding)).await?;
+
+        for step in late {
+            self.take(step).await?;
+        }
+        Ok(())
     }
 
     async fn users(&self, users: &[document::User]) -> Result<(), ImportError> {
@@ -434,6 +481,15 @@ impl From<WriteError> for Failure {
     }
 }
 
+impl From<AdminError> for Failure {
+    fn from(error: AdminError) -> Self {
+        match error {
+            AdminError::Write(error) => error.into(),
+            other => Rejection::Admin(other).into(),
+        }
+    }
+}
+
 impl From<SetError> for Failure {
     fn from(error: SetError) -> Self {
         match error {
@@ -467,6 +523,10 @@ fn is_nothing(value: &Value) -> bool {
 
 fn vhost_of(vhost: &Option<String>) -> &str {
     vhost.as_deref().unwrap_or_default()
+}
+
+fn named_parameter(of: &document::Parameter) -> String {
+    format!("parameter '{}' of component '{}' in virtual host '{}'", of.name, of.component, of.vhost)
 }
 
 fn named_binding(of: &document::Binding) -> String {

@@ -6,12 +6,14 @@ use std::sync::{Arc, OnceLock};
 use warren_cluster::feature_flags::{FeatureFlags, FlagSettings, FlagsError};
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::machine::Write;
+use warren_metastore::projections::View;
 use warren_metastore::records::{User, Vhost};
 use warren_metastore::tree::Tree;
 use warren_proto::ids::NodeId;
 
-use super::{Count, Document, Failure, ImportError, Run, Target, name, vhost_of};
+use super::{Costs, Count, Document, Failure, ImportError, Patches, Run, Target, name, vhost_of};
 use crate::config::NodeConfig;
+use crate::node::Broker;
 use crate::operations::Actor;
 use crate::operations::admin::Accounts;
 use crate::operations::policy::Parameters;
@@ -56,6 +58,12 @@ impl Rehearsal {
         Ok(rehearsal)
     }
 
+    /// Rehearses for a running node, on a copy of its metadata. Blocks while it makes that copy.
+    pub(super) fn of_node(broker: &Broker) -> Self {
+        let Parameters { config, flags, uri_cipher, .. } = &**broker.parameters();
+        Self::on(broker.metadata.fork(), Arc::clone(config), Arc::clone(flags), Arc::clone(uri_cipher), true)
+    }
+
     fn new(config: NodeConfig, knows_cluster: bool) -> Result<Self, FlagsError> {
         // Recreating lost flags would write their file.
         let settings = FlagSettings { recreate: None, ..config.flags.clone() };
@@ -64,12 +72,26 @@ impl Rehearsal {
 
         let metadata = Metadata::detached(NodeId::of_name(&config.name));
         let uri_cipher = Arc::new(UriCipher::new(&config.secret, config.previous_secret.as_deref()));
-        let config = Arc::new(config);
-        Ok(Rehearsal {
+        Ok(Self::on(metadata, Arc::new(config), flags, uri_cipher, knows_cluster))
+    }
+
+    fn on(
+        metadata: Metadata,
+        config: Arc<NodeConfig>,
+        flags: Arc<FeatureFlags>,
+        uri_cipher: Arc<UriCipher>,
+        knows_cluster: bool,
+    ) -> Self {
+        Rehearsal {
             accounts: Accounts { config: Arc::clone(&config), metadata: metadata.clone(), flags: Arc::clone(&flags) },
             parameters: Parameters { config, metadata, flags, uri_cipher, extension: OnceLock::new() },
             knows_cluster,
-        })
+        }
+    }
+
+    /// The projections of the copy.
+    pub(super) fn view(&self) -> Arc<View> {
+        self.parameters.metadata.projections().load()
     }
 
     /// The copy of the metadata, with the documents that were imported so far.
@@ -84,7 +106,7 @@ impl Rehearsal {
             assumed.map_err(|error| Failure::from(error).of("users and virtual hosts".to_owned()))?;
         }
         let target = Target::without_node(&self.accounts, &self.parameters);
-        Run::new(target, &Actor::Operator, &Count::default()).all(document).await
+        Run::new(target, &Actor::Operator, &Count::default(), Costs::Ignored).all(document, Patches::new()).await
     }
 
     /// Creates the users and virtual hosts that the objects of `document` belong to. An invalid name is skipped, since

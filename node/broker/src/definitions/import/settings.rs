@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 use warren_cluster::events::acting_user;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::Kind;
-use warren_metastore::records::{self, GlobalParameter, OperatorPolicy, Unknown};
+use warren_metastore::records::{self, GlobalParameter, Unknown};
 use warren_metastore::tree::MetaError;
 
 use super::{Failure, ImportError, Prepared, Rejection, Run, is_nothing, name};
@@ -12,9 +12,7 @@ use crate::definitions::document::{self, tags};
 use crate::definitions::unsupported::{KEPT_POLICY_KEYS, queue_type, take_mirroring};
 use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use crate::operations::Actor;
-use crate::operations::policy::{
-    LIMITS, OPERATOR_POLICY, POLICY, PolicySpec, VHOST_LIMITS, checked_except, operator_policy,
-};
+use crate::operations::policy::{LIMITS, POLICY, PolicySpec, VHOST_LIMITS, checked_except, operator_policy};
 use crate::operations::rules::{self, ATTEMPTS};
 
 /// The cluster's own id: that of another cluster means nothing here.
@@ -70,7 +68,7 @@ impl Run<'_> {
                         Actor::User(user) if user.is_internal() => {
                             create.and(records::Permission::full(&user.name, &of.name).set())
                         }
-                        Actor::User(_) | Actor::Operator => create,
+                        Actor::User(_) | Actor::Operator | Actor::Internal => create,
                     }
                 }
             };
@@ -124,7 +122,8 @@ impl Run<'_> {
         Ok(Some((GlobalParameter::set(&of.name, value), bytes)))
     }
 
-    pub(super) fn policy(&self, of: &document::Policy) -> Prepared {
+    /// The policy as it is to be stored. `None` if it is left out.
+    pub(super) fn policy(&self, of: &document::Policy) -> Result<Option<records::Policy>, Rejection> {
         let what = format!("policy '{}' in virtual host '{}'", of.name, of.vhost);
         let mut definition = match &of.definition {
             Value::Object(definition) => definition.clone(),
@@ -155,9 +154,25 @@ impl Run<'_> {
             self.target.parameters.check_upgraded(&policy).map_err(Rejection::Setting)?;
         }
         self.note_flagged_keys(&what, &policy);
+        Ok(Some(self.target.parameters.with_current_overflow(policy)))
+    }
 
-        let bytes = policy.pattern.len() + Value::Object(policy.definition.clone()).to_string().len() + 100;
-        Ok(Some((self.target.parameters.with_current_overflow(policy).set(), bytes)))
+    /// The same for an operator policy, which a document has among its parameters.
+    pub(super) fn operator_policy(&self, of: &document::Parameter) -> Result<Option<records::Policy>, Rejection> {
+        name(&of.name)?;
+        let mut value = of.value.clone();
+        let what = format!("operator policy '{}' in virtual host '{}'", of.name, of.vhost);
+        if let Some(Value::Object(definition)) = value.get_mut("definition")
+            && !self.adapt_mirroring(&what, definition)
+        {
+            return Ok(None);
+        }
+
+        let spec = operator_policy(&of.vhost, &of.name, &value).map_err(Rejection::Setting)?;
+        let policy = checked_except(Kind::Operator, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
+        self.target.parameters.check_deprecated_keys(&policy)?;
+        self.note_flagged_keys(&what, &policy);
+        Ok(Some(self.target.parameters.with_current_overflow(policy)))
     }
 
     /// Older nodes store such keys too, so the policy is kept whole.
@@ -192,22 +207,6 @@ impl Run<'_> {
         name(&of.name)?;
         let bytes = |value: &Value| value.to_string().len() + of.name.len() + of.vhost.len();
         match of.component.as_str() {
-            OPERATOR_POLICY => {
-                let mut value = of.value.clone();
-                let what = format!("operator policy '{}' in virtual host '{}'", of.name, of.vhost);
-                if let Some(Value::Object(definition)) = value.get_mut("definition")
-                    && !self.adapt_mirroring(&what, definition)
-                {
-                    return Ok(None);
-                }
-
-                let spec = operator_policy(&of.vhost, &of.name, &value).map_err(Rejection::Setting)?;
-                let policy = checked_except(Kind::Operator, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
-                self.target.parameters.check_deprecated_keys(&policy)?;
-                self.note_flagged_keys(&what, &policy);
-                let policy = self.target.parameters.with_current_overflow(policy);
-                Ok(Some((OperatorPolicy(policy).set(), bytes(&of.value))))
-            }
             POLICY => Err(Rejection::PolicyAsParameter),
             component => {
                 let value = self.target.parameters.uri_cipher.decrypt(of.value.clone());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
+use warren_metastore::projections::Policies;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::GroupId;
 use warren_queue_host::capabilities::Capabilities;
@@ -26,7 +27,7 @@ pub(super) struct Target<'a> {
     pub accounts: &'a Accounts,
     pub parameters: &'a Parameters,
     /// `None` in a rehearsal, which places no queue and has no memory budget.
-    node: Option<&'a Broker>,
+    pub node: Option<&'a Broker>,
 }
 
 impl<'a> Target<'a> {
@@ -48,10 +49,21 @@ impl<'a> Target<'a> {
         self.node.map_or(Ok(()), |node| node.sessions.budget().check_room(object))
     }
 
-    /// The record of a new queue. In a rehearsal the record has no members.
-    pub(super) fn new_queue(&self, vhost: &str, user: &Arc<str>, kind: QueueKind, spec: &QueueSpec) -> Queue {
+    /// The record of a new queue. In a rehearsal the record has no members. `coming` are the policies that the virtual
+    /// host gets later in the import, if it gets any.
+    pub(super) fn new_queue(
+        &self,
+        vhost: &str,
+        user: &Arc<str>,
+        kind: QueueKind,
+        spec: &QueueSpec,
+        coming: Option<&Policies>,
+    ) -> Queue {
         if let Some(node) = self.node {
-            return node.topology.new_queue(&vhost.into(), user, kind, spec, None);
+            return match coming {
+                Some(policies) => node.topology.new_queue_under(policies, &vhost.into(), user, kind, spec),
+                None => node.topology.new_queue(&vhost.into(), user, kind, spec, None),
+            };
         }
 
         // Any peer could get a replica, so the oldest peer decides the machine version. This node's own record is

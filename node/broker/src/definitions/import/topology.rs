@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use warren_cluster::feature_flags::Release;
 use warren_cluster::field_json;
+use warren_metastore::projections::Policies;
 use warren_metastore::records::{self, DestinationKind, ExchangeKind, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::capabilities::Capabilities;
@@ -96,13 +97,14 @@ impl Run<'_> {
         };
         let bytes = 2 * (vhost.len() + of.name.len()) + exchange.arguments.len() + 50;
         let Some(hold) = exchange.hold() else { return Ok(Some((exchange.create_if_absent(), bytes))) };
-        let place = |spec: &QueueSpec| self.target.new_queue(vhost, &self.user, QueueKind::Quorum, spec);
+        let place = |spec: &QueueSpec| self.target.new_queue(vhost, &self.user, QueueKind::Quorum, spec, None);
         let queue = self.target.rules().holding_queue(&exchange, hold, place)?;
         let write = exchange.create_if_absent().and(queue.create_for_exchange(&of.name));
         Ok(Some((write, 3 * bytes + queue.arguments.len() + 50 * queue.members.len())))
     }
 
-    pub(super) fn queue(&self, of: &document::Queue) -> Prepared {
+    /// `coming` are the policies that the queue's virtual host gets after its queues and bindings, if it gets any then.
+    pub(super) fn queue(&self, of: &document::Queue, coming: Option<&Policies>) -> Prepared {
         let vhost = vhost_of(&of.vhost);
         if of.name.starts_with("amq.") {
             self.notice(format!("queue '{}' in virtual host '{vhost}' is left out: the name is reserved", of.name));
@@ -163,7 +165,7 @@ impl Run<'_> {
         self.target.rules().check_type_enabled(kind)?;
         self.target.check_room("a queue")?;
 
-        let queue = self.target.new_queue(vhost, &self.user, kind, &spec);
+        let queue = self.target.new_queue(vhost, &self.user, kind, &spec, coming);
         if kind == QueueKind::Quorum {
             arguments::check_version(&spec.arguments, queue.machine_version, named)?;
         }

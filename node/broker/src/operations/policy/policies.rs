@@ -134,23 +134,27 @@ impl Parameters {
     #[warren_env::boxed]
     pub async fn clear_policy(&self, actor: &Actor, kind: Kind, vhost: &str, name: &str) -> Result<(), SetError> {
         self.authorise_policy(actor, kind, vhost)?;
-        self.must_exist(vhost)?;
+        self.check_policy_exists(kind, vhost, name)?;
 
-        let tree = self.metadata.tree();
-        let (there, write) = match kind {
-            Kind::Policy => (Policy::get(&tree, vhost, name).map(|p| p.is_some()), Policy::clear(vhost, name)),
-            Kind::Operator => {
-                (OperatorPolicy::get(&tree, vhost, name).map(|p| p.is_some()), OperatorPolicy::clear(vhost, name))
-            }
+        let write = match kind {
+            Kind::Policy => Policy::clear(vhost, name),
+            Kind::Operator => OperatorPolicy::clear(vhost, name),
         };
-        // A record that cannot be decoded still exists, and can be cleared.
-        if !there.unwrap_or(true) {
-            return Err(SetError::NotFound);
-        }
-
         self.metadata.write(write).by(actor.name()).await?;
         tracing::info!(%actor, ?kind, policy = name, vhost, "a policy was cleared");
         Ok(())
+    }
+
+    /// Fails if there is no such policy to clear.
+    pub fn check_policy_exists(&self, kind: Kind, vhost: &str, name: &str) -> Result<(), SetError> {
+        self.must_exist(vhost)?;
+        let tree = self.metadata.tree();
+        let exists = match kind {
+            Kind::Policy => Policy::get(&tree, vhost, name).map(|policy| policy.is_some()),
+            Kind::Operator => OperatorPolicy::get(&tree, vhost, name).map(|policy| policy.is_some()),
+        };
+        // A record that cannot be decoded still exists, and can be cleared.
+        if exists.unwrap_or(true) { Ok(()) } else { Err(SetError::NotFound) }
     }
 
     fn authorise_policy(&self, actor: &Actor, kind: Kind, vhost: &str) -> Result<(), Denied> {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::now_ms;
 use warren_cluster::policy::{self, LeaderLocator};
-use warren_metastore::records::{Member, Queue, QueueKind, SessionOwner};
+use warren_metastore::projections::Policies;
+use warren_metastore::records::{Definition, Member, Queue, QueueKind, SessionOwner};
 use warren_proto::ids::{Incarnation, MemberUid, NodeId};
 use warren_proto::table::FieldTable;
 use warren_queue_host::capabilities::Capabilities;
@@ -28,8 +29,25 @@ impl Topology {
         owner: Option<SessionOwner>,
     ) -> Queue {
         let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
-        let locator = policy::leader_locator(&spec.arguments, &policies).unwrap_or(self.config.queues.leader_locator);
-        let home = match locator {
+        self.place_queue((self.choose_home(kind, spec, &policies), &policies), vhost, user, kind, spec, owner)
+    }
+
+    /// [`new_queue`](Self::new_queue) for an import, whose `policies` are not stored yet. A classic queue gets its mirrors
+    /// only once they are.
+    pub(crate) fn new_queue_under(
+        &self,
+        policies: &Policies,
+        vhost: &Arc<str>,
+        user: &Arc<str>,
+        kind: QueueKind,
+        spec: &QueueSpec,
+    ) -> Queue {
+        let policies = policy::merged(&policies.of_queue(&spec.name, kind));
+        self.place_queue((self.choose_home(kind, spec, &policies), &policies), vhost, user, kind, spec, None)
+    }
+
+    fn choose_home(&self, kind: QueueKind, spec: &QueueSpec, policies: &Definition) -> NodeId {
+        match policy::leader_locator(&spec.arguments, policies).unwrap_or(self.config.queues.leader_locator) {
             LeaderLocator::Balanced if !spec.exclusive => self.placer.node_to_lead(kind),
             LeaderLocator::ClientLocal
                 if Capabilities::of(kind).replicated && self.placer.drained_nodes().contains(&self.me) =>
@@ -37,13 +55,25 @@ impl Topology {
                 self.placer.node_to_lead(kind)
             }
             LeaderLocator::Balanced | LeaderLocator::ClientLocal => self.me,
-        };
-        self.new_queue_on(home, vhost, user, kind, spec, owner)
+        }
     }
 
     pub(in crate::operations) fn new_queue_on(
         &self,
         home: NodeId,
+        vhost: &Arc<str>,
+        user: &Arc<str>,
+        kind: QueueKind,
+        spec: &QueueSpec,
+        owner: Option<SessionOwner>,
+    ) -> Queue {
+        let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
+        self.place_queue((home, &policies), vhost, user, kind, spec, owner)
+    }
+
+    fn place_queue(
+        &self,
+        (home, policies): (NodeId, &Definition),
         vhost: &Arc<str>,
         user: &Arc<str>,
         kind: QueueKind,
@@ -60,10 +90,9 @@ impl Topology {
             QueueKind::Classic if owner.is_none() => self.place_mirrors(home, vhost, &spec.name).unwrap_or_default(),
             QueueKind::Classic | QueueKind::MqttQos0 => Vec::new(),
             QueueKind::Quorum | QueueKind::Stream => {
-                let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
-                let size = self.placer.asked_size(kind, &spec.arguments, &policies);
+                let size = self.placer.asked_size(kind, &spec.arguments, policies);
                 full_size = size.min(self.config.target_cluster_size.max(self.metadata.nodes().len()));
-                self.place(home, size, &self.placer.zones_by(&spec.arguments, &policies), |_| true)
+                self.place(home, size, &self.placer.zones_by(&spec.arguments, policies), |_| true)
             }
         };
         // A policy can keep a mirrored queue off the node that it was declared on.

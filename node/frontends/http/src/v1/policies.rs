@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use warren_broker::operations::policy::PolicySpec;
 use warren_broker::policy::Kind;
+use warren_management::policy_changes::{QueueChange, Totals};
 use warren_management::{policies, policy_changes, policy_preview};
 use warren_metastore::records::{ApplyTo, Policy};
 
@@ -26,6 +27,10 @@ pub fn routes() -> Vec<Route> {
         let route = Route::new(pattern, role, "List what a policy would change", move |call| changes(call, kind));
         route.audit(Audit::ReadOnly).paged().body(BODY)
     };
+    let deletion = |pattern, role, kind| {
+        let summary = "List what deleting a policy would change";
+        Route::new(pattern, role, summary, move |call| deletion_changes(call, kind)).audit(Audit::ReadOnly).paged()
+    };
     vec![
         list("GET /policies", Kind::Policy),
         list("GET /policies/{vhost}", Kind::Policy),
@@ -39,6 +44,8 @@ pub fn routes() -> Vec<Route> {
         delete("DELETE /operator-policies/{vhost}/{name}", Administrator, Kind::Operator),
         changes("POST /policies/{vhost}/{name}/preview", Policymaker, Kind::Policy),
         changes("POST /operator-policies/{vhost}/{name}/preview", Administrator, Kind::Operator),
+        deletion("POST /policies/{vhost}/{name}/deletion-preview", Policymaker, Kind::Policy),
+        deletion("POST /operator-policies/{vhost}/{name}/deletion-preview", Administrator, Kind::Operator),
         Route::new("POST /policy-preview/{vhost}", Policymaker, "List what a policy would apply to", preview)
             .audit(Audit::ReadOnly)
             .paged()
@@ -107,13 +114,21 @@ async fn put(call: Call, kind: Kind) -> Result {
 }
 
 async fn changes(call: Call, kind: Kind) -> Result {
-    let mut listing = Listing::parse(&call)?;
+    let listing = Listing::parse(&call)?;
     let spec = spec(&call)?;
-    let queues = policy_changes::list(&*call.process, kind, spec).await?;
+    changed_queues(listing, &policy_changes::of_setting(&call.broker, kind, spec).await?)
+}
 
+async fn deletion_changes(call: Call, kind: Kind) -> Result {
+    let listing = Listing::parse(&call)?;
+    let queues = policy_changes::of_clearing(&call.broker, kind, call.param("vhost"), call.param("name")).await?;
+    changed_queues(listing, &queues)
+}
+
+fn changed_queues(mut listing: Listing<'_>, queues: &[QueueChange]) -> Result {
     let names: Vec<&str> = queues.iter().map(|queue| queue.name.as_str()).collect();
     let page = listing.select(&names, &|at| json!(queues[at]))?;
-    listing.respond(&mut page.into_iter().map(|at| json!(queues[at])))
+    listing.respond_with(json!(Totals::of(queues)), &mut page.into_iter().map(|at| json!(queues[at])))
 }
 
 async fn preview(call: Call) -> Result {

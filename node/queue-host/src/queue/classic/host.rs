@@ -172,11 +172,16 @@ impl ClassicHost {
         });
     }
 
-    /// The configuration that results from a queue's arguments and current policies.
+    /// The configuration that results from a queue's current arguments and policies. A deleted queue has the arguments
+    /// in `queue`.
     pub fn config_of(&self, queue: &Queue) -> Config {
-        let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
-        let policies = self.cx.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind);
-        policy::classic_config(&arguments, &policy::merged(&policies))
+        let (arguments, policies) = match self.cx.metadata.queue_with_policies(queue.group) {
+            Some((current, policies)) => (Arc::clone(&current.arguments), policies),
+            None => {
+                (Arc::clone(&queue.arguments), self.cx.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind))
+            }
+        };
+        policy::classic_config(&FieldTable::decode_bare(&arguments).unwrap_or_default(), &policy::merged(&policies))
     }
 
     /// The queue was deleted: tells its sessions and deletes its messages. Its dead letters are still passed on.
@@ -277,6 +282,13 @@ impl ClassicHost {
             (queue.record.group, stats)
         };
         queues.into_iter().map(read).collect()
+    }
+
+    /// The backlog of a queue, if it runs here.
+    pub(crate) fn backlog_counts(&self, group: GroupId) -> Option<policy::Backlog> {
+        let queue = self.get(group)?;
+        let state = queue.state.lock();
+        Some(policy::Backlog::of_classic(&state.machine, state.dead_letters().0))
     }
 
     /// Up to `count` ready messages from `offset` on, which stay in the queue.

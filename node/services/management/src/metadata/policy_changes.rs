@@ -1,23 +1,21 @@
-//! What setting a policy would do to the queues of its virtual host.
+//! What setting or removing a policy would do to the queues of its virtual host.
 
 use std::cmp::Reverse;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
 use warren_broker::Broker;
+use warren_broker::changes::{Change, Impact, Purpose, Tense};
 use warren_broker::operations::admin::AdminError;
 use warren_broker::operations::policy::PolicySpec;
-use warren_broker::policy::{EffectiveSettings, Kind};
+use warren_broker::policy::Kind;
 use warren_env::time::Instant;
-use warren_metastore::projections::{Applied, QueueTarget};
-use warren_metastore::records::Policy;
+use warren_metastore::projections::{Applied, Policies, VhostView};
 
-use crate::queues::impact::{self, Impact};
-use crate::{Code, Error, Process, Result};
+use crate::{Code, Error, Result};
 
-/// Time for matching all names.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for matching all names and comparing the settings.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A queue that would get other settings, or lose its policy.
 #[derive(Debug, Serialize)]
@@ -34,61 +32,91 @@ pub struct QueueChange {
     pub impact: Impact,
 }
 
-/// A queue with its policies before and after the change.
-struct Affected {
-    queue: Arc<QueueTarget>,
-    before: Applied,
-    after: Applied,
+/// The sums over all queues of a preview.
+#[derive(Debug, Serialize)]
+pub struct Totals {
+    /// The queues that have a warning.
+    pub queues_at_risk: usize,
+    /// The messages that would leave their queues at once, as far as their numbers are known.
+    pub dropped_total: u64,
+    /// The messages that may be dropped later.
+    pub endangered_total: u64,
+}
+
+impl Totals {
+    /// Adds up a preview.
+    pub fn of(queues: &[QueueChange]) -> Self {
+        let impacts = || queues.iter().map(|queue| &queue.impact);
+        Totals {
+            queues_at_risk: impacts().filter(|impact| impact.warning.is_some()).count(),
+            dropped_total: impacts().filter_map(|impact| impact.dropped).sum(),
+            endangered_total: impacts().map(|impact| impact.endangered).sum(),
+        }
+    }
 }
 
 /// Lists the queues that `spec` would change, those that would lose the most messages first. It changes nothing, and
 /// refuses what setting the policy would refuse.
 #[warren_env::boxed]
-pub async fn list(process: &dyn Process, kind: Kind, spec: PolicySpec) -> Result<Vec<QueueChange>> {
-    let broker = process.broker()?;
+pub async fn of_setting(broker: &Broker, kind: Kind, spec: PolicySpec) -> Result<Vec<QueueChange>> {
     let (draft, _) = broker.parameters().draft_policy(kind, spec)?;
-    let affected = warren_env::blocking::in_place(|| affected(broker, kind, draft))?;
-    let backlogs = impact::backlogs(process, affected.iter().map(|one| one.queue.group).collect()).await?;
-
-    let describe = |Affected { queue, before, after }| {
-        let [old, new] = [&before, &after].map(|applied| EffectiveSettings::new(&queue.record(), applied));
-        let loses_policy = winner(&before, kind).filter(|name| Some(*name) != winner(&after, kind));
-        (old != new || loses_policy.is_some()).then(|| QueueChange {
-            name: queue.name.to_string(),
-            kind: queue.kind.name(),
-            loses_policy: loses_policy.map(str::to_owned),
-            impact: Impact::new(&old, &new, backlogs.get(&queue.group).copied()),
-        })
-    };
-    let mut changes: Vec<QueueChange> =
-        warren_env::blocking::in_place(|| affected.into_iter().filter_map(describe).collect());
-    changes.sort_by(|a, b| rank(a).cmp(&rank(b)));
-    Ok(changes)
+    let vhost = draft.vhost.clone();
+    list(broker, kind, &vhost, |policies| match kind {
+        Kind::Policy => policies.with_draft(draft),
+        Kind::Operator => policies.with_operator_draft(draft),
+    })
+    .await
 }
 
-/// Checks every queue, and not only those that `draft` matches, since the policy that it replaces may match others.
-fn affected(broker: &Broker, kind: Kind, draft: Policy) -> Result<Vec<Affected>> {
-    let view = broker.metadata().projections().load();
-    let vhost = view.vhost(&draft.vhost).ok_or_else(|| AdminError::NoSuchVhost(draft.vhost.to_string()))?;
-    let name = Arc::clone(&draft.name);
-    let drafted = match kind {
-        Kind::Policy => vhost.policies().with_draft(draft),
-        Kind::Operator => vhost.policies().with_operator_draft(draft),
-    };
+/// The same for removing a policy. The next policy that matches a queue would apply to it.
+#[warren_env::boxed]
+pub async fn of_clearing(broker: &Broker, kind: Kind, vhost: &str, name: &str) -> Result<Vec<QueueChange>> {
+    broker.parameters().check_policy_exists(kind, vhost, name)?;
+    list(broker, kind, vhost, |policies| match kind {
+        Kind::Policy => policies.without(name),
+        Kind::Operator => policies.without_operator(name),
+    })
+    .await
+}
 
+async fn list(
+    broker: &Broker,
+    kind: Kind,
+    vhost: &str,
+    edit: impl FnOnce(&Policies) -> Policies,
+) -> Result<Vec<QueueChange>> {
+    let view = broker.metadata().projections().load();
+    let vhost = view.vhost(vhost).ok_or_else(|| AdminError::NoSuchVhost(vhost.to_owned()))?;
+    let mut changes = warren_env::blocking::in_place(|| affected(vhost, kind, &edit(vhost.policies())))?;
+    broker.assess(changes.iter_mut().collect(), &view, Purpose::Report).await;
+
+    let describe = |change: &Change| QueueChange {
+        name: change.queue.name.to_string(),
+        kind: change.queue.kind.name(),
+        loses_policy: lost_policy(change, kind).map(str::to_owned),
+        impact: Impact::new(change, Tense::Conditional),
+    };
+    let mut queues: Vec<QueueChange> = warren_env::blocking::in_place(|| changes.iter().map(describe).collect());
+    queues.sort_by(|a, b| rank(a).cmp(&rank(b)));
+    Ok(queues)
+}
+
+/// Checks every queue, and not only those that a draft matches, since the policy that it replaces may match others.
+fn affected(vhost: &VhostView, kind: Kind, policies: &Policies) -> Result<Vec<Change>> {
     let mut affected = Vec::new();
     let deadline = Instant::now() + TIMEOUT;
     for queue in vhost.queues() {
         if Instant::now() > deadline {
             return Err(Error::new(Code::Invalid, "pattern takes too long to match"));
         }
-        let before = vhost.policies().of_queue(&queue.name, queue.kind);
-        let after = drafted.of_queue(&queue.name, queue.kind);
-        if [winner(&before, kind), winner(&after, kind)].contains(&Some(&*name)) {
-            affected.push(Affected { queue: Arc::clone(queue), before, after });
-        }
+        let change = Change::of_policies(queue, vhost.policies(), policies);
+        affected.extend(change.filter(|change| change.old != change.new || lost_policy(change, kind).is_some()));
     }
     Ok(affected)
+}
+
+fn lost_policy(change: &Change, kind: Kind) -> Option<&str> {
+    winner(&change.before, kind).filter(|name| Some(*name) != winner(&change.after, kind))
 }
 
 /// The name of the policy of this kind that applies.
@@ -97,6 +125,7 @@ fn winner(applied: &Applied, kind: Kind) -> Option<&str> {
     policy.as_ref().map(|policy| &*policy.name)
 }
 
-fn rank(change: &QueueChange) -> impl Ord {
-    (change.impact.warning.is_none(), Reverse(change.impact.dropped), &change.name)
+fn rank(QueueChange { name, impact, .. }: &QueueChange) -> impl Ord {
+    let lost = impact.dropped.unwrap_or(0) + impact.endangered;
+    (impact.warning.is_none(), Reverse(lost), impact.dropped.is_some(), name)
 }

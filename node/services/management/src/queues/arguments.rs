@@ -1,17 +1,13 @@
 //! Changes the arguments of queues, and tells an operator the effect.
 
-use std::sync::Arc;
-
 use serde::Serialize;
 use serde_json::Value;
-use warren_broker::definitions::{Document, queue_arguments};
-use warren_broker::operations::admin::arguments::{ArgumentChange, Override, Plan, Refusal};
-use warren_broker::policy::Backlog;
+use warren_broker::changes::{Change, Impact, Tense};
+use warren_broker::operations::admin::arguments::{ArgumentChange, Override, Plan};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::table::FieldTable;
 
-use super::impact::{self, Impact};
-use crate::{Actor, Code, Error, Process, Result};
+use crate::{Actor, Process, Result};
 
 pub use warren_broker::operations::admin::arguments::Mode;
 
@@ -41,57 +37,20 @@ pub async fn set(
     patch: &FieldTable,
     mode: Mode,
 ) -> Result<Outcome> {
-    let backlog = impact::backlogs(process, vec![queue.group]).await?.remove(&queue.group);
-    let plan = process.broker()?.set_arguments(actor, queue, patch, backlog, mode).await?;
-    Ok(Outcome::new(plan, backlog, mode))
-}
-
-/// The changes that give existing queues the arguments in a definitions document.
-pub struct Updates {
-    patches: Vec<(Arc<QueueTarget>, FieldTable)>,
-    mode: Mode,
-}
-
-impl Updates {
-    /// Finds and checks all changes, so that one which is refused stops an import before it begins.
-    #[warren_env::boxed]
-    pub async fn check(process: &dyn Process, actor: &Actor, document: &Document, mode: Mode) -> Result<Updates> {
-        let broker = process.broker()?;
-        let patches = queue_arguments::differences(document, broker.metadata())
-            .map_err(|error| Error::new(Code::Invalid, format!("a queue's arguments are invalid: {error}")))?;
-        let backlogs = impact::backlogs(process, patches.iter().map(|(queue, _)| queue.group).collect()).await?;
-
-        for (queue, patch) in &patches {
-            let backlog = backlogs.get(&queue.group).copied();
-            let plan = broker.set_arguments(actor, queue, patch, backlog, Mode::DryRun).await?;
-            if let Some(risk) = plan.risk(backlog).filter(|_| mode == Mode::Safe) {
-                return Err(Refusal::NeedsForce(risk).of(&plan.queue).into());
-            }
-        }
-        Ok(Updates { patches, mode })
-    }
-
-    /// Changes one queue after the other. Each is checked again, since its backlog and its policies may have changed.
-    #[warren_env::boxed]
-    pub async fn apply(&self, process: &dyn Process, actor: &Actor) -> Result<Vec<Outcome>> {
-        let mut outcomes = Vec::new();
-        for (queue, patch) in &self.patches {
-            outcomes.push(set(process, actor, queue, patch, self.mode).await?);
-        }
-        Ok(outcomes)
-    }
+    let plan = process.broker()?.set_arguments(actor, queue, patch, mode).await?;
+    Ok(Outcome::new(plan, mode))
 }
 
 impl Outcome {
-    fn new(plan: Plan, backlog: Option<Backlog>, mode: Mode) -> Self {
-        let impact = Impact::new(&plan.old, &plan.new, backlog);
-        let risk = plan.risk(backlog);
+    pub(crate) fn new(plan: Plan, mode: Mode) -> Self {
+        let impact = Impact::new(&plan.effect, if mode == Mode::DryRun { Tense::Conditional } else { Tense::Past });
+        let risk = plan.risk();
 
         let mut summary: Vec<String> = plan.changes.iter().map(describe).collect();
+        summary.extend(impact.notice.iter().chain(&impact.warning).cloned());
         if plan.changes.is_empty() {
             summary.push("The queue has these arguments already.".to_owned());
         } else if mode == Mode::DryRun {
-            summary.extend(impact.warning.clone());
             summary.extend(risk.map(|risk| format!("The change {risk}, so it needs --force.")));
             summary.push("Nothing was changed.".to_owned());
         } else {
@@ -101,6 +60,25 @@ impl Outcome {
         let Plan { queue, changes, .. } = plan;
         let needs_force = risk.is_some();
         Outcome { vhost: queue.vhost.to_string(), name: queue.name.to_string(), changes, impact, needs_force, summary }
+    }
+
+    /// What the policies of an import would do to a queue whose arguments stay. `None` if that needs no warning.
+    pub(crate) fn of_policies(change: &Change) -> Option<Self> {
+        let impact = Impact::new(change, Tense::Conditional);
+        let warning = impact.warning.clone()?;
+        let settings = impact.changes.iter().map(|setting| format!("{setting} (by policy)"));
+        let summary = settings.chain(impact.notice.clone()).chain([warning]).collect();
+
+        let queue = &change.queue;
+        let changes = Vec::new();
+        Some(Outcome {
+            vhost: queue.vhost.to_string(),
+            name: queue.name.to_string(),
+            changes,
+            impact,
+            needs_force: false,
+            summary,
+        })
     }
 }
 

@@ -3,7 +3,6 @@
 pub mod arguments;
 pub mod consumer_groups;
 mod counts;
-pub mod impact;
 pub mod message_groups;
 mod mirroring;
 mod selector;

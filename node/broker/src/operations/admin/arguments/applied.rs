@@ -19,7 +19,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Broker {
-    pub(super) async fn await_arguments(&self, queue: &QueueTarget) -> Result<(), AdminError> {
+    /// Returns once a queue runs with the arguments that are stored for it.
+    #[warren_env::boxed]
+    pub async fn await_arguments(&self, queue: &QueueTarget) -> Result<(), AdminError> {
         let applied = async {
             while !self.configure_at_leader(queue).await {
                 tokio::time::sleep(POLL_INTERVAL).await;

@@ -6,7 +6,6 @@
 mod applied;
 mod plan;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -15,25 +14,27 @@ use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
 use warren_cluster::feature_flags::{FlagRequired, Release};
 use warren_cluster::field_json::encoded;
 use warren_cluster::metadata::WriteError;
-use warren_cluster::policy::{Backlog, warn_of_fallback};
-use warren_metastore::projections::QueueTarget;
+use warren_cluster::policy::warn_of_fallback;
+use warren_metastore::projections::{Policies, QueueTarget};
 use warren_metastore::records::{Queue, QueueKind, Stored};
 use warren_metastore::tree::MetaError;
 use warren_proto::table::{FieldTable, FieldValue};
 
 use super::AdminError;
 use crate::access::{Permission, Resource};
+use crate::changes::Purpose;
 use crate::operations::Actor;
 use crate::operations::arguments::{self, Named};
 use crate::operations::rules::ATTEMPTS;
 use crate::{Broker, BrokerError};
 
 pub(crate) use plan::MAX_FORMER_SETS;
-pub use plan::{ArgumentChange, Override, Plan, Refusal, Risk};
+pub use plan::{ArgumentChange, Override, Plan, Refusal};
 use plan::{check_state, table};
+pub use warren_cluster::policy::Risk;
 
 /// How long an operation waits for current metadata. It outlasts an election.
-const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How far a change of arguments may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,31 +67,26 @@ impl Refusal {
 
 impl Broker {
     /// Sets the arguments in `patch`, removes those that are void there, and returns once the queue has applied the
-    /// result. Safe to repeat. `backlog` is `None` if the queue did not answer.
+    /// result. Safe to repeat.
     #[warren_env::boxed]
     pub async fn set_arguments(
         &self,
         actor: &Actor,
         queue: &QueueTarget,
         patch: &FieldTable,
-        backlog: Option<Backlog>,
         mode: Mode,
     ) -> Result<Plan, AdminError> {
         for _ in 0..ATTEMPTS {
-            let stored = self.record_to_change(actor, queue).await?;
-            let policies = self.metadata.queue_policies(&stored.vhost, &stored.name, stored.kind);
-            let plan = Plan::new(&stored, &policies, patch).map_err(|refusal| refusal.of(&stored))?;
-            self.check_as_declare(actor, &stored, &plan)?;
-
-            match (plan.risk(backlog), self.metadata.protecting_policy(&stored)) {
-                (Some(risk), Some(policy)) => return Err(Refusal::Protected { risk, policy }.of(&stored)),
-                (Some(risk), None) if mode == Mode::Safe => return Err(Refusal::NeedsForce(risk).of(&stored)),
-                _ if mode == Mode::DryRun => return Ok(plan),
-                _ => {}
+            self.prepare_change(actor, &[queue]).await?;
+            let mut plan = self.plan_arguments(actor, queue, patch, None)?;
+            self.assess(vec![&mut plan.effect], &self.metadata.projections().load(), Purpose::Decision).await;
+            plan.check(mode).map_err(|refusal| refusal.of(&plan.queue))?;
+            if mode == Mode::DryRun {
+                return Ok(plan);
             }
 
             if !plan.changes.is_empty() {
-                if !self.replace_record(actor, &stored, &plan.queue).await? {
+                if !self.replace_record(actor, &plan.effect.queue, &plan.queue).await? {
                     continue;
                 }
                 self.report_change(actor, &plan);
@@ -105,7 +101,8 @@ impl Broker {
     #[warren_env::boxed]
     pub async fn forget_arguments(&self, actor: &Actor, queue: &QueueTarget) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS {
-            let stored = self.record_to_change(actor, queue).await?;
+            self.prepare_change(actor, &[queue]).await?;
+            let stored = self.metadata.queue_of_group(queue.group).ok_or_else(|| missing(queue))?;
             check_state(&stored).map_err(|refusal| refusal.of(&stored))?;
             let former: Vec<Value> = stored.former_arguments().iter().map(|set| encoded(set)).collect();
             if former.is_empty() {
@@ -121,18 +118,34 @@ impl Broker {
         Err(AdminError::Contended(queue.name.to_string()))
     }
 
-    /// The latest record of a queue whose arguments the actor may change.
-    async fn record_to_change(&self, actor: &Actor, queue: &QueueTarget) -> Result<Arc<Stored<Queue>>, AdminError> {
-        for permission in [Permission::Configure, Permission::Read] {
-            self.topology.authorised_queue(actor, permission, &queue.vhost, &queue.name)?;
+    /// Checks that the actor may change the arguments of these queues, and waits until this node has their latest records.
+    pub(crate) async fn prepare_change(&self, actor: &Actor, queues: &[&QueueTarget]) -> Result<(), AdminError> {
+        for queue in queues {
+            for permission in [Permission::Configure, Permission::Read] {
+                self.topology.authorised_queue(actor, permission, &queue.vhost, &queue.name)?;
+            }
+            self.check_flags_for_arguments().map_err(BrokerError::from)?;
+            self.check_not_standby(&queue.vhost)?;
         }
-        self.check_flags_for_arguments().map_err(BrokerError::from)?;
-        self.check_not_standby(&queue.vhost)?;
 
         // An outdated record could make a real change look like a repeated one.
-        self.metadata.fence(FENCE_TIMEOUT).await?;
-        let missing = || AdminError::NoSuchQueue { vhost: queue.vhost.to_string(), name: queue.name.to_string() };
-        self.metadata.queue_of_group(queue.group).ok_or_else(missing)
+        Ok(self.metadata.fence(FENCE_TIMEOUT).await?)
+    }
+
+    /// Plans and validates a change, whose cost is yet to be assessed. `policies` are those that the virtual host gets in
+    /// the same step, if it gets any.
+    pub(crate) fn plan_arguments(
+        &self,
+        actor: &Actor,
+        queue: &QueueTarget,
+        patch: &FieldTable,
+        policies: Option<&Policies>,
+    ) -> Result<Plan, AdminError> {
+        let (stored, before) = self.metadata.queue_with_policies(queue.group).ok_or_else(|| missing(queue))?;
+        let after = policies.map_or_else(|| before.clone(), |policies| policies.of_queue(&stored.name, stored.kind));
+        let plan = Plan::new(&stored, before, after, patch).map_err(|refusal| refusal.of(&stored))?;
+        self.check_as_declare(actor, &stored, &plan)?;
+        Ok(plan)
     }
 
     fn check_flags_for_arguments(&self) -> Result<(), FlagRequired> {
@@ -189,7 +202,7 @@ impl Broker {
         }
     }
 
-    fn report_change(&self, actor: &Actor, Plan { queue, changes, .. }: &Plan) {
+    pub(crate) fn report_change(&self, actor: &Actor, Plan { queue, changes, .. }: &Plan) {
         let from: Value = changes.iter().map(|change| (change.argument.clone(), change.from.clone())).collect();
         let to: Value = changes.iter().map(|change| (change.argument.clone(), change.to.clone())).collect();
         tracing::info!(%actor, queue = &*queue.name, vhost = &*queue.vhost, %from, %to, "queue arguments changed");
@@ -206,4 +219,8 @@ impl Broker {
         fields.extend(subject.into_iter().chain(details).map(|(name, value)| (name.to_owned(), value)));
         self.metadata.events().history.record(event, Some(actor.name()), || fields.into());
     }
+}
+
+fn missing(queue: &QueueTarget) -> AdminError {
+    AdminError::NoSuchQueue { vhost: queue.vhost.to_string(), name: queue.name.to_string() }
 }

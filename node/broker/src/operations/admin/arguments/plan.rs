@@ -1,15 +1,19 @@
 //! Works out what a change of arguments makes of a queue's record. All functions here are pure.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 use serde_json::Value;
 use warren_cluster::field_json;
 use warren_cluster::policy::settings::Setting;
-use warren_cluster::policy::{ATOMIC_COMMIT_KEY, Backlog, EffectiveSettings, Loss, predates_options};
+use warren_cluster::policy::{ATOMIC_COMMIT_KEY, EffectiveSettings, Risk, predates_options, protector};
 use warren_metastore::projections::Applied;
-use warren_metastore::records::{Conversion, MqttShare, Queue, QueueKind};
+use warren_metastore::records::{Conversion, MqttShare, Queue, QueueKind, Stored};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::stats::Protocol;
 
+use super::Mode;
+use crate::changes::Change;
 use crate::operations::exchange::bare;
 use crate::operations::rules::MAX_NAME;
 
@@ -37,20 +41,6 @@ pub enum Refusal {
     NeedsForce(Risk),
     #[error("the change {risk}, and the policy '{policy}' protects the queue")]
     Protected { risk: Risk, policy: String },
-}
-
-/// What a change does that an operator has to ask for expressly.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages document the variants")]
-pub enum Risk {
-    #[error("may remove waiting messages")]
-    Eviction,
-    #[error("may drop waiting dead letters")]
-    DeadLetters,
-    #[error("adds or lowers 'x-expires'")]
-    Expiry,
-    #[error("switches off 'x-atomic-commit'")]
-    PlainCommits,
 }
 
 /// An argument that gets another value.
@@ -82,15 +72,19 @@ pub struct Plan {
     pub queue: Queue,
     /// Empty if the queue has all the values already.
     pub changes: Vec<ArgumentChange>,
-    /// The settings in force before the change.
-    pub old: EffectiveSettings,
-    /// The settings in force after it.
-    pub new: EffectiveSettings,
+    /// The settings before and after the change, and its cost.
+    pub effect: Change,
 }
 
 impl Plan {
-    /// Sets the arguments in `patch`, and removes those that are void there.
-    pub(super) fn new(stored: &Queue, policies: &Applied, patch: &FieldTable) -> Result<Self, Refusal> {
+    /// Sets the arguments in `patch`, and removes those that are void there. The queue's policies go from `before` to
+    /// `after` in the same step.
+    pub(super) fn new(
+        stored: &Arc<Stored<Queue>>,
+        before: Applied,
+        after: Applied,
+        patch: &FieldTable,
+    ) -> Result<Self, Refusal> {
         check_state(stored)?;
 
         let mut arguments = table(&stored.arguments);
@@ -110,30 +104,33 @@ impl Plan {
             changes.push(ArgumentChange { argument: name.to_owned(), from, to, overridden_by: None });
         }
 
-        let queue = if changes.is_empty() { stored.clone() } else { changed_record(stored, &arguments)? };
-        let [old, new] = [stored, &queue].map(|record| EffectiveSettings::new(record, policies));
+        let queue = if changes.is_empty() { stored.record.clone() } else { changed_record(stored, &arguments)? };
+        let effect = Change::new(Arc::clone(stored), before, &queue, after);
         for change in &mut changes {
-            change.overridden_by = find_override(change, &new, policies);
+            change.overridden_by = find_override(change, &effect.new, &effect.after);
         }
-        Ok(Plan { queue, changes, old, new })
+        Ok(Plan { queue, changes, effect })
     }
 
-    /// Why the change has to be forced, if it has to be. `backlog` is `None` if the queue did not answer.
-    pub fn risk(&self, backlog: Option<Backlog>) -> Option<Risk> {
+    /// Why the change has to be forced, if it has to be.
+    pub fn risk(&self) -> Option<Risk> {
         // Judge the expiry by the argument: it outlasts a policy that hides it, and endangers an empty queue too.
         let expires_sooner = self.change_of("x-expires").is_some_and(|ArgumentChange { from, to, .. }| {
             to.as_u64().is_some_and(|to| from.as_u64().is_none_or(|from| to < from))
         });
         let is_atomic = |settings: &EffectiveSettings| settings.get(ATOMIC_COMMIT_KEY) == Some(&Value::Bool(true));
+        let ends_atomic_commits = is_atomic(&self.effect.old) && !is_atomic(&self.effect.new);
 
-        if !matches!(self.old.loss_under(&self.new, backlog), Loss::Nothing | Loss::QueueIfUnused) {
-            Some(Risk::Eviction)
-        } else if self.old.endangers_dead_letters(&self.new, backlog) {
-            Some(Risk::DeadLetters)
-        } else if expires_sooner {
-            Some(Risk::Expiry)
-        } else {
-            (is_atomic(&self.old) && !is_atomic(&self.new)).then_some(Risk::PlainCommits)
+        let risk = self.effect.cost.risk().or(expires_sooner.then_some(Risk::Expiry));
+        risk.or(ends_atomic_commits.then_some(Risk::PlainCommits))
+    }
+
+    /// Refuses a change whose risk `mode` does not allow, or whose queue is protected before or after it.
+    pub(crate) fn check(&self, mode: Mode) -> Result<(), Refusal> {
+        match (self.risk(), protector(&self.effect.before).or_else(|| protector(&self.effect.after))) {
+            (Some(risk), Some(policy)) => Err(Refusal::Protected { risk, policy }),
+            (Some(risk), None) if mode == Mode::Safe => Err(Refusal::NeedsForce(risk)),
+            _ => Ok(()),
         }
     }
 
@@ -192,6 +189,8 @@ fn find_override(change: &ArgumentChange, settings: &EffectiveSettings, policies
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use warren_cluster::policy::{Backlog, Cost, DeadLetterRoute};
+    use warren_proto::ids::Reference;
 
     use super::*;
 
@@ -201,7 +200,8 @@ mod tests {
     }
 
     fn plan(queue: &Queue, patch: Value) -> Result<Plan, Refusal> {
-        Plan::new(queue, &Applied::default(), &field_json::table(&patch).unwrap())
+        let stored = Stored { record: queue.clone(), create_revision: Reference(1), mod_revision: Reference(1) };
+        Plan::new(&Arc::new(stored), Applied::default(), Applied::default(), &field_json::table(&patch).unwrap())
     }
 
     #[test]
@@ -227,9 +227,12 @@ mod tests {
             (json!({"x-atomic-commit": null}), Some(Risk::PlainCommits)),
         ] {
             let backlog = Some(Backlog { messages: 10, bytes: 10, ..Backlog::default() });
-            assert_eq!(plan(&stored, patch.clone()).unwrap().risk(backlog), risk, "{patch}");
+            let mut plan = plan(&stored, patch.clone()).unwrap();
+            let [old, new] = [&plan.effect.old, &plan.effect.new].map(|settings| (settings, DeadLetterRoute::Nowhere));
+            plan.effect.cost = Cost::of_change(old, new, backlog);
+            assert_eq!(plan.risk(), risk, "{patch}");
         }
-        assert_eq!(plan(&stored, json!({"x-max-length": 10})).unwrap().risk(None), Some(Risk::Eviction));
+        assert_eq!(plan(&stored, json!({"x-max-length": 10})).unwrap().risk(), Some(Risk::Eviction));
     }
 
     #[test]

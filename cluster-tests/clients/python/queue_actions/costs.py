@@ -1,0 +1,160 @@
+"""What changes of arguments, removals of policies and imports cost a queue, and what they say about that."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+from harness.ctl import run_ctl
+from mqtt.case import Case, becomes, equal
+
+from queue_actions.arguments import Table, change, declare, listed
+from queue_actions.tools import KINDS, command, ctl, drain, fill
+
+RETRY = {"x-message-ttl": 600_000, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}
+
+
+def importing(case: Case, directory: Path, **sections: list[Table]) -> list[str]:
+    """The words of a command that imports these objects into the case's virtual host."""
+    file = directory / "definitions.json"
+    file.write_text(json.dumps({name: [{"vhost": case.vhost, **one} for one in objects] for name, objects in sections.items()}))
+    return ["import_definitions", str(file)]
+
+
+def policy(name: str, definition: Table, priority: int = 0, pattern: str = "^(classic|quorum)") -> Table:
+    return {"name": name, "pattern": pattern, "apply-to": "queues", "priority": priority, "definition": definition}
+
+
+def operator_policy(name: str, definition: Table) -> Table:
+    return {"component": "operator_policy", "name": name, "value": {"pattern": ".", "priority": 0, "definition": definition}}
+
+
+def filled(case: Case, count: int) -> None:
+    for queue in KINDS:
+        declare(case, queue, {})
+        fill(case, queue, range(count))
+
+
+def test_messages_with_deadlines_keep_a_route_unless_forced(case: Case) -> None:
+    ctl(case, "set_policy", "mirror", "^mirrored", '{"ha-mode": "all"}')
+    for target in ["jobs", "other"]:
+        case.queue(target, queue_type="classic")
+    for queue in [*KINDS, "mirrored"]:
+        declare(case, queue, RETRY)
+        fill(case, queue, range(4))
+        for patch in [dict.fromkeys(RETRY), {"x-dead-letter-routing-key": None}, {"x-dead-letter-routing-key": "absent"}]:
+            change(case, queue, patch, fails="would have been dead-lettered, so it needs --force")
+        assert "Would drop up to 4 of its messages when they expire" in change(case, queue, dict.fromkeys(RETRY), "--dry-run")
+
+        change(case, queue, {"x-dead-letter-routing-key": "other", "x-message-ttl": None})
+        change(case, queue, dict.fromkeys(RETRY), fails="needs --force")
+        equal(drain(case, queue), [0, 1, 2, 3])
+        fill(case, queue, [4])
+        becomes(lambda queue=queue: "Would drop" in change(case, queue, dict.fromkeys(RETRY), "--dry-run"), False)
+        change(case, queue, dict.fromkeys(RETRY))
+
+
+def test_a_delivery_limit_that_a_held_message_has_passed_needs_force(case: Case) -> None:
+    declare(case, "quorum", {})
+    fill(case, "quorum", [1])
+    for _ in range(3):
+        case.channel.basic_reject(case.channel.basic_get("quorum")[0].delivery_tag)
+    assert case.channel.basic_get("quorum")[0]
+
+    change(case, "quorum", {"x-delivery-limit": 2}, fails="delivery limit that messages may have passed")
+    assert "passed the new delivery limit" in ctl(case, "set_policy", "few", "^quorum", '{"delivery-limit": 2}', "--preview")
+    change(case, "quorum", {"x-delivery-limit": 3})
+
+
+def test_dead_letters_are_promised_only_as_far_as_a_target_takes_them(case: Case) -> None:
+    declare(case, "classic-dead", {"x-max-length": 3, "x-overflow": "reject-publish"})
+    declare(case, "quorum", {"x-dead-letter-exchange": "amq.fanout"})
+    fill(case, "quorum", range(9))
+
+    def effect(*options: str) -> str:
+        return change(case, "quorum", {"x-max-length": 1}, *options)
+
+    assert "Would drop 8 of its messages, because exchange 'amq.fanout' has no route" in effect("--dry-run")
+    case.channel.queue_bind("classic-dead", "amq.fanout")
+    assert "Would drop 5 of its messages and dead-letter 3" in effect("--dry-run")
+    fill(case, "classic-dead", range(3))
+    assert "Would drop 8 of its messages, because the queues behind exchange 'amq.fanout' are full" in effect("--dry-run")
+
+    change(case, "classic-dead", {"x-max-length": None})
+    assert "Dead-lettered 8 of its messages" in effect("--force")
+    becomes(lambda: case.depth("classic-dead"), 11)
+
+
+def test_a_change_says_when_at_least_once_is_not_in_force(case: Case) -> None:
+    declare(case, "quorum", {"x-dead-letter-exchange": "amq.fanout"})
+    assert "has no effect without" in change(case, "quorum", {"x-dead-letter-strategy": "at-least-once"})
+    assert "least-once" not in change(case, "quorum", {"x-overflow": "reject-publish"})
+    assert "At-least-once dead-lettering has ended" in change(case, "quorum", {"x-overflow": None})
+
+
+def test_clearing_a_policy_has_a_preview(case: Case) -> None:
+    for kind in ["policy", "operator_policy"]:
+        ctl(case, f"set_{kind}", "roomy", ".", '{"max-length": 50}', "--priority", "1")
+        ctl(case, f"set_{kind}", "tight", ".", '{"max-length": 2}')
+    for queue, count in [("classic", 5), ("quorum", 9)]:
+        declare(case, queue, {})
+        fill(case, queue, range(count))
+
+    for kind in ["policy", "operator_policy"]:
+        rows: list[dict[str, Any]] = json.loads(ctl(case, f"clear_{kind}", "roomy", "--preview", "--formatter", "json"))
+        equal([(row["name"], row["loses_policy"], row["dropped"]) for row in rows], [("quorum", "roomy", 7), ("classic", "roomy", 3)])
+        ctl(case, f"clear_{kind}", "absent", "--preview", fails="does not exist")
+    equal([case.depth(queue) for queue in KINDS], [5, 9])
+
+    ctl(case, "clear_policy", "roomy")
+    becomes(lambda: [case.depth(queue) for queue in KINDS], [2, 2])
+
+
+def test_an_import_sets_policies_and_arguments_in_one_step(case: Case, tmp_path: Path) -> None:
+    filled(case, 9)
+    queues = [{"name": queue, "arguments": {"x-overflow": "reject-publish"}} for queue in KINDS]
+    ctl(case, *importing(case, tmp_path, policies=[policy("cap", {"max-length": 2})], queues=queues), "--update-arguments")
+    equal([(listed(case, queue), case.depth(queue)) for queue in KINDS], [({"x-overflow": "reject-publish"}, 9)] * 2)
+
+
+def test_a_plain_import_sets_all_policies_in_one_step(case: Case, tmp_path: Path) -> None:
+    filled(case, 9)
+    # They fill more than one batch of an import's other objects.
+    others = [policy(f"other-{number}", {"max-length": 1}, pattern="^other") for number in range(600)]
+    policies = [policy("cap", {"max-length": 2}), *others, policy("roomy", {"max-length": 50}, 1)]
+    ctl(case, *importing(case, tmp_path, policies=policies))
+    parameters = [operator_policy("refuse", {"overflow": "reject-publish"})]
+    ctl(case, *importing(case, tmp_path, policies=[policy("roomy", {"max-length": 3}, 1)], parameters=parameters))
+
+    for queue in KINDS:
+        # A change of arguments returns only once the queue has its latest settings.
+        change(case, queue, {"x-message-ttl": 600_000})
+        equal(case.depth(queue), 9)
+
+
+def test_an_imported_limit_waits_for_its_dead_letter_route_and_is_reported(case: Case, tmp_path: Path) -> None:
+    filled(case, 5)
+    words = importing(
+        case,
+        tmp_path,
+        policies=[policy("cap", {"max-length": 2, "dead-letter-exchange": "dead"})],
+        exchanges=[{"name": "dead", "type": "fanout"}],
+        queues=[{"name": "dead"}],
+        bindings=[{"source": "dead", "destination": "dead", "destination_type": "queue"}],
+    )
+    equal(ctl(case, *words, "--update-arguments", "--dry-run").count("Would dead-letter 3 of its messages to exchange 'dead'."), 2)
+    done = run_ctl(command(case, *words))
+    equal(done.stderr.count("Dead-lettered 3 of its messages"), 2)
+    becomes(lambda: case.depth("dead"), 6)
+
+
+def test_a_refused_import_of_arguments_changes_nothing(case: Case, tmp_path: Path) -> None:
+    filled(case, 5)
+    harmless = {"name": "classic", "arguments": {"x-message-ttl": 600_000}}
+    policies = [policy("cap", {"max-length": 2}, pattern="^quorum")]
+    invalid = [{"source": "amq.fanout", "destination": "classic", "destination_type": "neither"}]
+    for sections, reason in [
+        ({"queues": [harmless, {"name": "new"}, {"name": "quorum", "arguments": {"x-message-ttl": 1}}]}, "needs --force"),
+        ({"queues": [harmless, {"name": "new"}], "bindings": invalid}, "is neither"),
+    ]:
+        ctl(case, *importing(case, tmp_path, policies=policies, **sections), "--update-arguments", fails=reason)
+        equal((case.queues("messages"), listed(case, "classic"), ctl(case, "list_policies")), ({"classic": 5, "quorum": 5}, {}, ""))

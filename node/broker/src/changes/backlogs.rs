@@ -1,0 +1,135 @@
+//! Asks queues anywhere in the cluster for their backlogs.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use warren_cluster::feature_flags::Release;
+use warren_cluster::peer_calls::{Method, PeerCalls};
+use warren_cluster::policy::Backlog;
+use warren_proto::ids::{GroupId, NodeId};
+use warren_queue_host::queue::backlogs::{Members, upper_bound};
+
+use crate::Broker;
+
+/// Asks a node for the backlogs of the queues that it leads. It needs `warren_0.9.0`.
+const BACKLOGS: Method<Request, Vec<(u64, Backlog)>> = Method::json("queues/backlogs");
+/// How many queues one call names.
+const BATCH: usize = 2_000;
+/// How long the queues of a batch have to answer. It outlasts an election.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long one node has to reply, before all nodes are asked again.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How many queues are asked for their stats at a time.
+const STATS_IN_FLIGHT: usize = 64;
+
+type Backlogs = HashMap<GroupId, Backlog>;
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    groups: Vec<u64>,
+    is_confirmed: bool,
+}
+
+impl Broker {
+    /// The backlog of each of these queues that answers. A confirmed backlog covers all that the queue had accepted when
+    /// this call began.
+    pub(super) async fn backlogs(&self, groups: &[GroupId], is_confirmed: bool) -> Backlogs {
+        let mut found = Backlogs::new();
+        for batch in groups.chunks(BATCH) {
+            let _ = tokio::time::timeout(BATCH_TIMEOUT, self.read_batch(batch, is_confirmed, &mut found)).await;
+        }
+        found
+    }
+
+    async fn read_batch(&self, groups: &[GroupId], is_confirmed: bool, found: &mut Backlogs) {
+        let mut missing = groups.to_vec();
+        loop {
+            if self.flags.has(Release::V0_9) {
+                self.ask_leaders(&missing, is_confirmed, found).await;
+            } else {
+                self.ask_without_flag(&missing, is_confirmed, found).await;
+            }
+
+            missing.retain(|group| !found.contains_key(group) && self.may_answer(*group));
+            if missing.is_empty() || !is_confirmed {
+                return;
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Whether a queue's only node, or a majority of its members, is reachable.
+    fn may_answer(&self, group: GroupId) -> bool {
+        let Some(queue) = self.metadata.queue_of_group(group) else { return false };
+        let reachable = queue.members.iter().filter(|member| self.metadata.is_up(member.node)).count();
+        if queue.is_replicated() { 2 * reachable > queue.members.len() } else { self.metadata.is_up(queue.home) }
+    }
+
+    async fn ask_leaders(&self, groups: &[GroupId], is_confirmed: bool, found: &mut Backlogs) {
+        let request = Request { groups: groups.iter().map(|group| group.0).collect(), is_confirmed };
+        let nodes: Vec<NodeId> = self.metadata.nodes().iter().map(|node| node.id).collect();
+        let mut replies = FuturesUnordered::new();
+        for node in nodes.into_iter().filter(|node| self.metadata.is_up(*node)) {
+            replies.push(self.ask_node(node, &request));
+        }
+
+        while let Some(reply) = replies.next().await {
+            // Without a confirmation, a deposed leader may answer beside its successor. The larger backlog counts.
+            for (group, backlog) in reply {
+                let known = found.entry(GroupId(group)).or_insert(backlog);
+                if backlog.messages + backlog.unacked > known.messages + known.unacked {
+                    *known = backlog;
+                }
+            }
+            // Do not wait for a silent node that leads none of the queues: the counts would age meanwhile.
+            if is_confirmed && groups.iter().all(|group| found.contains_key(group)) {
+                return;
+            }
+        }
+    }
+
+    async fn ask_node(&self, node: NodeId, request: &Request) -> Vec<(u64, Backlog)> {
+        if node == self.me() {
+            return self.led_backlogs(request).await;
+        }
+        BACKLOGS.ask(&self.transport, node, request, CALL_TIMEOUT).await.unwrap_or_default()
+    }
+
+    async fn led_backlogs(&self, Request { groups, is_confirmed }: &Request) -> Vec<(u64, Backlog)> {
+        let groups: Vec<GroupId> = groups.iter().copied().map(GroupId).collect();
+        let backlogs = self.hosts.backlogs(&groups, Members::Leaders, *is_confirmed).await;
+        backlogs.into_iter().map(|(group, backlog)| (group.0, backlog)).collect()
+    }
+
+    /// Nodes of 0.8 lack the call. So this node's members answer, leaders or not, and other queues send their stats.
+    async fn ask_without_flag(&self, groups: &[GroupId], is_confirmed: bool, found: &mut Backlogs) {
+        found.extend(self.hosts.backlogs(groups, Members::All, is_confirmed).await);
+
+        let others: Vec<GroupId> =
+            groups.iter().copied().filter(|group| !found.contains_key(group) && self.may_answer(*group)).collect();
+        let asked = stream::iter(others).map(|group| self.backlog_from_stats(group, is_confirmed));
+        let mut replies = asked.buffer_unordered(STATS_IN_FLIGHT);
+        while let Some(reply) = replies.next().await {
+            found.extend(reply);
+        }
+    }
+
+    async fn backlog_from_stats(&self, group: GroupId, is_confirmed: bool) -> Option<(GroupId, Backlog)> {
+        let queue = Arc::clone(self.metadata.projections().load().queue_of_group(group)?);
+        let stats = if is_confirmed && queue.is_replicated() {
+            self.router.linearizable_stats(&queue, CALL_TIMEOUT).await.ok()??.1
+        } else {
+            self.router.queue_stats(&queue, CALL_TIMEOUT).await.ok()?
+        };
+        Some((group, upper_bound(&stats)))
+    }
+
+    pub(crate) fn register_backlog_call(self: &Arc<Self>, calls: &PeerCalls) {
+        BACKLOGS.serve(calls, self, |broker, request| async move { Ok(broker.led_backlogs(&request).await) });
+    }
+}

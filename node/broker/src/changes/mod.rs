@@ -1,0 +1,120 @@
+//! Finds out what new settings would do to running queues, whether they come from arguments, policies or an import.
+//!
+//! A [`Change`] pairs a queue's old and new settings. [`Broker::assess`] looks up the backlogs and the dead-letter routes
+//! that its [`Cost`] depends on, and an [`Impact`] puts the result into words.
+
+mod backlogs;
+mod impact;
+mod routes;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use warren_cluster::policy::{Backlog, Cost, DeadLetterRoute, EffectiveSettings};
+use warren_metastore::projections::{Applied, Policies, QueueTarget, View};
+use warren_metastore::records::{Queue, Stored};
+use warren_proto::ids::GroupId;
+
+use crate::Broker;
+pub use impact::{Impact, Tense};
+use routes::Reach;
+
+/// A report on more queues than this confirms no backlog, since that would wake every idle queue among them.
+const MAX_CONFIRMED_FOR_REPORT: usize = 256;
+
+/// One queue's way from its old settings to its new ones.
+#[derive(Debug, Clone)]
+pub struct Change {
+    /// The record before the change.
+    pub queue: Arc<Stored<Queue>>,
+    /// The policies that apply before the change.
+    pub before: Applied,
+    /// The policies that apply after it.
+    pub after: Applied,
+    /// The settings in force before the change.
+    pub old: EffectiveSettings,
+    /// The settings in force after it.
+    pub new: EffectiveSettings,
+    /// The worst case, until the change has been [assessed](Broker::assess).
+    pub cost: Cost,
+}
+
+/// What an assessment is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// It allows or refuses a change, so no backlog may be outdated.
+    Decision,
+    /// It is only shown.
+    Report,
+}
+
+impl Change {
+    /// The change that gives `queue` the arguments of `record` and the policies `after`.
+    pub fn new(queue: Arc<Stored<Queue>>, before: Applied, record: &Queue, after: Applied) -> Self {
+        let old = EffectiveSettings::new(&queue, &before);
+        let new = EffectiveSettings::new(record, &after);
+        Change { cost: Cost::at_worst(&old, &new), queue, before, after, old, new }
+    }
+
+    /// What a change of its virtual host's policies means for a queue. `None` if the same ones apply to it.
+    pub fn of_policies(queue: &QueueTarget, before: &Policies, after: &Policies) -> Option<Self> {
+        let [before, after] = [before, after].map(|policies| policies.of_queue(&queue.name, queue.kind));
+        let record = queue.record();
+        (before != after).then(|| Change::new(Arc::clone(&record), before, &record, after))
+    }
+}
+
+impl Broker {
+    /// Works out the cost of changes that take effect together. `after` has the exchanges and bindings of that time.
+    #[warren_env::boxed]
+    pub async fn assess(&self, mut changes: Vec<&mut Change>, after: &View, purpose: Purpose) {
+        let now = self.metadata.projections().load();
+        let me = self.me();
+
+        // Only a change that can cost something needs its queue's backlog, and those of its bounded targets.
+        let mut routes = Vec::new();
+        let mut targets: HashMap<GroupId, EffectiveSettings> = HashMap::new();
+        warren_env::blocking::in_place(|| {
+            let changed: HashMap<GroupId, &EffectiveSettings> =
+                changes.iter().map(|change| (change.queue.group, &change.new)).collect();
+            for (at, change) in changes.iter().enumerate().filter(|(_, change)| !change.cost.is_free()) {
+                let reach = Reach::of(after, me, &change.queue, &change.new);
+                for target in reach.queues() {
+                    targets.entry(target.group).or_insert_with(|| match changed.get(&target.group) {
+                        Some(settings) => (*settings).clone(),
+                        None => settings_in(after, target),
+                    });
+                }
+                routes.push((at, Reach::of(&now, me, &change.queue, &change.old), reach));
+            }
+        });
+
+        let bounded = targets.iter().filter(|(_, settings)| settings.is_bounded()).map(|(group, _)| *group);
+        let mut groups: Vec<GroupId> = routes.iter().map(|(at, ..)| changes[*at].queue.group).chain(bounded).collect();
+        groups.sort_unstable();
+        groups.dedup();
+        let is_confirmed = purpose == Purpose::Decision || groups.len() <= MAX_CONFIRMED_FOR_REPORT;
+        let backlogs = self.backlogs(&groups, is_confirmed).await;
+
+        // A target that only `after` has is yet to be created, and so is empty.
+        let backlog_of = |group: GroupId| match now.queue_of_group(group) {
+            Some(_) => backlogs.get(&group).copied(),
+            None => Some(Backlog::default()),
+        };
+        for (at, old_reach, reach) in routes {
+            let change = &mut *changes[at];
+            let backlog = backlogs.get(&change.queue.group).copied();
+            let size = backlog.map_or(1, |backlog| backlog.average_size());
+            let route = reach.route(|target| targets.get(&target).map_or(0, |of| of.room(backlog_of(target), size)));
+
+            // The old targets count as having room, because they may have it by the time that a message dies.
+            let old_route: DeadLetterRoute = old_reach.route(|_| u64::MAX);
+            change.cost = Cost::of_change((&change.old, old_route), (&change.new, route), backlog);
+        }
+    }
+}
+
+fn settings_in(view: &View, queue: &QueueTarget) -> EffectiveSettings {
+    let applied = view.vhost(&queue.vhost).map(|vhost| vhost.policies().of_queue(&queue.name, queue.kind));
+    EffectiveSettings::new(&queue.record(), &applied.unwrap_or_default())
+}

@@ -1,0 +1,276 @@
+//! Takes the existing queues of a virtual host from their old settings to the document's in one metadata command.
+//!
+//! A queue's settings come from a policy, an operator policy and its arguments. If those were written one after the
+//! other, a queue could meet a new limit without the new overflow, or a policy without the one that outranks it, and drop
+//! messages that neither its old nor its new settings drop.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use serde_json::Value;
+use warren_cluster::metadata::WriteError;
+use warren_cluster::policy::Kind;
+use warren_metastore::machine::Write;
+use warren_metastore::projections::{Policies, QueueTarget, VhostView, View};
+use warren_metastore::records::{OperatorPolicy, Policy};
+use warren_metastore::tree::{MetaError, Tree};
+
+use super::{Costs, Failure, ImportError, Rejection, Run, named_parameter};
+use crate::Broker;
+use crate::changes::{Change, Impact, Purpose, Tense};
+use crate::definitions::document;
+use crate::definitions::queue_arguments::{Patch, Patches};
+use crate::operations::Actor;
+use crate::operations::admin::AdminError;
+use crate::operations::admin::arguments::{Mode, Plan};
+use crate::operations::rules::ATTEMPTS;
+
+/// A valid policy or operator policy of the document.
+struct Staged {
+    kind: Kind,
+    policy: Policy,
+    /// Its name in an error.
+    what: String,
+}
+
+/// All that an import changes in the settings of one virtual host's queues.
+pub(super) struct Step {
+    vhost: Arc<str>,
+    /// The policies that differ from the stored ones, the highest priority first.
+    staged: Vec<Staged>,
+    /// All of the virtual host's policies after the step.
+    policies: Policies,
+    patches: Vec<Patch>,
+    /// The queues that get other settings from the policies alone.
+    affected: Vec<Change>,
+}
+
+impl Staged {
+    fn write(&self) -> Write {
+        match self.kind {
+            Kind::Policy => self.policy.set(),
+            Kind::Operator => OperatorPolicy(self.policy.clone()).set(),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.policy.pattern.len() + Value::Object(self.policy.definition.clone()).to_string().len() + 100
+    }
+
+    fn is_stored(&self, tree: &Tree) -> bool {
+        let Policy { vhost, name, .. } = &self.policy;
+        let stored = match self.kind {
+            Kind::Policy => Policy::get(tree, vhost, name).ok().flatten().map(|stored| stored.record),
+            Kind::Operator => OperatorPolicy::get(tree, vhost, name).ok().flatten().map(|stored| stored.record.0),
+        };
+        stored.as_ref() == Some(&self.policy)
+    }
+}
+
+impl Step {
+    /// Blocks while it matches the policies against the queues.
+    fn new(name: Arc<str>, vhost: &VhostView, mut staged: Vec<Staged>, patches: Vec<Patch>) -> Self {
+        staged.sort_by_key(|one| Reverse(one.policy.priority));
+        let policies = staged.iter().fold(Policies::clone(vhost.policies()), |policies, one| match one.kind {
+            Kind::Policy => policies.with_draft(one.policy.clone()),
+            Kind::Operator => policies.with_operator_draft(one.policy.clone()),
+        });
+        let affected = affected_queues(vhost, &policies, &patches);
+        Step { vhost: name, staged, policies, patches, affected }
+    }
+
+    /// Whether a queue may send dead letters as soon as the step is taken.
+    pub fn needs_bindings(&self) -> bool {
+        !self.patches.is_empty() || self.affected.iter().any(|change| change.new.dead_letter_exchange().is_some())
+    }
+
+    /// The virtual host, and the policies that it has after the step.
+    pub fn policies(&self) -> (&str, &Policies) {
+        (&self.vhost, &self.policies)
+    }
+}
+
+/// The queues without a patch that get other settings if their virtual host gets these `policies`.
+pub(super) fn affected_queues(vhost: &VhostView, policies: &Policies, patches: &[Patch]) -> Vec<Change> {
+    let patched: BTreeSet<_> = patches.iter().map(|(queue, _)| queue.group).collect();
+    let others = vhost.queues().filter(|queue| !patched.contains(&queue.group));
+    let changes = others.filter_map(|queue| Change::of_policies(queue, vhost.policies(), policies));
+
+    let mut affected: Vec<Change> = changes.filter(|change| change.old != change.new).collect();
+    affected.sort_by(|a, b| a.queue.name.cmp(&b.queue.name));
+    affected
+}
+
+impl Broker {
+    /// Plans the `patches` under the `policies` that come with them, assesses those plans together with the `affected`
+    /// queues, and refuses what `mode` does not allow. `after` has the exchanges and bindings of that time.
+    pub(super) async fn check_step(
+        &self,
+        actor: &Actor,
+        (patches, affected): (&[Patch], &mut [Change]),
+        (policies, after): (&Policies, &View),
+        mode: Mode,
+    ) -> Result<Vec<Plan>, AdminError> {
+        if !patches.is_empty() {
+            let queues: Vec<&QueueTarget> = patches.iter().map(|(queue, _)| &**queue).collect();
+            self.prepare_change(actor, &queues).await?;
+        }
+        let mut plans = warren_env::blocking::in_place(|| {
+            let plan = |(queue, patch): &Patch| self.plan_arguments(actor, queue, patch, Some(policies));
+            patches.iter().map(plan).collect::<Result<Vec<Plan>, AdminError>>()
+        })?;
+        plans.retain(|plan| !plan.changes.is_empty());
+
+        let purpose = if plans.is_empty() { Purpose::Report } else { Purpose::Decision };
+        let changes: Vec<&mut Change> = plans.iter_mut().map(|plan| &mut plan.effect).chain(affected).collect();
+        self.assess(changes, after, purpose).await;
+        for plan in &plans {
+            plan.check(mode).map_err(|refusal| refusal.of(&plan.queue))?;
+        }
+        Ok(plans)
+    }
+}
+
+impl Run<'_> {
+    /// Validates all policies before it stores any. It then stores those that cannot change a queue's settings, and
+    /// returns the steps that are left to take.
+    pub(super) async fn plan_steps(
+        &self,
+        policies: &[document::Policy],
+        operator_policies: &[&document::Parameter],
+        mut patches: Patches,
+    ) -> Result<Vec<Step>, ImportError> {
+        let staged = self.stage(policies, operator_policies)?;
+        self.count.add(policies.len() + operator_policies.len() - staged.len());
+
+        // A rehearsal runs no queue, so it needs no steps.
+        let view = self.target.metadata.projections().load();
+        let has_queues =
+            |name: &str| self.target.node.is_some() && view.vhost(name).is_some_and(|of| of.queue_count() > 0);
+        let (changed, harmless): (Vec<Staged>, Vec<Staged>) =
+            staged.into_iter().partition(|one| has_queues(&one.policy.vhost) && !one.is_stored(view.tree()));
+        self.each(&harmless, |one| one.what.clone(), |one| Ok(Some((one.write(), one.bytes())))).await?;
+
+        let mut by_vhost: BTreeMap<Arc<str>, Vec<Staged>> =
+            patches.keys().map(|name| (Arc::clone(name), Vec::new())).collect();
+        for one in changed {
+            by_vhost.entry(Arc::clone(&one.policy.vhost)).or_default().push(one);
+        }
+        let step = |(name, staged): (Arc<str>, Vec<Staged>)| {
+            let vhost = view.vhost(&name)?;
+            let patches = patches.remove(&name).unwrap_or_default();
+            Some(Step::new(name, vhost, staged, patches))
+        };
+        Ok(warren_env::blocking::in_place(|| by_vhost.into_iter().filter_map(step).collect()))
+    }
+
+    /// The policies to store. Of two with one name, the later counts.
+    fn stage(
+        &self,
+        policies: &[document::Policy],
+        operator_policies: &[&document::Parameter],
+    ) -> Result<Vec<Staged>, ImportError> {
+        let mut staged = BTreeMap::new();
+        let mut add = |kind: Kind, what: String, checked: Result<Option<Policy>, Rejection>| {
+            if let Some(policy) = checked.map_err(|why| Failure::from(why).of(what.clone()))? {
+                let key = (kind == Kind::Operator, Arc::clone(&policy.vhost), Arc::clone(&policy.name));
+                staged.insert(key, Staged { kind, policy, what });
+            }
+            Ok::<(), ImportError>(())
+        };
+
+        for of in policies {
+            add(Kind::Policy, format!("policy '{}' in virtual host '{}'", of.name, of.vhost), self.policy(of))?;
+        }
+        for of in operator_policies {
+            add(Kind::Operator, named_parameter(of), self.operator_policy(of))?;
+        }
+        Ok(staged.into_values().collect())
+    }
+
+    /// Takes a step, and reports what it has cost the queues whose arguments stay.
+    pub(super) async fn take(&self, mut step: Step) -> Result<(), ImportError> {
+        let what = format!("queue settings in virtual host '{}'", step.vhost);
+        self.write_step(&mut step).await.map_err(|why| why.of(what))?;
+        self.count.add(step.staged.len());
+
+        for change in step.affected.iter().filter(|_| self.costs != Costs::Ignored) {
+            if let Some(warning) = Impact::new(change, Tense::Past).warning {
+                self.notice(format!("queue '{}' in virtual host '{}': {warning}", change.queue.name, step.vhost));
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_step(&self, step: &mut Step) -> Result<(), Failure> {
+        for _ in 0..ATTEMPTS {
+            // Check again, since backlogs may have grown while the document's other objects were imported.
+            let mut plans = self.check(step).await?;
+            self.check_actor()?;
+
+            // The queues whose policies change too come first, because only they have to share a command with those.
+            let has_other_policies = |plan: &Plan| plan.effect.before != plan.effect.after;
+            plans.sort_by_key(|plan| !has_other_policies(plan));
+            let coupled = step.staged.len() + plans.iter().filter(|plan| has_other_policies(plan)).count();
+            let records = plans.iter().map(|plan| plan.queue.update(plan.effect.queue.mod_revision));
+            let writes: Vec<Write> = step.staged.iter().map(Staged::write).chain(records).collect();
+
+            let mut written = 0;
+            let outcome = self.write_in_order(&step.vhost, &writes, coupled, &mut written).await;
+            plans.truncate(written.saturating_sub(step.staged.len()));
+            if let Some(node) = self.target.node {
+                plans.iter().for_each(|plan| node.report_change(self.actor, plan));
+            }
+            self.updated.lock().append(&mut plans);
+
+            match outcome {
+                // Another write has changed one of the records since it was read.
+                Err(WriteError::Refused(MetaError::MismatchingNode { .. } | MetaError::NodeNotFound { .. })) => {}
+                outcome => return Ok(outcome?),
+            }
+        }
+        Err(AdminError::Contended(step.vhost.to_string()).into())
+    }
+
+    async fn check(&self, step: &mut Step) -> Result<Vec<Plan>, AdminError> {
+        let (node, mode) = match (self.target.node, self.costs) {
+            (None, _) | (_, Costs::Ignored) => return Ok(Vec::new()),
+            (Some(node), Costs::Reported) => (node, Mode::Safe),
+            (Some(node), Costs::WithArguments(mode)) => (node, mode),
+        };
+        let view = node.metadata.projections().load();
+        node.check_step(self.actor, (&step.patches, &mut step.affected), (&step.policies, &view), mode).await
+    }
+
+    /// Applies `writes` as one command, and counts them in `written`. Thousands of them can be too large for that. They
+    /// are then split, and a notice says so if that separates the first `coupled` ones.
+    async fn write_in_order(
+        &self,
+        vhost: &str,
+        writes: &[Write],
+        coupled: usize,
+        written: &mut usize,
+    ) -> Result<(), WriteError> {
+        let mut pending: Vec<Range<usize>> = Vec::from_iter((!writes.is_empty()).then_some(0..writes.len()));
+        while let Some(Range { start, end }) = pending.pop() {
+            let ops = writes[start..end].iter().flat_map(|write| write.ops().iter().cloned()).collect();
+            match self.target.metadata.write(Write::new(ops)).await {
+                Ok(_) => *written = end,
+                Err(WriteError::Refused(MetaError::TxnTooLarge)) if end - start > 1 => {
+                    let split = if (start + 1..end).contains(&coupled) { coupled } else { start.midpoint(end) };
+                    if (start, end) == (0, coupled) {
+                        self.notice(format!(
+                            "the policies of virtual host '{vhost}' are too large for one step, so its queues pass \
+                             through settings in between"
+                        ));
+                    }
+                    pending.extend([split..end, start..split]);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,65 @@
+//! The counts of a queue from which the cost of a change follows.
+
+use serde::{Deserialize, Serialize};
+use warren_queues::{classic, quorum};
+
+/// The messages in a queue. Nodes send it to each other as JSON.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backlog {
+    /// The number of those that count towards its length limits: the ready and the delayed ones.
+    pub messages: u64,
+    /// The size of their bodies.
+    pub bytes: u64,
+    /// The number of those that consumers hold. They count once they are requeued.
+    pub unacked: u64,
+    /// The size of their bodies.
+    pub unacked_bytes: u64,
+    /// The number of dead letters that no target has accepted yet. An at-most-once quorum queue does not count them.
+    pub dead_letters: u64,
+    /// The number of waiting and unacknowledged messages that have an expiry time.
+    pub expiring: u64,
+    /// The most failed deliveries of one message.
+    pub most_failures: u32,
+}
+
+impl Backlog {
+    /// The backlog of a quorum queue or a mirrored queue.
+    pub fn of_quorum(queue: &quorum::Queue) -> Self {
+        let overview = queue.overview();
+        let outlook = queue.outlook();
+        Backlog {
+            messages: overview.ready + overview.delayed,
+            bytes: overview.bytes - overview.bytes_unacked,
+            unacked: overview.unacked,
+            unacked_bytes: overview.bytes_unacked,
+            dead_letters: overview.dead,
+            expiring: outlook.expiring,
+            most_failures: outlook.most_failures,
+        }
+    }
+
+    /// The backlog of a classic queue. Its host counts the dead letters, since it has the outbox.
+    pub fn of_classic(queue: &classic::Machine, dead_letters: u64) -> Self {
+        let overview = queue.overview();
+        Backlog {
+            messages: overview.ready,
+            bytes: overview.bytes_ready,
+            unacked: overview.unacked,
+            unacked_bytes: overview.bytes_unacked,
+            dead_letters,
+            expiring: queue.outlook().expiring,
+            most_failures: 0,
+        }
+    }
+
+    /// The average size of the bodies.
+    pub fn average_size(&self) -> u64 {
+        (self.bytes + self.unacked_bytes).div_ceil((self.messages + self.unacked).max(1))
+    }
+
+    /// The backlog once all consumers have gone, as they do when a new release is deployed.
+    pub(super) fn requeued(self) -> Self {
+        let messages = self.messages + self.unacked;
+        Backlog { messages, bytes: self.bytes + self.unacked_bytes, unacked: 0, unacked_bytes: 0, ..self }
+    }
+}

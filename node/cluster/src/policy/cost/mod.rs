@@ -1,0 +1,225 @@
+//! What a change of its effective settings costs a queue. [`Cost::of_change`] decides that for arguments, policies,
+//! operator policies and imports alike. All functions here are pure.
+
+mod backlog;
+#[cfg(test)]
+mod property;
+#[cfg(test)]
+mod tests;
+
+pub use backlog::Backlog;
+
+use super::change::{EffectiveSettings, Limits};
+
+/// Where the bindings take a queue's dead letters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeadLetterRoute {
+    /// The queue has no dead-letter exchange, or that exchange leads to no other queue.
+    Nowhere,
+    /// It depends on each message's routing keys or headers, or it was not looked up.
+    Uncertain,
+    /// Each dead letter reaches another queue.
+    Open {
+        /// How many more messages fit into the target that has the most room.
+        room: u64,
+    },
+}
+
+/// What new limits would remove from a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    /// All messages would stay.
+    Nothing,
+    /// This many messages exceed the length limit.
+    Exactly(u64),
+    /// This many messages of average size exceed the limit in bytes.
+    About(u64),
+    /// A stricter limit has room for the waiting messages, but not for the unacknowledged ones as well.
+    IfRequeued,
+    /// A length limit changes, and the backlog is not known.
+    Unknown,
+    /// A stream would delete the whole segments that are beyond its new retention.
+    Segments,
+    /// The queue would be deleted with its messages once it is unused for long enough.
+    QueueIfUnused,
+}
+
+/// What a change does that an operator has to ask for expressly.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages document the variants")]
+pub enum Risk {
+    #[error("may remove waiting messages")]
+    Eviction,
+    #[error("may drop waiting dead letters")]
+    DeadLetters,
+    #[error("may drop waiting messages that would have been dead-lettered")]
+    LostRoute,
+    #[error("sets a delivery limit that messages may have passed already")]
+    DeliveryLimit,
+    #[error("adds or lowers 'x-expires'")]
+    Expiry,
+    #[error("switches off 'x-atomic-commit'")]
+    PlainCommits,
+}
+
+/// What a change of settings does to the messages that are in a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Cost {
+    /// What the new limits remove.
+    pub loss: Loss,
+    /// Where dead letters go after the change.
+    pub route: DeadLetterRoute,
+    /// At-least-once dead-lettering ends while dead letters may be waiting. The queue then drops those that have no
+    /// route or whose target is full.
+    pub endangers_dead_letters: bool,
+    /// Messages are bound to become dead letters, such as those that have an expiry time, and the new route may drop
+    /// them where the old one might not have.
+    pub loses_route: bool,
+    /// Messages may have failed more often than a stricter delivery limit allows. They leave at their next requeue.
+    pub passes_delivery_limit: bool,
+    /// The messages on which all this is based. `None` if the queue did not answer.
+    pub backlog: Option<Backlog>,
+    /// How many messages the lost route or the end of at-least-once dead-lettering concerns, as far as that is known.
+    pub endangered: u64,
+}
+
+impl Cost {
+    /// What going from the `old` settings to the `new` ones costs a queue. Each comes with the route that it gives to
+    /// dead letters. An unknown backlog counts as one that has every kind of message.
+    pub fn of_change(
+        (old, old_route): (&EffectiveSettings, DeadLetterRoute),
+        (new, route): (&EffectiveSettings, DeadLetterRoute),
+        backlog: Option<Backlog>,
+    ) -> Self {
+        let ends_guarantee = old.is_at_least_once() && !new.is_at_least_once();
+        let endangers_dead_letters = ends_guarantee && backlog.is_none_or(|backlog| backlog.dead_letters > 0);
+
+        let dying = backlog.map_or(u64::MAX, |backlog| new.limits.dying(backlog));
+        let is_rerouted = ends_guarantee
+            || old.dead_letter_exchange() != new.dead_letter_exchange()
+            || old.dead_letter_routing_key() != new.dead_letter_routing_key();
+        let were_dropped =
+            old.dead_letter_exchange().is_none() || (old_route == DeadLetterRoute::Nowhere && !old.is_at_least_once());
+        let are_safe = new.is_at_least_once() || matches!(route, DeadLetterRoute::Open { room } if room >= dying);
+        let loses_route = is_rerouted && dying > 0 && !were_dropped && !are_safe;
+
+        let passes_delivery_limit = is_stricter(old.limits.deliveries, new.limits.deliveries)
+            && backlog.is_none_or(|backlog| new.limits.is_passed_by_failures(backlog));
+
+        let endangered = match backlog {
+            Some(_) if loses_route => dying,
+            Some(backlog) if endangers_dead_letters => backlog.dead_letters,
+            Some(_) | None => 0,
+        };
+        let loss = loss(&old.limits, &new.limits, backlog);
+        Cost { loss, route, endangers_dead_letters, loses_route, passes_delivery_limit, backlog, endangered }
+    }
+
+    /// The most that a change can cost, whatever the queue holds and wherever its dead letters go.
+    pub fn at_worst(old: &EffectiveSettings, new: &EffectiveSettings) -> Self {
+        Cost::of_change((old, DeadLetterRoute::Uncertain), (new, DeadLetterRoute::Uncertain), None)
+    }
+
+    /// Why the change may remove messages that the old settings would have kept or dead-lettered, if it may.
+    pub fn risk(&self) -> Option<Risk> {
+        let risks = [
+            (!matches!(self.loss, Loss::Nothing | Loss::QueueIfUnused), Risk::Eviction),
+            (self.endangers_dead_letters, Risk::DeadLetters),
+            (self.loses_route, Risk::LostRoute),
+            (self.passes_delivery_limit, Risk::DeliveryLimit),
+        ];
+        risks.into_iter().find_map(|(applies, risk)| applies.then_some(risk))
+    }
+
+    /// Whether the change leaves all messages as safe as they were.
+    pub fn is_free(&self) -> bool {
+        self.loss == Loss::Nothing && self.risk().is_none()
+    }
+}
+
+impl EffectiveSettings {
+    /// Whether a length limit bounds what the queue takes in.
+    pub fn is_bounded(&self) -> bool {
+        self.capacity != (None, None)
+    }
+
+    /// How many more messages of `size` bytes fit within the length limits. An unknown backlog leaves no room.
+    pub fn room(&self, backlog: Option<Backlog>, size: u64) -> u64 {
+        let Some(backlog) = backlog else { return if self.is_bounded() { 0 } else { u64::MAX } };
+        let (length, bytes) = self.capacity;
+        let by_length = length.map(|limit| limit.saturating_sub(backlog.messages + backlog.dead_letters));
+        let by_bytes = bytes.and_then(|limit| limit.saturating_sub(backlog.bytes).checked_div(size));
+        by_length.into_iter().chain(by_bytes).min().unwrap_or(u64::MAX)
+    }
+}
+
+fn is_stricter(old: Option<u64>, new: Option<u64>) -> bool {
+    new.is_some_and(|new| old.is_none_or(|old| new < old))
+}
+
+fn loss(old: &Limits, new: &Limits, backlog: Option<Backlog>) -> Loss {
+    if backlog.is_some_and(|backlog| backlog.messages + backlog.unacked == 0) {
+        return Loss::Nothing;
+    }
+
+    // A restore can leave a queue above its limits. Any change of them, even a raise, then drops the excess.
+    let is_enforced_anew = old.lengths() != new.lengths();
+    let is_shorter = is_stricter(old.length, new.length) || is_stricter(old.bytes, new.bytes);
+    if let Some(excess) = backlog.filter(|_| is_enforced_anew).and_then(|backlog| new.excess(backlog)) {
+        excess
+    } else if backlog.is_none() && is_enforced_anew && new.lengths() != (None, None) {
+        Loss::Unknown
+    } else if is_shorter && backlog.is_some_and(|backlog| new.excess(backlog.requeued()).is_some()) {
+        Loss::IfRequeued
+    } else if is_stricter(old.retained_bytes, new.retained_bytes) || is_stricter(old.retained_ms, new.retained_ms) {
+        Loss::Segments
+    } else if is_stricter(old.expires_ms, new.expires_ms) {
+        Loss::QueueIfUnused
+    } else {
+        Loss::Nothing
+    }
+}
+
+impl Loss {
+    /// The number of messages that leave at once. `None` if it is not known.
+    pub fn count(self) -> Option<u64> {
+        match self {
+            Loss::Exactly(count) | Loss::About(count) => Some(count),
+            Loss::Nothing | Loss::IfRequeued | Loss::QueueIfUnused => Some(0),
+            Loss::Unknown | Loss::Segments => None,
+        }
+    }
+}
+
+impl Limits {
+    fn lengths(&self) -> (Option<u64>, Option<u64>) {
+        (self.length, self.bytes)
+    }
+
+    fn excess(&self, Backlog { messages, bytes, .. }: Backlog) -> Option<Loss> {
+        let by_length = self.length.map_or(0, |limit| messages.saturating_sub(limit));
+        match self.bytes.filter(|limit| bytes > *limit) {
+            Some(limit) => {
+                let fitting = u128::from(messages) * u128::from(limit) / u128::from(bytes);
+                Some(Loss::About(by_length.max(messages - fitting as u64)))
+            }
+            None => (by_length > 0).then_some(Loss::Exactly(by_length)),
+        }
+    }
+
+    fn is_passed_by_failures(&self, backlog: Backlog) -> bool {
+        self.deliveries.is_some_and(|limit| u64::from(backlog.most_failures) > limit)
+    }
+
+    /// How many messages are dead letters, or may become ones later although no consumer fails or rejects them. The
+    /// messages that these limits remove at once are not among them.
+    fn dying(&self, backlog: Backlog) -> u64 {
+        let excess = |backlog| self.excess(backlog).and_then(Loss::count).unwrap_or(0);
+        let if_requeued = excess(backlog.requeued()).saturating_sub(excess(backlog));
+
+        // The backlog does not say how many messages have passed the delivery limit, so all of them may have.
+        let all = backlog.messages + backlog.unacked;
+        let later = if self.is_passed_by_failures(backlog) { all } else { all.min(backlog.expiring + if_requeued) };
+        later + backlog.dead_letters
+    }
+}

@@ -1,0 +1,73 @@
+use serde_json::{Value, json};
+use warren_metastore::records::QueueKind::{Classic, Quorum, Stream};
+
+use super::DeadLetterRoute::{Nowhere, Open, Uncertain};
+use super::*;
+use crate::policy::change::tests::settings;
+
+fn backlog() -> Backlog {
+    Backlog { messages: 100, bytes: 1000, ..Backlog::default() }
+}
+
+/// The risk of a change of a quorum queue's policy.
+fn risk(old: (Value, DeadLetterRoute), new: (Value, DeadLetterRoute), backlog: Option<Backlog>) -> Option<Risk> {
+    let [old, new] = [old, new].map(|(policy, route)| (settings(Quorum, json!({}), policy), route));
+    Cost::of_change((&old.0, old.1), (&new.0, new.1), backlog).risk()
+}
+
+#[test]
+fn only_limits_that_remove_waiting_messages_are_a_loss() {
+    let loss = |kind, policy| {
+        let [old, new] = [json!({}), policy].map(|policy| settings(kind, json!({}), policy));
+        Cost::of_change((&old, Nowhere), (&new, Nowhere), Some(backlog())).loss
+    };
+    for kind in [Classic, Quorum] {
+        assert_eq!(loss(kind, json!({"max-length": 30})), Loss::Exactly(70));
+        assert_eq!(loss(kind, json!({"max-length": 30, "max-length-bytes": 105})), Loss::About(90));
+        assert_eq!(loss(kind, json!({"max-length": 100, "message-ttl": 1})), Loss::Nothing);
+        assert_eq!(loss(kind, json!({"max-length": 1, "overflow": "reject-publish"})), Loss::Nothing);
+        assert_eq!(loss(kind, json!({"max-length": 1, "overflow": "reject-publish-dlx"})), Loss::Nothing);
+        assert_eq!(loss(kind, json!({"expires": 1})), Loss::QueueIfUnused);
+    }
+    assert_eq!(loss(Stream, json!({"max-age": "1h"})), Loss::Segments);
+}
+
+#[test]
+fn messages_with_a_deadline_need_a_route_that_has_room_for_them() {
+    let expiring = Some(Backlog { expiring: 40, ..backlog() });
+    let old = || (json!({"dead-letter-exchange": "old"}), Open { room: u64::MAX });
+    let moved = |route| (json!({"dead-letter-exchange": "new"}), route);
+    for (new, expected) in [
+        ((json!({}), Nowhere), Some(Risk::LostRoute)),
+        (moved(Nowhere), Some(Risk::LostRoute)),
+        (moved(Uncertain), Some(Risk::LostRoute)),
+        (moved(Open { room: 39 }), Some(Risk::LostRoute)),
+        (moved(Open { room: 40 }), None),
+    ] {
+        assert_eq!(risk(old(), new.clone(), expiring), expected, "{new:?}");
+        assert_eq!(risk(old(), new.clone(), Some(backlog())), None, "without deadlines: {new:?}");
+        assert_eq!(risk((old().0, Nowhere), new.clone(), expiring), None, "from a broken route: {new:?}");
+    }
+}
+
+#[test]
+fn a_delivery_limit_is_a_risk_only_below_the_failures_so_far() {
+    let failed = Some(Backlog { most_failures: 5, ..backlog() });
+    let limited = |limit: i64| risk((json!({}), Nowhere), (json!({"delivery-limit": limit}), Nowhere), failed);
+    assert_eq!([4, 5, -1].map(limited), [Some(Risk::DeliveryLimit), None, None]);
+}
+
+#[test]
+fn an_unknown_backlog_counts_as_a_full_one() {
+    for (old, new, expected) in [
+        (json!({}), json!({"max-length": 9}), Some(Risk::Eviction)),
+        (json!({"max-length": 8}), json!({"max-length": 9}), Some(Risk::Eviction)),
+        (json!({"max-length": 8}), json!({"message-ttl": 1}), None),
+        (json!({"dead-letter-exchange": "old"}), json!({}), Some(Risk::LostRoute)),
+        (json!({}), json!({"dead-letter-exchange": "new"}), None),
+        (json!({}), json!({"delivery-limit": 19}), Some(Risk::DeliveryLimit)),
+    ] {
+        assert_eq!(risk((old, Uncertain), (new.clone(), Uncertain), None), expected, "{new}");
+    }
+    assert_eq!(settings(Quorum, json!({"x-max-length": 9}), json!({})).room(None, 1), 0);
+}

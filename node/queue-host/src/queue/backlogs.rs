@@ -1,0 +1,67 @@
+//! Reads the backlogs of this node's queues, from which the cost of a change of their settings follows.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use warren_cluster::policy::Backlog;
+use warren_proto::ids::GroupId;
+use warren_raft::machine::Role;
+
+use super::hosts::QueueHosts;
+use super::machine::GroupMachine;
+use super::protocol::QueueStats;
+
+/// How long a member may take to get a read index. The caller asks again, and then finds any new leader.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Which members of replicated queues answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Members {
+    /// Only those that lead, or still believe so.
+    Leaders,
+    /// Followers too.
+    All,
+}
+
+impl QueueHosts {
+    /// The backlogs of those among `groups` that run here. With `is_confirmed`, a member answers only after a read
+    /// index, which wakes its group: a leader that was paused does not know yet what its successor has accepted.
+    #[warren_env::boxed]
+    pub async fn backlogs(&self, groups: &[GroupId], members: Members, is_confirmed: bool) -> Vec<(GroupId, Backlog)> {
+        let answers = |role| members == Members::All || role == Role::Leader;
+        let mut replicated: Vec<GroupId> =
+            groups.iter().copied().filter(|group| self.quorum.role(*group).is_some_and(answers)).collect();
+        if is_confirmed {
+            let confirm = |group: GroupId| async move {
+                let index = tokio::time::timeout(READ_TIMEOUT, self.quorum.read_index(group)).await;
+                matches!(index, Ok(Ok(_))).then_some(group)
+            };
+            replicated = join_all(replicated.into_iter().map(confirm)).await.into_iter().flatten().collect();
+        }
+
+        let read = |machine: &GroupMachine| match machine {
+            _ if !machine.has_custody() => None,
+            GroupMachine::Quorum(queue) => Some(Backlog::of_quorum(queue.state())),
+            GroupMachine::Stream(stream) => Some(upper_bound(&stream.stats())),
+        };
+        let replicated = self.quorum.inspect(&replicated, read).await;
+        let classic = groups.iter().map(|group| (*group, self.classic.backlog_counts(*group)));
+        classic.chain(replicated).filter_map(|(group, backlog)| Some((group, backlog?))).collect()
+    }
+}
+
+/// The backlog as far as a queue's stats tell it. They lack deadlines and failures, so each message may have a deadline,
+/// and each message that may have been delivered may have failed any number of times.
+pub fn upper_bound(stats: &QueueStats) -> Backlog {
+    let messages = stats.ready + stats.delayed;
+    let may_have_failed = stats.unacknowledged + stats.returned + stats.delayed + stats.gates.blocked > 0;
+    Backlog {
+        messages,
+        bytes: stats.ready_bytes + stats.delayed_bytes,
+        unacked: stats.unacknowledged,
+        unacked_bytes: stats.unacknowledged_bytes,
+        dead_letters: stats.dead,
+        expiring: messages + stats.unacknowledged,
+        most_failures: if may_have_failed { u32::MAX } else { 0 },
+    }
+}
