@@ -92,7 +92,9 @@ module.exports = {
     await ui.dialog.getByLabel('dry run').check();
     await ui.submit('Nothing was changed');
     await ui.dialog.getByLabel('dry run').uncheck();
+    await ui.dialog.getByLabel('Force').check();
     await ui.submit('still succeed');
+    assert.equal(await ui.dialog.getByLabel('Force').isChecked(), false);
     await ui.click('Close', ui.dialog);
     await ui.act('Forget');
     const changed = await ui.api('GET', queue);
@@ -158,6 +160,24 @@ module.exports = {
     await ui.submit();
     await ui.sees('^surplus$');
     await channel.deleteQueue('surplus');
+  },
+
+  async 'a policy is deleted only after a warning of what the next one drops'(ui) {
+    await ui.api('PUT', ['policies', '/', 'roomy'], { pattern: '^spare', priority: 9, definition: { 'max-length': 9 } });
+    await ui.api('PUT', ['policies', '/', 'tight'], { pattern: '^spare', priority: 8, definition: { 'max-length': 1 } });
+    const channel = await ui.connect(1);
+    for (const [queue, bodies] of Object.entries({ 'spare.a': ['a', 'b'], 'spare.b': ['a', 'b', 'c'] })) {
+      await channel.assertQueue(queue);
+      await fill(channel, queue, bodies);
+    }
+    await ui.open('policies');
+    await ui.click('Delete', ui.main.getByRole('row', { name: /roomy/ }));
+    await ui.sees(/3 messages would be removed[^]*spare.b[^]*spare.a/, ui.dialog.getByRole('region', { name: 'Changes' }));
+    await ui.submit('spare.b: Would drop 2');
+    assert.equal((await channel.checkQueue('spare.b')).messageCount, 3);
+    await ui.submit();
+    await ui.api('DELETE', ['policies', '/', 'tight']);
+    for (const queue of ['spare.a', 'spare.b']) await channel.deleteQueue(queue);
   },
 
   async 'exported messages are imported into another queue'(ui) {

@@ -1,14 +1,15 @@
 // Policies and operator policies.
 
-import { create, get, path, put, scoped } from "../api.js";
+import { create, get, path, put, remove, scoped } from "../api.js";
 import { actionsColumn, numberColumn, pairsColumn, textColumn, VHOST } from "../components/columns.js";
-import { deleteButton, openForm } from "../components/dialog.js";
+import { openForm } from "../components/dialog.js";
 import { button, card, code, heading, when } from "../components/display.js";
 import { formValues, inline, input, nameField, select, vhostField } from "../components/fields.js";
 import { TableEditor } from "../components/table-editor.js";
 import { table } from "../components/table.js";
 import { hasRole } from "../session.js";
-import { changeList, failureWarning, loadChanges, lossWarning } from "./policy-changes.js";
+import { html } from "../vendor.js";
+import { changeList, loadChanges, loadDeletion, NOT_DELETED, NOT_SAVED, warningOf } from "./policy-changes.js";
 import { loadMatches, PolicyPreview } from "./policy-preview.js";
 import { OPERATOR_POLICY_KEYS, POLICY_KEYS } from "./queue-settings.js";
 import { settingHelp } from "./setting-help.js";
@@ -85,7 +86,7 @@ const edit = (kind, policy) => {
       const body = policyBody(values, editor.value());
       const draft = JSON.stringify([resource, body]);
       // Ask anew, since Enter can come before the preview.
-      const warning = draft !== warnedOf && (await loadChanges(resource, body).then(lossWarning, failureWarning));
+      const warning = draft !== warnedOf && (await warningOf(loadChanges(resource, body), NOT_SAVED));
       if (!warning) return (policy ? put : create)(resource, body);
       warnedOf = draft;
       return warning;
@@ -110,6 +111,27 @@ const edit = (kind, policy) => {
   updatePreview();
 };
 
+/** @type {(kind: Kind, policy: Api.Policy) => void} */
+const confirmDeletion = (kind, { vhost, name }) => {
+  const resource = path`${kind.collection}/${vhost}/${name}`;
+  const changes = new PolicyPreview("Changes", "");
+  let isWarned = false;
+  openForm({
+    title: `Delete ${name}`,
+    verb: "Delete",
+    danger: true,
+    fields: () => [html`<p>The next matching policy, if any, applies at once.</p>`, changes.element],
+    submit: async () => {
+      // Ask anew, since Enter can come before the preview.
+      const warning = !isWarned && (await warningOf(loadDeletion(resource), NOT_DELETED));
+      if (!warning) return remove(resource);
+      isWarned = true;
+      return warning;
+    },
+  });
+  changes.update(resource, {}, () => loadDeletion(resource).then(changeList));
+};
+
 /** @type {(kind: Kind) => Column<Api.Policy>[]} */
 const columns = (kind) => [
   textColumn("Name", "name"),
@@ -121,11 +143,7 @@ const columns = (kind) => [
   actionsColumn((policy) =>
     when(hasRole(kind.writer), [
       button("Edit", () => edit(kind, policy)),
-      deleteButton(
-        policy.name,
-        "The next matching policy, if any, applies at once.",
-        path`${kind.collection}/${policy.vhost}/${policy.name}`,
-      ),
+      button("Delete", () => confirmDeletion(kind, policy), "danger"),
     ]),
   ),
 ];

@@ -1,4 +1,4 @@
-// Shows what saving a policy would change and drop.
+// Shows what saving or deleting a policy would change and drop.
 
 import { ApiError, post } from "../api.js";
 import { badge, note, notice, when } from "../components/display.js";
@@ -6,41 +6,68 @@ import { count, errorText } from "../format.js";
 import { html } from "../vendor.js";
 
 const SHOWN_QUEUES = 50;
-const NOT_SAVED = "Nothing was saved. Save again to go ahead.";
+const PAGE = `?page=1&page_size=${SHOWN_QUEUES}`;
 
-/** The queues that would lose messages come first. @type {(resource: string, policy: object) => Promise<Api.Page<Api.QueueChange>>} */
-export const loadChanges = (resource, policy) => post(`${resource}/preview?page=1&page_size=${SHOWN_QUEUES}`, policy);
+/** What follows a warning, for each of the two actions. */
+export const NOT_SAVED = "Nothing was saved. Save again to go ahead.";
+export const NOT_DELETED = "Nothing was deleted. Delete again to go ahead.";
+
+/** The queues that would lose the most messages come first. @type {(resource: string, policy: object) => Promise<Api.QueueChanges>} */
+export const loadChanges = (resource, policy) => post(`${resource}/preview${PAGE}`, policy);
+
+/** @type {(resource: string) => Promise<Api.QueueChanges>} */
+export const loadDeletion = (resource) => post(`${resource}/deletion-preview${PAGE}`, {});
+
+/** @type {(number: number, noun: string) => string} */
+const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+
+/** Sums up all queues, also those beyond the page. Empty if none is at risk. @param {Api.QueueChanges} page */
+function totals({ queues_at_risk: queues = 0, dropped_total: dropped = 0, endangered_total: endangered = 0 }) {
+  if (!queues) return "";
+  const removed = dropped ? ` In all, ${counted(dropped, "message")} would be removed at once.` : "";
+  const later = endangered ? ` Up to ${counted(endangered, "message")} would be dropped later.` : "";
+  return `${counted(queues, "queue")} could lose messages.${removed}${later}`;
+}
 
 /** @param {unknown} value */
 const setting = (value) => (value === null ? "unset" : JSON.stringify(value));
 
 /** @param {Api.QueueChange} queue */
-const item = ({ name, type, loses_policy: lost, changes, warning }) =>
+const item = ({ name, type, loses_policy: lost, changes, warning, notice: remark }) =>
   html`<li>
     <p>${name} <span class="muted">${type}</span> ${when(lost, badge(`loses policy ${lost}`, "warn"))}</p>
     ${note(changes.map(({ key, from, to }) => `${key}: ${setting(from)} → ${setting(to)}`).join(" · "))}
-    ${when(warning, html`<p class="loss">${warning}</p>`)}
+    ${when(warning, html`<p class="loss">${warning}</p>`)} ${when(remark, note(remark))}
   </li>`;
 
-/** @param {Api.Page<Api.QueueChange>} page */
-export function changeList({ items, filtered_count: total }) {
+/** @param {Api.QueueChanges} page */
+export function changeList(page) {
+  const { items, filtered_count: total } = page;
   const shown = when(total > items.length, `; these are the first ${items.length}`);
-  return html`${note([`${count(total)} ${total === 1 ? "queue" : "queues"} would change`, shown])}
+  const sum = totals(page);
+  return html`${note([`${counted(total, "queue")} would change`, shown])} ${when(sum, html`<p class="loss">${sum}</p>`)}
     <ul>
       ${items.map(item)}
     </ul>`;
 }
 
-/** Asks for a second click if messages are at risk, and is null otherwise. @param {Api.Page<Api.QueueChange>} page */
-export function lossWarning({ items }) {
-  const [first, ...others] = items.filter(({ warning }) => warning);
+/** @type {(page: Api.QueueChanges, advice: string) => View} */
+const lossWarning = (page, advice) => {
+  const [first, ...others] = page.items.filter(({ warning }) => warning);
   if (!first) return null;
-  const more = others.length ? "Other queues would lose messages too.\n" : "";
-  return notice("bad", `${first.name}: ${first.warning}\n${more}${NOT_SAVED}`);
-}
+  const more = others.length ? `${totals(page) || "Other queues would lose messages too."}\n` : "";
+  return notice("bad", `${first.name}: ${first.warning}\n${more}${advice}`);
+};
 
-/** Asks for a second click if the preview failed. Null if the policy was refused, since saving then says why. @param {unknown} error */
-export function failureWarning(error) {
+/** Null if the request was refused, since the action itself then says why. @type {(error: unknown, advice: string) => View} */
+const failureWarning = (error, advice) => {
   if ([400, 401, 403].some((status) => ApiError.is(error, status))) return null;
-  return notice("bad", `Could not check whether this policy drops messages: ${errorText(error)}\n${NOT_SAVED}`);
-}
+  return notice("bad", `Could not check whether this change drops messages: ${errorText(error)}\n${advice}`);
+};
+
+/** Asks for a second click if messages are at risk or the preview failed, and is null otherwise. @type {(preview: Promise<Api.QueueChanges>, advice: string) => Promise<View>} */
+export const warningOf = (preview, advice) =>
+  preview.then(
+    (page) => lossWarning(page, advice),
+    (error) => failureWarning(error, advice),
+  );

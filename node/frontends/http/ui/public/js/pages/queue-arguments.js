@@ -40,7 +40,11 @@ export function changeArguments({ vhost, name, type, arguments: declared }) {
       checkbox("dryRun", "Only show the effect (dry run)"),
       checkbox("force", "Force a change that removes messages, hastens expiry or ends atomic commits"),
     ],
-    submit: async ({ dryRun, force }) => {
+    submit: async ({ dryRun, force }, form) => {
+      // Each change has to be forced by itself, so that a tick does not carry over to the next edit.
+      const forceBox = /** @type {HTMLInputElement} */ (form.elements.namedItem("force"));
+      forceBox.checked = false;
+
       const wanted = editor.value();
       const resource = `${path`queues/${vhost}/${name}/arguments`}?dry_run=${Boolean(dryRun)}&force=${Boolean(force)}`;
       /** @type {{summary: string[], needs_force: boolean}} */
