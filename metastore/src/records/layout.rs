@@ -49,6 +49,8 @@ const BACKUP_SCHEDULE: &str = "backup_schedule";
 const MARKS: &str = "marks";
 const RELOCATION: &str = "relocation";
 const RESTORES: &str = "restores";
+const SHOVEL_POSITIONS: &str = "shovel_positions";
+const UPSTREAM_QUEUES: &str = "upstream_queues";
 const STANDBY: &str = "standby";
 const STANDBY_DRILL: &str = "standby_drill";
 const STANDBY_HEARTBEATS: &str = "standby_heartbeats";
@@ -164,6 +166,23 @@ pub(crate) fn mark(vhost: &str, queue: &str, tool: &str) -> Path {
 
 pub(crate) fn restore(vhost: &str, queue: &str) -> Path {
     self::vhost(vhost).child(word(RESTORES)).child(Component::name(queue))
+}
+
+/// A static shovel has no virtual host.
+pub(crate) fn shovel_position(vhost: Option<&str>, shovel: &str) -> Path {
+    vhost.map_or_else(|| path([word(ROOT)]), self::vhost).join([word(SHOVEL_POSITIONS), Component::name(shovel)])
+}
+
+pub(crate) fn upstream_queues(vhost: &str) -> Path {
+    self::vhost(vhost).child(word(UPSTREAM_QUEUES))
+}
+
+pub(crate) fn upstream_queues_of(vhost: &str, exchange: &str) -> Path {
+    upstream_queues(vhost).child(Component::name(exchange))
+}
+
+pub(crate) fn upstream_queue(vhost: &str, exchange: &str, id: u64) -> Path {
+    upstream_queues_of(vhost, exchange).child(Component::name(format!("{id:016x}")))
 }
 
 pub(crate) fn mqtt_sessions(vhost: &str) -> Path {

@@ -37,6 +37,7 @@ mod relocation;
 mod replica_move;
 mod restore;
 mod seal;
+mod shovel_position;
 mod standby;
 mod standby_drill;
 mod standby_heartbeat;
@@ -45,6 +46,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 mod topic_permission;
+mod upstream_queue;
 mod user;
 mod vhost;
 
@@ -81,12 +83,14 @@ pub use readable::{TableToJson, readable_fields, record_name};
 pub use relocation::{Relocation, RelocationState};
 pub use replica_move::{MoveStage, ReplicaMove};
 pub use restore::RestoreProgress;
+pub use shovel_position::ShovelPosition;
 pub use standby::{Claim, QueueBehind, Standby, StandbyRole, Switchover};
 pub use standby_drill::StandbyDrill;
 pub use standby_heartbeat::StandbyHeartbeat;
 pub use standby_origin::StandbyOrigin;
 pub use stored::{CreateOrGet, Invalid, Record, Stored, Unknown};
 pub use topic_permission::TopicPermission;
+pub use upstream_queue::UpstreamQueue;
 pub use user::{HashingAlgorithm, User};
 pub use vhost::{DEFAULT_EXCHANGES, Vhost};
 

@@ -8,9 +8,9 @@ use serde_json::{Map, Value, json};
 use super::{
     BackupRun, BackupSchedule, BindingNode, DestinationKind, Exchange, FeatureFlags, GlobalParameter, ImportProgress,
     LatestJob, MqttSession, Node, NodeMaintenance, OperatorPolicy, Parameter, Permission, Place, Policy, Queue,
-    QueueMark, Record, Relocation, RestoreProgress, Standby, StandbyDrill, StandbyHeartbeat, StandbyOrigin,
-    TopicPermission, User, Vhost, binding, described, mqtt_assignment, mqtt_retained, mqtt_session, mqtt_takeover,
-    standby,
+    QueueMark, Record, Relocation, RestoreProgress, ShovelPosition, Standby, StandbyDrill, StandbyHeartbeat,
+    StandbyOrigin, TopicPermission, UpstreamQueue, User, Vhost, binding, described, mqtt_assignment, mqtt_retained,
+    mqtt_session, mqtt_takeover, standby,
 };
 use crate::export;
 use crate::tree::{COUNTER_KIND, FieldValue, Path, Payload, counter_value};
@@ -64,6 +64,8 @@ const KINDS: &[Kind] = &[
     record::<ImportProgress>(import),
     record::<LatestJob>(|entry| Some(json!({"id": entry.decode::<LatestJob>()?.id}))),
     record::<Relocation>(relocation),
+    record::<ShovelPosition>(shovel_position),
+    record::<UpstreamQueue>(upstream_queue),
     Kind { number: binding::KIND, name: "binding", fields: bindings },
     Kind {
         number: COUNTER_KIND,
@@ -285,6 +287,33 @@ fn import(entry: &Entry<'_>) -> Option<Value> {
         "crc32c": progress.crc32c,
         "unverified": progress.unverified,
         "written_ms": progress.written_ms,
+    }))
+}
+
+fn shovel_position(entry: &Entry<'_>) -> Option<Value> {
+    let position: ShovelPosition = entry.decode()?;
+    Some(json!({
+        "shovel": entry.step(0)?,
+        "started_ms": position.started_ms,
+        "offset": position.offset,
+        "is_copied": position.is_copied,
+        "remaining": position.remaining,
+    }))
+}
+
+fn upstream_queue(entry: &Entry<'_>) -> Option<Value> {
+    let record: UpstreamQueue = entry.decode()?;
+    Some(json!({
+        "vhost": record.vhost,
+        "exchange": record.exchange,
+        "link": id(record.link),
+        "queue": record.queue,
+        "source": record.source,
+        "source_vhost": record.source_vhost,
+        "address": record.address,
+        "definition": MASK,
+        "is_former": record.is_former,
+        "error": record.error,
     }))
 }
 

@@ -14,8 +14,8 @@ use warren_env::time::Instant;
 use warren_metastore::legacy::Row;
 use warren_metastore::projections::View;
 use warren_metastore::records::{
-    Claim, ImportProgress, Permission, Portable, Queue, QueueMark, Record, RestoreProgress, StandbyOrigin,
-    TopicPermission,
+    Claim, ImportProgress, Permission, Portable, Queue, QueueMark, Record, RestoreProgress, ShovelPosition,
+    StandbyOrigin, TopicPermission, UpstreamQueue,
 };
 use warren_metastore::tree::{Component, Node, Payload, Tree};
 
@@ -163,7 +163,11 @@ fn is_copied(tree: &Tree, path: &[Component], payload: &Payload) -> bool {
     match Queue::decode(payload) {
         Ok(queue) => queue.exclusive_owner.is_none() && (queue.durable || queue.is_replicated()),
         // Do not copy the progress of restores and imports, which could be ahead of the queue's copy, or queue marks,
-        // which describe only the primary's queue.
-        Err(_) => ![RestoreProgress::KIND, ImportProgress::KIND, QueueMark::KIND].contains(&payload.kind),
+        // which describe only the primary's queue. A shovel's position could be ahead of its destination's copy too, and
+        // the queues at upstreams belong to the primary's own links.
+        Err(_) => !matches!(
+            payload.kind,
+            RestoreProgress::KIND | ImportProgress::KIND | QueueMark::KIND | ShovelPosition::KIND | UpstreamQueue::KIND
+        ),
     }
 }
