@@ -56,7 +56,7 @@ impl Parameters {
             vhost: vhost.into(),
             component: component.into(),
             name: name.into(),
-            value: self.value_to_store(value)?,
+            value: self.value_to_store(vhost, component, name, value)?,
             ..Parameter::default()
         };
         self.metadata.write(parameter.set()).await.map_err(|error| SetError::of_write(error, vhost))?;

@@ -1,4 +1,5 @@
-//! Keeps the URIs in parameters encrypted. That includes global parameters, where a transfer saves upstreams.
+//! Keeps the URIs in parameters encrypted. That includes global parameters, where a transfer saves upstreams,
+//! and the records of the queues that links have at their upstreams.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use warren_cluster::feature_flags::Release;
 use warren_metastore::projections::View;
-use warren_metastore::records::{GlobalParameter, Parameter};
+use warren_metastore::records::{GlobalParameter, Parameter, UpstreamQueue};
 
 use super::policy::SetError;
 use crate::operations::policy::Parameters;
@@ -27,8 +28,29 @@ impl Parameters {
         &self.uri_cipher
     }
 
-    /// The form in which a parameter's value is stored: plain while a node of release 0.1 may have to read it.
-    pub(crate) fn value_to_store(&self, value: Value) -> Result<Value, EncryptError> {
+    /// The form in which to store this value of a runtime parameter.
+    pub(crate) fn value_to_store(
+        &self,
+        vhost: &str,
+        component: &str,
+        name: &str,
+        value: Value,
+    ) -> Result<Value, EncryptError> {
+        let stored = Parameter::get(&self.metadata.tree(), vhost, component, name).ok().flatten();
+        self.encrypt_like(stored.map(|stored| stored.record.value), value)
+    }
+
+    /// The form in which to store this value of a global parameter.
+    pub(crate) fn global_value_to_store(&self, name: &str, value: Value) -> Result<Value, EncryptError> {
+        let stored = GlobalParameter::get(&self.metadata.tree(), name).ok().flatten();
+        self.encrypt_like(stored.map(|stored| stored.record.value), value)
+    }
+
+    /// Encrypts a value, unless a node of release 0.1 may have to read it.
+    fn encrypt_like(&self, stored: Option<Value>, value: Value) -> Result<Value, EncryptError> {
+        // Keep the stored bytes of an equal value. A new nonce would make the write a change, which has an event and
+        // restarts a shovel that runs on a node of release 0.8.
+        let value = stored.filter(|stored| self.uri_cipher.decrypt(stored.clone()) == value).unwrap_or(value);
         if self.flags.has(Release::V0_2) { self.uri_cipher.encrypt(value) } else { Ok(self.uri_cipher.decrypt(value)) }
     }
 
@@ -46,6 +68,15 @@ impl Parameters {
             if cipher.is_outdated(&stored.value) {
                 let value = cipher.encrypt(stored.value.clone())?;
                 writes.push(GlobalParameter { value, ..stored.record }.replace_unchanged(&name, stored.mod_revision));
+            }
+        }
+        for vhost in view.vhosts() {
+            for mut stored in UpstreamQueue::list(view.tree(), &vhost.name).unwrap_or_default() {
+                let definition: Value = serde_json::from_str(&stored.definition).unwrap_or_default();
+                if cipher.is_outdated(&definition) {
+                    stored.record.definition = cipher.encrypt(definition)?.to_string();
+                    writes.push(stored.replace_unchanged(stored.mod_revision));
+                }
             }
         }
 

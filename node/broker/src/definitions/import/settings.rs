@@ -117,7 +117,7 @@ impl Run<'_> {
         }
 
         self.target.parameters.check_global_parameter_size(&of.value)?;
-        let value = self.target.parameters.value_to_store(of.value.clone())?;
+        let value = self.target.parameters.global_value_to_store(&of.name, of.value.clone())?;
         let bytes = of.name.len() + value.to_string().len();
         Ok(Some((GlobalParameter::set(&of.name, value), bytes)))
     }
@@ -227,7 +227,7 @@ impl Run<'_> {
                     vhost: of.vhost.as_str().into(),
                     component: component.into(),
                     name: of.name.as_str().into(),
-                    value: self.target.parameters.value_to_store(value)?,
+                    value: self.target.parameters.value_to_store(&of.vhost, component, &of.name, value)?,
                     unknown: Unknown::default(),
                 };
                 Ok(Some((parameter.set(), bytes(&parameter.value))))

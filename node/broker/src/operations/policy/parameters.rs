@@ -90,7 +90,8 @@ impl Parameters {
             return Err(SetError::Invalid(faults));
         }
 
-        self.metadata.write(GlobalParameter::set(name, self.value_to_store(value)?)).by(actor.name()).await?;
+        let value = self.global_value_to_store(name, value)?;
+        self.metadata.write(GlobalParameter::set(name, value)).by(actor.name()).await?;
         self.metadata.events().history.record(
             "parameter.global.set",
             Some(actor.name()),
