@@ -8,7 +8,8 @@ use warren_broker::extension::SHOVEL;
 use warren_broker::feature_flags::Release;
 use warren_client::Tally;
 use warren_management::{Actor, Code, Error, Result};
-use warren_metastore::records::Parameter;
+use warren_metastore::machine::Write;
+use warren_metastore::records::{Parameter, UpstreamQueue};
 use warren_proto::ids::NodeId;
 
 use crate::federation::moving::tally::Listing;
@@ -109,6 +110,21 @@ pub async fn restart(broker: &Broker, actor: &Actor, status: &Status) -> Result<
         return Err(Error::new(Code::Unavailable, format!("{} runs on no reachable node", status.key)));
     }
     tracing::info!(%actor, worker = %status.key, "restart requested");
+    Ok(())
+}
+
+/// Makes the links of a virtual host give up their former queues of this name, which they have failed to drain.
+#[warren_env::boxed]
+pub async fn forget_upstream_queue(broker: &Broker, actor: &Actor, vhost: &str, queue: &str) -> Result<()> {
+    actor.require_policymaker(broker.metadata(), vhost)?;
+    let records = UpstreamQueue::list(&broker.metadata().tree(), vhost)?;
+    let stranded = records.iter().filter(|record| record.queue == queue && record.error.is_some());
+    let Some(delete) = stranded.map(|record| record.delete()).reduce(Write::and) else {
+        return Err(Error::new(Code::NotFound, format!("no stranded upstream queue '{queue}' in vhost '{vhost}'")));
+    };
+
+    broker.metadata().write(delete).await?;
+    tracing::info!(%actor, vhost, queue, "upstream queue forgotten");
     Ok(())
 }
 

@@ -19,6 +19,8 @@ pub enum Error {
     Unroutable,
     #[error("a message of {0} bytes is larger than max_message_size")]
     TooLarge(usize),
+    #[error("the source stream lacks the message at the shovel's position, and may have been replaced")]
+    StreamReplaced,
     #[error("the broker does not support {0}")]
     Unsupported(&'static str),
     #[error("invalid definition: {0}")]
@@ -46,6 +48,8 @@ pub enum Error {
     #[error(transparent)]
     Write(#[from] warren_broker::metadata::WriteError),
     #[error(transparent)]
+    Encrypt(#[from] warren_broker::uri_cipher::EncryptError),
+    #[error(transparent)]
     Broker(#[from] BrokerError),
     #[error(transparent)]
     Revoked(#[from] warren_broker::access::Revoked),
@@ -64,6 +68,16 @@ impl Error {
 
     pub fn is_not_found(&self) -> bool {
         matches!(self, Error::Broker(BrokerError::NotFound(_)) | Error::Amqp091(amqp091::Error::ChannelClosed(404, _)))
+    }
+
+    /// Whether a queue does not exist. A queue whose node is down has the same code, and only the text differs.
+    pub fn is_missing_queue(&self) -> bool {
+        self.is_not_found() && self.to_string().contains("no queue '")
+    }
+
+    /// Whether another broker has refused something and closed the channel.
+    pub fn is_channel_closed(&self) -> bool {
+        matches!(self, Error::Amqp091(amqp091::Error::ChannelClosed(..)))
     }
 
     pub fn is_precondition_failed(&self) -> bool {

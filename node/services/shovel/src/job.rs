@@ -100,20 +100,19 @@ impl fmt::Display for Key {
 pub struct Job {
     pub key: Key,
     pub definition: Arc<Value>,
-    /// When the shovel's parameter was written, or the link's exchange or queue created.
-    pub revision: Reference,
+    /// When the shovel's parameter, or the link's exchange or queue, was created.
+    pub created: Reference,
     /// The federated queue, whose leader runs the job.
     pub queue: Option<Arc<QueueTarget>>,
-    /// The shovel's parameter is about to be rewritten, which would restart it and its `src-delete-after`.
-    pub awaits_encryption: bool,
 }
 
 impl Job {
-    /// Whether a worker of the `other` job can go on as this one's.
+    /// Whether a worker of the `other` job can go on as this one's. Writing a definition again with the same value
+    /// makes no difference.
     pub fn is_same(&self, other: &Job) -> bool {
         let is_equivalent =
             || self.definition == other.definition || differ_only_in_options(&other.definition, &self.definition);
-        std::ptr::eq(self, other) || (self.revision == other.revision && is_equivalent())
+        std::ptr::eq(self, other) || (self.created == other.created && is_equivalent())
     }
 
     /// Whether the job is the queue link of a cutover.
@@ -144,23 +143,20 @@ pub fn all(view: &View, cipher: &UriCipher, settings: &Settings) -> Result<Jobs,
     let fixed = |name: &String| Job {
         key: Key::shovel(Kind::Static, "", name),
         definition: Arc::default(),
-        revision: Reference::default(),
+        created: Reference::default(),
         queue: None,
-        awaits_encryption: false,
     };
     let mut jobs: Vec<_> = settings.statics.keys().map(fixed).collect();
     for vhost in view.vhosts() {
         let mut parameters = Parameter::list(view.tree(), &vhost.name)?;
         for parameter in &mut parameters {
-            let awaits_encryption = cipher.is_outdated(&parameter.value);
             parameter.record.value = cipher.decrypt(parameter.record.value.take());
             if *parameter.component == *SHOVEL {
                 jobs.push(Job {
                     key: Key::shovel(Kind::Dynamic, &vhost.name, &parameter.name),
                     definition: Arc::new(parameter.value.clone()),
-                    revision: parameter.mod_revision,
+                    created: parameter.create_revision,
                     queue: None,
-                    awaits_encryption,
                 });
             }
         }
@@ -174,7 +170,7 @@ pub fn all(view: &View, cipher: &UriCipher, settings: &Settings) -> Result<Jobs,
 fn add_links(vhost: &str, objects: &VhostView, upstreams: &Upstreams<'_>, jobs: &mut Vec<Job>) {
     let mut by_policy: HashMap<_, Vec<_>> = HashMap::new();
     let of_all_queues: Vec<_> = upstreams.of_all_queues().map(|(name, value)| (name, Arc::new(value))).collect();
-    let mut add = |kind: Kind, name: &str, applied: Applied, revision, queue: Option<&Arc<QueueTarget>>| {
+    let mut add = |kind: Kind, name: &str, applied: Applied, created, queue: Option<&Arc<QueueTarget>>| {
         let selected: &[(&str, Arc<Value>)] = match applied.policy {
             Some(policy) => by_policy
                 .entry(Arc::clone(&policy.name))
@@ -192,13 +188,7 @@ fn add_links(vhost: &str, objects: &VhostView, upstreams: &Upstreams<'_>, jobs: 
         for (upstream, definition) in selected.iter().chain(of_all_queues.iter().filter(|_| is_consumable)) {
             let source = definition[kind.name()].as_str().filter(|name| !name.is_empty()).unwrap_or(name).into();
             let key = Key { vhost: vhost.into(), name: name.into(), kind, upstream: (*upstream).into(), source };
-            jobs.push(Job {
-                key,
-                definition: Arc::clone(definition),
-                revision,
-                queue: queue.cloned(),
-                awaits_encryption: false,
-            });
+            jobs.push(Job { key, definition: Arc::clone(definition), created, queue: queue.cloned() });
         }
     };
     let is_internal = |arguments: &[u8]| TableRef::new(arguments).get(INTERNAL_PURPOSE).is_some();

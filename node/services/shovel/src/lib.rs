@@ -20,6 +20,7 @@ mod lease;
 mod placement;
 mod problem;
 mod pump;
+mod refusals;
 mod rewrite;
 mod rpc;
 mod service;

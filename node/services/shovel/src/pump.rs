@@ -1,13 +1,15 @@
 //! Moves messages from a source to a destination.
 //!
 //! A rejected message stays unacknowledged and is published again from here. Requeueing it would count towards the
-//! source's delivery limit, and a full destination would make the source drop messages.
+//! source's delivery limit, and a full destination would make the source drop messages. The same goes for a
+//! message that the destination [refuses](crate::refusals) with an error.
 //!
 //! Nothing is acknowledged during a backup's [hold](warren_broker::moves::MoveHold), since the backup may have opened
 //! only the destination so far. This applies to remote ends too, because any host name may lead back to this cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -17,9 +19,11 @@ use warren_proto::ids::Reference;
 use warren_proto::message::Message;
 
 use crate::end::{Delivery, End, Event};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::federation::moving::tally::Counter;
 use crate::job::Key;
+use crate::refusals::{OnRefusal, Refusals};
+use crate::shovel::stream::{Tracker, Verdict};
 use crate::status::{Flow, Progress};
 use crate::worker::Worker;
 
@@ -61,6 +65,12 @@ pub struct Pump {
     pub quota: Option<u64>,
     /// Counts the confirmed messages of a cutover's link.
     pub counter: Option<Counter>,
+    /// Follows the position in a source that may be a stream.
+    pub tracker: Option<Arc<Tracker>>,
+    pub on_refusal: OnRefusal,
+    refusals: Refusals,
+    /// Set by a delivery that cannot be read. Later ones stay unacknowledged behind it.
+    is_stuck: bool,
     unacknowledged: BTreeSet<u64>,
     pending: VecDeque<Held>,
     /// By the destination's sequence number.
@@ -94,6 +104,10 @@ impl Pump {
             transform,
             quota: None,
             counter: None,
+            tracker: None,
+            on_refusal: OnRefusal::Fail,
+            refusals: Refusals::default(),
+            is_stuck: false,
             unacknowledged: BTreeSet::new(),
             pending: VecDeque::new(),
             unconfirmed: BTreeMap::new(),
@@ -129,6 +143,11 @@ impl Pump {
         self.publish().inspect_err(|_| self.destination_failed = true)
     }
 
+    /// Names a message that cannot be forwarded, with the reason.
+    pub fn problem(&self) -> Option<&str> {
+        self.refusals.problem()
+    }
+
     pub fn progress(&self) -> Progress {
         let pending = self.pending.len() as u64;
         let unconfirmed = self.unconfirmed.len() as u64;
@@ -160,6 +179,17 @@ impl Pump {
 
     /// Waits for either end, and handles one batch. Cancel safe.
     pub async fn turn(&mut self) -> Result {
+        let outcome = self.exchange().await;
+        if let Err(error) = &outcome
+            && self.destination_failed
+        {
+            let suspects = Vec::from_iter(self.unconfirmed.values().map(|held| (held.tag, &held.message)));
+            self.refusals.note_failure(&suspects, error);
+        }
+        outcome
+    }
+
+    async fn exchange(&mut self) -> Result {
         self.limit_intake();
         self.source.flush()?;
         self.destination.flush().inspect_err(|_| self.destination_failed = true)?;
@@ -175,6 +205,7 @@ impl Pump {
                 Ok(())
             }
             () = await_backup(&self.acks) => Ok(()),
+            () = await_save(self.tracker.as_deref()) => Ok(()),
         };
         let handled = outcomes.into_iter().chain(deliveries).try_for_each(|event| self.handle(event));
         let outcome = waited.and(handled).and_then(|()| self.publish().inspect_err(|_| self.destination_failed = true));
@@ -242,8 +273,13 @@ impl Pump {
         match event {
             Event::Delivery(delivery) => self.take(delivery)?,
             Event::Confirmed(range) => {
+                let confirmed = self.resolve(range);
+                if let Some(tracker) = &self.tracker {
+                    tracker.confirm(confirmed.iter().map(|held| held.tag));
+                }
+
                 let mut arrived = 0;
-                for held in self.resolve(range) {
+                for held in confirmed {
                     self.held_bytes -= held.message.encoded_len();
                     self.forwarded += 1;
                     if let Some(counter) = &self.counter {
@@ -268,23 +304,38 @@ impl Pump {
     }
 
     fn resolve(&mut self, range: RangeInclusive<u64>) -> Vec<Held> {
-        self.unconfirmed.extract_if(range, |_, _| true).map(|(_, held)| held).collect()
+        let resolved = self.unconfirmed.extract_if(range, |_, _| true).map(|(_, held)| held);
+        resolved.inspect(|held| self.refusals.note_outcome(held.tag)).collect()
     }
 
     fn take(&mut self, delivery: Delivery) -> Result {
         let tag = delivery.tag;
         self.unacknowledged.insert(tag);
-        if self.quota == Some(0) {
+        if self.quota == Some(0) || self.is_stuck {
             return Ok(());
         }
-        match (self.transform)(delivery)? {
-            Some(message) => {
+        match self.tracker.as_ref().map(|tracker| tracker.deliver(&delivery)).transpose()? {
+            None | Some(Verdict::Forward) => {}
+            Some(Verdict::NoStream) => self.tracker = None,
+            Some(Verdict::Skip) => {
+                self.acknowledge(tag);
+                return Ok(());
+            }
+        }
+
+        match (self.transform)(delivery) {
+            Ok(Some(message)) => {
                 self.quota = self.quota.map(|quota| quota - 1);
                 self.held_bytes += message.encoded_len();
                 let announced = self.destination.routes().map(|routes| routes.announced()).unwrap_or_default();
                 self.pending.push_back(Held { tag, message, announced });
             }
-            None => _ = self.acknowledge(tag),
+            Ok(None) => _ = self.acknowledge(tag),
+            // A reconnect would bring the same message again, and count towards its delivery limit.
+            Err(error) => {
+                self.refusals.note_left(None, &error);
+                self.is_stuck = self.on_refusal != OnRefusal::Pass;
+            }
         }
         Ok(())
     }
@@ -292,16 +343,41 @@ impl Pump {
     fn publish(&mut self) -> Result {
         while self.retry_at.is_none()
             && let Some(next) = self.pending.front()
+            && self.may_publish(next.tag)
             && self.destination.routes().is_none_or(|routes| routes.admits(next.announced))
-            && let Some(sequence) = self.destination.publish(&next.message)?
-            && let Some(held) = self.pending.pop_front()
         {
-            if self.mode == AckMode::OnPublish && self.unacknowledged.contains(&held.tag) {
-                self.early_acks.push(held.tag);
+            match self.destination.publish(&next.message) {
+                Ok(None) => break,
+                Ok(Some(sequence)) => {
+                    if self.mode == AckMode::OnPublish && self.unacknowledged.contains(&next.tag) {
+                        self.early_acks.push(next.tag);
+                    }
+                    self.unconfirmed.extend(self.pending.pop_front().map(|held| (sequence, held)));
+                }
+                Err(error @ Error::TooLarge(_)) if self.on_refusal == OnRefusal::Pass => {
+                    self.refusals.note_left(Some(&next.message), &error);
+                    self.held_bytes -= next.message.encoded_len();
+                    self.pending.pop_front();
+                }
+                // Await the confirms of the earlier messages first. A new destination would get those again.
+                Err(_) if !self.unconfirmed.is_empty() => break,
+                Err(error) => {
+                    self.refusals.note_refused(next.tag, &next.message, &error);
+                    if self.on_refusal == OnRefusal::Fail {
+                        return Err(error);
+                    }
+                    self.retry_at = Some(Instant::now() + RETRY_DELAY);
+                }
             }
-            self.unconfirmed.insert(sequence, held);
         }
         Ok(())
+    }
+
+    fn may_publish(&self, tag: u64) -> bool {
+        let is_isolated = |tag| self.refusals.is_isolated(tag);
+        let must_wait =
+            self.unconfirmed.values().next().is_some_and(|other| is_isolated(other.tag) || is_isolated(tag));
+        !must_wait && self.tracker.as_ref().is_none_or(|tracker| tracker.admits(tag))
     }
 
     /// Returns false if the delivery was acknowledged before.
@@ -337,6 +413,14 @@ impl Pump {
             self.flush_acks();
         }
         let _ = timeout(limit, futures_util::future::join(self.source.close(), self.destination.close())).await;
+    }
+}
+
+/// Ends when a stream's position has been saved, which may let further messages be published.
+async fn await_save(tracker: Option<&Tracker>) {
+    match tracker {
+        Some(tracker) => tracker.await_save().await,
+        None => std::future::pending().await,
     }
 }
 

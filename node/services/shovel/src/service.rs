@@ -1,6 +1,7 @@
 //! Keeps a node's workers in line with the jobs that are placed on it.
 
 use std::any::Any;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -196,8 +197,6 @@ impl Service {
             Some("this cluster was promoted for a drill")
         } else if self.is_on_standby(job) {
             Some("this cluster is a warm standby")
-        } else if job.awaits_encryption {
-            Some("its URIs are being encrypted")
         } else if job.key.kind.is_shovel() {
             (!self.settings.shovels).then_some("shovel.enabled is false")
         } else {
@@ -236,25 +235,33 @@ impl Service {
 
     async fn supervise(self: Arc<Self>) {
         let mut grant = None;
+        let mut previous = Arc::<Jobs>::default();
         loop {
             let active = !self.jobs().is_empty() && self.broker.feature_flags().has(Release::V0_2);
             grant = if active { self.claimant.renew(grant, self.claim()).await } else { None };
-            self.reconcile(grant.as_ref().filter(|grant| grant.lease.is_valid()));
             let jobs = self.jobs();
+            self.reconcile(&jobs, &previous, grant.as_ref().filter(|grant| grant.lease.is_valid()));
             announce_polls(&self.broker, &jobs);
             used::follow_jobs(&self.broker, &jobs);
+            previous = jobs;
             tokio::time::sleep(ROUND).await;
         }
     }
 
-    fn reconcile(&self, grant: Option<&Grant>) {
-        let jobs = self.jobs();
+    /// `previous` has the jobs of the round before.
+    fn reconcile(&self, jobs: &Jobs, previous: &Jobs, grant: Option<&Grant>) {
         let in_service = !jobs.is_empty() && !self.broker.maintenance().is_in_maintenance();
         let runs_here = |id: &JobId, job: &Job| match &job.queue {
             _ if !in_service || !self.can_run(job) => false,
             Some(queue) => self.broker.leader_of(queue) == Some(self.broker.me()),
             None => grant.is_some_and(|grant| grant.jobs.contains(id)),
         };
+        let newly_linked = LazyCell::new(|| {
+            let new = jobs.iter().filter(|(id, job)| job.key.kind == Kind::Exchange && !previous.contains_key(id));
+            new.map(|(_, job)| (job.key.vhost.as_str(), job.key.name.as_str())).collect::<HashSet<_>>()
+        });
+        let is_replaced = |key: &Key| key.kind == Kind::Exchange && newly_linked.contains(&(&*key.vhost, &*key.name));
+
         let mut workers = self.workers.lock();
         workers.retain(|id, worker| {
             let leased = worker.lease.as_deref().is_none_or(Lease::is_valid);
@@ -264,6 +271,7 @@ impl Service {
                     worker.job = Arc::clone(job);
                 }
                 Some(_) => worker.stop(Stop::Restart),
+                None if is_replaced(&worker.job.key) => worker.stop(Stop::Replaced),
                 None => worker.stop(Stop::Removed),
             }
             worker.stop.is_some() || !worker.task.is_finished()

@@ -176,6 +176,10 @@ impl Report {
         self.0.lock().clone()
     }
 
+    pub fn state(&self) -> State {
+        self.0.lock().state
+    }
+
     /// What is left of `src-delete-after`, once the shovel has run.
     pub fn remaining(&self) -> Option<u64> {
         self.0.lock().progress.remaining

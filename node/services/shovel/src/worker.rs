@@ -1,5 +1,7 @@
 //! The task that runs one job, and reconnects until it is stopped.
 
+use std::convert::Infallible;
+use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +13,7 @@ use warren_broker::Broker;
 use warren_broker::events::EventKind;
 use warren_broker::extension::SHOVEL;
 use warren_metastore::records::{Cluster, Parameter};
+use warren_proto::ids::Reference;
 
 use crate::Settings;
 use crate::error::{Error, Result};
@@ -20,6 +23,7 @@ use crate::fields::Parsed;
 use crate::job::{Job, Key, Kind};
 use crate::lease::Lease;
 use crate::pump::Pump;
+use crate::shovel::stream::Tracker;
 use crate::shovel::{self, Shovel};
 use crate::status::{Report, State};
 
@@ -33,19 +37,21 @@ pub enum Stop {
     /// The job goes on, here or on another node.
     Restart,
     Removed,
+    /// An exchange link is removed, and its exchange gets a new link in the same step.
+    Replaced,
 }
 
 enum Task {
-    Shovel(Box<Shovel>),
+    Shovel(Box<Shovel>, Arc<Tracker>),
     Exchange(Upstream),
     Queue(Upstream),
 }
 
-/// A worker's open pumps. Only a cutover's link has one for the way back.
+/// A worker's open pumps. The second is a cutover's way back, or drains an exchange link's former queue.
 #[derive(Default)]
 pub struct Pumps {
     pub forward: Option<Pump>,
-    pub back: Option<Pump>,
+    pub second: Option<Pump>,
 }
 
 pub struct Worker {
@@ -91,9 +97,19 @@ impl Worker {
     }
 
     /// An error is logged once, however often it repeats.
-    pub fn failed(&self, state: State, error: &Error) {
+    pub fn failed(&self, state: State, error: &dyn Display) {
         if self.enter(state, Some(error.to_string())) {
             tracing::warn!(worker = %self.key, error = error.to_string(), "forwarding failed");
+        }
+    }
+
+    /// Reports a pump's counts, and the worker as failed for as long as the pump cannot forward some message.
+    pub fn follow(&self, pump: &Pump) {
+        self.report.progress(pump.progress());
+        match pump.problem() {
+            Some(problem) => self.failed(State::Failed, &problem),
+            None if self.report.state() == State::Failed => self.started([]),
+            None => {}
         }
     }
 
@@ -123,30 +139,43 @@ impl Worker {
             biased;
             () = self.lease_expired() => Ok(Stop::Restart),
             stop = &mut stop => stop,
+            never = self.keep_position(&task) => match never {},
             () = self.keep_running(&job, &task, &mut pumps) => stop.await,
         };
-        for mut pump in [pumps.forward, pumps.back].into_iter().flatten() {
+        for mut pump in [pumps.forward, pumps.second].into_iter().flatten() {
             pump.drain().await;
             pump.close(self.close_timeout()).await;
         }
-        if let (Ok(Stop::Removed), Task::Exchange(upstream @ Upstream { clean_up: true, .. })) = (stop, &task) {
-            let cleaned = timeout(CLEAN_UP_TIMEOUT, federation::exchange::clean_up(self, upstream)).await;
-            if let Err(error) = cleaned.unwrap_or_else(|elapsed| Err(Error::Io(elapsed.into()))) {
-                tracing::warn!(worker = %self.key, error = error.to_string(), "failed to delete the upstream queue");
+        match (&task, stop) {
+            // Without its lease, the worker may have a successor that is further on.
+            (Task::Shovel(_, tracker), Ok(Stop::Restart)) if self.lease.as_deref().is_some_and(Lease::is_valid) => {
+                tracker.flush(self).await;
             }
+            (Task::Exchange(upstream), Ok(why @ (Stop::Removed | Stop::Replaced))) => {
+                let cleaned = timeout(CLEAN_UP_TIMEOUT, federation::removal::clean_up(self, upstream, why)).await;
+                if let Err(error) = cleaned.unwrap_or_else(|elapsed| Err(Error::Io(elapsed.into()))) {
+                    tracing::warn!(worker = %self.key, error = error.to_string(), "failed to delete the upstream queue");
+                }
+            }
+            _ => {}
         }
         tracing::info!(worker = %self.key, "forwarding stopped");
     }
 
     fn warn_of_adjustments(&self, task: &Task) {
         let adjustments = match task {
-            Task::Shovel(shovel) => &shovel.adjustments,
+            Task::Shovel(shovel, _) => &shovel.adjustments,
             Task::Exchange(upstream) | Task::Queue(upstream) => &upstream.adjustments,
         };
         if !adjustments.is_empty() {
             let changes = adjustments.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             tracing::warn!(worker = %self.key, changes, "definition does not apply as written");
         }
+    }
+
+    async fn keep_position(&self, task: &Task) -> Infallible {
+        let Task::Shovel(_, tracker) = task else { return std::future::pending().await };
+        tracker.keep_saved(self).await
     }
 
     async fn lease_expired(&self) {
@@ -156,9 +185,13 @@ impl Worker {
     }
 
     fn parse(&self, job: &Job) -> Parsed<Task> {
+        let of_shovel = |shovel: Shovel| {
+            let tracker = Tracker::load(self, &shovel, job.created);
+            Task::Shovel(Box::new(shovel), Arc::new(tracker))
+        };
         Ok(match self.key.kind {
-            Kind::Static => Task::Shovel(Box::new(self.settings.statics[&self.key.name].parse()?)),
-            Kind::Dynamic => Task::Shovel(Box::new(Shovel::parse(&job.definition)?)),
+            Kind::Static => of_shovel(self.settings.statics[&self.key.name].parse()?),
+            Kind::Dynamic => of_shovel(Shovel::parse(&job.definition)?),
             Kind::Exchange => Task::Exchange(Upstream::parse(&job.definition, &self.key.vhost)?),
             Kind::Queue => Task::Queue(Upstream::parse(&job.definition, &self.key.vhost)?),
         })
@@ -166,10 +199,15 @@ impl Worker {
 
     async fn keep_running(&self, job: &Job, task: &Task, pumps: &mut Pumps) {
         let delay = match task {
-            Task::Shovel(shovel) => shovel.reconnect_delay,
+            Task::Shovel(shovel, _) => shovel.reconnect_delay,
             Task::Exchange(upstream) | Task::Queue(upstream) => upstream.reconnect_delay,
         };
-        while let Err(error) = self.attempt(task, pumps).await {
+        loop {
+            let error = match self.attempt(task, pumps).await {
+                Err(error) => error,
+                Ok(()) if self.key.kind.is_shovel() => return self.finish(job).await,
+                Ok(()) => continue,
+            };
             let connecting = self.key.kind.is_shovel() && matches!(error, Error::Connect { .. }) && !delay.is_zero();
             self.failed(if connecting { State::Starting } else { State::Failed }, &error);
             if delay.is_zero() {
@@ -177,26 +215,39 @@ impl Worker {
             }
             sleep(delay).await;
         }
+    }
+
+    /// Deletes the parameter of a shovel that has reached its `src-delete-after`.
+    async fn finish(&self, job: &Job) {
         tracing::info!(worker = %self.key, "shovel finished");
         self.enter(State::Failed, Some("finished".into()));
-        let delete = || Parameter::clear_unchanged(&self.key.vhost, SHOVEL, &self.key.name, job.revision);
-        while self.key.kind == Kind::Dynamic
-            && let Err(error) = self.broker.metadata().write(delete()).await
-        {
-            self.failed(State::Failed, &error.into());
+
+        // The parameter may be written again with the same value, also between the read and the deletion.
+        while let Some(revision) = self.parameter_revision(job) {
+            let delete = Parameter::clear_unchanged(&self.key.vhost, SHOVEL, &self.key.name, revision);
+            if let Err(error) = self.broker.metadata().write(delete).await {
+                self.failed(State::Failed, &error);
+            }
             sleep(DELETE_RETRY).await;
         }
     }
 
+    /// When the shovel's parameter was last written. `None` unless it still defines this job.
+    fn parameter_revision(&self, job: &Job) -> Option<Reference> {
+        let stored = Parameter::get(&self.broker.metadata().tree(), &self.key.vhost, SHOVEL, &self.key.name).ok()??;
+        let definition = self.broker.parameters().uri_cipher().decrypt(stored.record.value);
+        (stored.create_revision == job.created && definition == *job.definition).then_some(stored.mod_revision)
+    }
+
     async fn attempt(&self, task: &Task, pumps: &mut Pumps) -> Result {
         let run = match task {
-            Task::Shovel(definition) => shovel::run(self, definition, &mut pumps.forward).boxed(),
-            Task::Exchange(upstream) => federation::exchange::run(self, upstream, &mut pumps.forward).boxed(),
+            Task::Shovel(definition, tracker) => shovel::run(self, definition, tracker, &mut pumps.forward).boxed(),
+            Task::Exchange(upstream) => federation::exchange::run(self, upstream, pumps).boxed(),
             Task::Queue(upstream) if upstream.moves => federation::moving::run(self, upstream, pumps).boxed(),
             Task::Queue(upstream) => federation::queue::run(self, upstream, &mut pumps.forward).boxed(),
         };
         let outcome = AssertUnwindSafe(run).catch_unwind().await.unwrap_or(Err(Error::Panicked));
-        if let Some(mut pump) = pumps.back.take() {
+        if let Some(mut pump) = pumps.second.take() {
             pump.drain().await;
             pump.close(self.close_timeout()).await;
         }

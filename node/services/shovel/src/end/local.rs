@@ -336,6 +336,10 @@ impl End for Local {
         })
     }
 
+    fn is_stream(&self, queue: &str) -> Option<bool> {
+        self.broker.metadata().queue_target(&self.caller.vhost, queue).map(|queue| queue.kind == QueueKind::Stream)
+    }
+
     fn subscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let queue = self.broker.topology().queue_to_read(&self.caller, subscription.queue).await?;

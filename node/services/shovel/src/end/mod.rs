@@ -14,6 +14,7 @@ use warren_proto::amqp091::{FieldTable, Method, QueueDeclareOk};
 use warren_proto::message::Message;
 
 use crate::error::{Error, Result};
+use crate::job::hash;
 use crate::worker::Worker;
 
 /// Heartbeat timeout in seconds, unless the URI sets one.
@@ -40,6 +41,12 @@ impl Protocol {
     /// Whether the URI means this node.
     pub fn is_local(self, uri: &Uri) -> bool {
         self == Protocol::Local || !uri.given.address
+    }
+
+    /// A hash of the broker's address and the virtual host. Credentials and options do not count.
+    pub fn address(self, uri: &Uri) -> u64 {
+        let host = if self.is_local(uri) { String::new() } else { format!("{}:{}", uri.host, uri.port) };
+        hash(hash(0, host.as_bytes()), uri.vhost.as_bytes())
     }
 }
 
@@ -97,6 +104,11 @@ pub trait End: Send {
     /// Declares, binds and deletes, in order. Returns the reply to the last `queue.declare`. An end that does not
     /// consume or publish yet stays usable after a refusal.
     fn apply(&mut self, methods: Vec<Method>) -> BoxFuture<'_, Result<QueueDeclareOk>>;
+
+    /// Whether a queue is a stream, if the end can tell.
+    fn is_stream(&self, _queue: &str) -> Option<bool> {
+        None
+    }
 
     fn subscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result>;
 

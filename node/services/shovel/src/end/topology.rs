@@ -1,6 +1,6 @@
 //! The declarations that shovels and links share.
 
-use warren_proto::amqp091::{ExchangeDeclare, FieldTable, Method, QueueBind, QueueDeclare, ShortStr};
+use warren_proto::amqp091::{ExchangeDeclare, FieldTable, Method, QueueBind, QueueDeclare, QueueDelete, ShortStr};
 
 use super::End;
 use crate::error::Result;
@@ -15,6 +15,10 @@ pub fn durable_queue(name: &str, arguments: FieldTable) -> QueueDeclare {
 
 pub fn check_queue(name: &str) -> Method {
     QueueDeclare { queue: short(name), passive: true, ..Default::default() }.into()
+}
+
+pub fn delete_queue(name: &str) -> Method {
+    QueueDelete { queue: short(name), ..Default::default() }.into()
 }
 
 pub fn check_exchange(name: &str) -> Method {

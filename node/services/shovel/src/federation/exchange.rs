@@ -2,93 +2,172 @@
 //! exchange with copies of the downstream's bindings.
 
 use std::collections::HashSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use warren_broker::error::no_exchange;
 use warren_client::Uri;
 use warren_metastore::projections::ExchangeView;
 use warren_metastore::records::{Binding, ExchangeKind};
 use warren_proto::amqp091::{
-    ExchangeBind, ExchangeDeclare, ExchangeDelete, ExchangeUnbind, FieldTable, FieldValue, Method, QueueDelete,
-    ShortStr,
+    ExchangeBind, ExchangeDeclare, ExchangeDelete, ExchangeUnbind, FieldTable, FieldValue, Method, ShortStr,
 };
 
 use super::hops::{Hop, Site};
-use super::{INTERNAL_PURPOSE, RECEIVED_FROM, Upstream};
+use super::{INTERNAL_PURPOSE, RECEIVED_FROM, Upstream, former, remembered};
 use crate::end::topology::{bind, check_exchange, check_queue, durable_queue, exists, short};
 use crate::end::{self, End, Protocol, Subscription};
 use crate::error::Result;
-use crate::job::hash;
+use crate::job::{Key, hash};
 use crate::pump::{Pump, Transform};
+use crate::refusals::OnRefusal;
 use crate::rewrite;
-use crate::worker::Worker;
+use crate::worker::{Pumps, Worker};
 
 /// Interval between checks for changed bindings.
 const BINDING_POLL: Duration = Duration::from_millis(250);
+/// Interval between checks whether the cluster may record the queue yet.
+const FLAG_POLL: Duration = Duration::from_secs(1);
 /// Bytes of the queue's name, at most. The internal exchange's has two more.
 const MAX_QUEUE_NAME: usize = 253;
 
 /// Routing keys with encoded arguments.
 type Bindings = HashSet<(Arc<[u8]>, Arc<[u8]>)>;
 
+/// Runs until the connection fails. Returns `Ok` if the cluster was renamed, which calls for another queue.
 #[warren_env::boxed]
-pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) -> Result {
+pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Result {
     let (mut source, uri) = end::connect(worker, Protocol::Amqp091, &upstream.uris).await?;
-    let cluster =
-        source.server_properties().get("cluster_name").and_then(FieldValue::as_str).unwrap_or_default().to_owned();
-    let hop = Hop {
-        upstream: Site { cluster, vhost: uri.vhost.clone() },
-        downstream: Site { cluster: worker.cluster_name(), vhost: worker.key.vhost.clone() },
-        max_hops: upstream.max_hops,
-    };
+    let hop = hop(worker, upstream, &*source, &uri);
     if uri.given.address && hop.upstream == hop.downstream {
         tracing::warn!(worker = %worker.key, "upstream has this cluster's name: messages may be dropped as cycles");
     }
-    let transform = transform(worker, upstream, &uri, hop.clone());
+
+    // Record the queue before declaring it, so that no crash leaves a queue that the cluster does not know of.
+    let queue = queue_name(&worker.key, &hop.downstream.cluster, &uri);
+    let mut is_remembered = remembered::is_enabled(worker);
+    if is_remembered {
+        remembered::remember(worker, upstream, &uri, &queue).await?;
+    }
+
     let (view, bindings) = read_bindings(worker)?;
-    let mut mirror = Mirror { worker, uri: &uri, hop, queue: queue_name(worker, &uri), view, bindings };
+    let mirror = Mirror { worker, uri: &uri, hop: hop.clone(), queue: queue.clone(), view, bindings };
     mirror.declare(&mut *source, upstream).await?;
     let internal = mirror.rebuild(&mut *source).await?;
-    let pump = slot.insert(Pump::new(worker, source, end::downstream(worker)?, upstream.ack_mode, transform));
-    let tag = upstream.tag(&worker.key.upstream);
-    pump.source
-        .subscribe(&Subscription {
-            queue: &mirror.queue,
-            tag: &tag,
-            prefetch: upstream.prefetch,
-            arguments: &FieldTable::new(),
-        })
-        .await?;
-    worker.started([("uri".into(), uri.to_string())]);
-    let mut poll = tokio::time::interval(BINDING_POLL);
-    poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-    loop {
-        tokio::select! {
-            turned = pump.turn() => turned?,
-            _ = poll.tick() => mirror.update(&mut *pump.source, &internal).await?,
+    let pump = pumps.forward.insert(open_pump(worker, upstream, source, &uri, &worker.key.source, hop)?);
+    let mut link = Link { mirror, internal, pump, is_subscribed: false };
+
+    let report_started = || worker.started([("uri".into(), uri.to_string())]);
+    let predecessors = former::predecessors(worker, &queue);
+    if !predecessors.is_empty() {
+        report_started();
+        if link.serve(former::retire_first(worker, &predecessors, &mut pumps.second)).await? == Served::Renamed {
+            return Ok(());
         }
-        worker.report.progress(pump.progress());
+    }
+    link.subscribe(upstream).await?;
+    report_started();
+
+    let upkeep = async {
+        while !is_remembered {
+            sleep(FLAG_POLL).await;
+            is_remembered =
+                remembered::is_enabled(worker) && remembered::remember(worker, upstream, &uri, &queue).await.is_ok();
+        }
+        former::retire_all(worker, &mut pumps.second).await;
+        std::future::pending::<()>().await;
+    };
+    link.serve(upkeep).await.map(drop)
+}
+
+/// A link whose queue is declared and bound.
+struct Link<'a> {
+    mirror: Mirror<'a>,
+    /// The internal exchange that feeds the queue.
+    internal: String,
+    pump: &'a mut Pump,
+    is_subscribed: bool,
+}
+
+#[derive(PartialEq)]
+enum Served {
+    WorkDone,
+    Renamed,
+}
+
+impl Link<'_> {
+    async fn subscribe(&mut self, upstream: &Upstream) -> Result {
+        let tag = upstream.tag(&self.mirror.worker.key.upstream);
+        let arguments = FieldTable::new();
+        let subscription =
+            Subscription { queue: &self.mirror.queue, tag: &tag, prefetch: upstream.prefetch, arguments: &arguments };
+        self.pump.source.subscribe(&subscription).await?;
+        self.is_subscribed = true;
+        Ok(())
+    }
+
+    /// Forwards messages and mirrors bindings until `work` is done, or the cluster is renamed.
+    async fn serve(&mut self, work: impl Future<Output = ()>) -> Result<Served> {
+        let worker = self.mirror.worker;
+        let mut work = pin!(work);
+        let mut poll = tokio::time::interval(BINDING_POLL);
+        poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        loop {
+            tokio::select! {
+                () = &mut work => return Ok(Served::WorkDone),
+                turned = self.pump.turn() => turned?,
+                _ = poll.tick() => {
+                    // Keep a queue that is not recorded for as long as possible: nobody would come back for it.
+                    let is_renamed = worker.cluster_name() != self.mirror.hop.downstream.cluster;
+                    if is_renamed && remembered::is_current(worker, &self.mirror.queue) {
+                        return Ok(Served::Renamed);
+                    }
+                    self.mirror.update(&mut *self.pump.source, &self.internal).await?;
+                }
+            }
+            if self.is_subscribed {
+                worker.follow(self.pump);
+            }
+        }
     }
 }
 
-/// Deletes a removed link's queue at the upstream, which takes its auto-delete exchange along.
-#[warren_env::boxed]
-pub async fn clean_up(worker: &Worker, upstream: &Upstream) -> Result {
-    let (mut end, uri) = end::connect(worker, Protocol::Amqp091, &upstream.uris).await?;
-    let queue = queue_name(worker, &uri);
-    // Delete the queue only if it has no consumers: a link through another upstream with the same URI shares it.
-    if end.apply(vec![check_queue(&queue)]).await?.consumer_count == 0 {
-        end.apply(vec![QueueDelete { queue: short(&queue), ..Default::default() }.into()]).await?;
+/// The hop from the broker that `source` is connected to.
+pub(super) fn hop(worker: &Worker, upstream: &Upstream, source: &dyn End, uri: &Uri) -> Hop {
+    let cluster =
+        source.server_properties().get("cluster_name").and_then(FieldValue::as_str).unwrap_or_default().to_owned();
+    Hop {
+        upstream: Site { cluster, vhost: uri.vhost.clone() },
+        downstream: Site { cluster: worker.cluster_name(), vhost: worker.key.vhost.clone() },
+        max_hops: upstream.max_hops,
     }
-    end.close().await;
-    Ok(())
 }
 
-fn queue_name(worker: &Worker, uri: &Uri) -> String {
-    let key = &worker.key;
-    let mut name = format!("federation: {} -> {}", key.source, worker.cluster_name());
+/// A pump for the messages of the upstream's `exchange`.
+pub(super) fn open_pump(
+    worker: &Worker,
+    upstream: &Upstream,
+    source: Box<dyn End>,
+    uri: &Uri,
+    exchange: &str,
+    hop: Hop,
+) -> Result<Pump> {
+    let transform = transform(worker, upstream, uri, exchange, hop);
+    let mut pump = Pump::new(worker, source, end::downstream(worker)?, upstream.ack_mode, transform);
+    pump.on_refusal = OnRefusal::Wait;
+    Ok(pump)
+}
+
+/// The two names between which the exchange that feeds `queue` alternates.
+pub(super) fn internal_exchanges(queue: &str) -> [String; 2] {
+    ["A", "B"].map(|suffix| format!("{queue} {suffix}"))
+}
+
+/// The name of a link's queue at the upstream, while this cluster is called `cluster`.
+pub(super) fn queue_name(key: &Key, cluster: &str, uri: &Uri) -> String {
+    let mut name = format!("federation: {} -> {cluster}", key.source);
     if uri.vhost != key.vhost {
         name = format!("{name}:{}:{}", key.vhost, key.name);
     } else if key.source != key.name {
@@ -100,8 +179,8 @@ fn queue_name(worker: &Worker, uri: &Uri) -> String {
     format!("{}{:016x}", &name[..name.floor_char_boundary(MAX_QUEUE_NAME - 16)], hash(0, name.as_bytes()))
 }
 
-fn transform(worker: &Worker, upstream: &Upstream, uri: &Uri, hop: Hop) -> Transform {
-    let entry = hop.upstream.entry().with("uri", uri.to_string()).with("exchange", &*worker.key.source);
+fn transform(worker: &Worker, upstream: &Upstream, uri: &Uri, source: &str, hop: Hop) -> Transform {
+    let entry = hop.upstream.entry().with("uri", uri.to_string()).with("exchange", source);
     let exchange = worker.key.name.clone();
     let trust_user_id = upstream.trust_user_id;
     Box::new(move |delivery| {
@@ -163,7 +242,7 @@ impl Mirror<'_> {
     /// Replaces the internal exchange, whose bindings cannot be listed, and returns the new one's name. The old one
     /// is deleted last, so that no message is missed.
     async fn rebuild(&self, end: &mut dyn End) -> Result<String> {
-        let [a, b] = ["A", "B"].map(|suffix| format!("{} {suffix}", self.queue));
+        let [a, b] = internal_exchanges(&self.queue);
         if !exists(end, check_exchange(&a)).await? {
             return self.switch(end, &b, &a).await.map(|()| a);
         }

@@ -1,9 +1,12 @@
 //! Federation links: each brings messages from one upstream to one exchange or queue.
 
 pub mod exchange;
+mod former;
 mod hops;
 pub mod moving;
 pub mod queue;
+mod remembered;
+pub mod removal;
 mod upstream;
 
 pub use upstream::{ALL_QUEUES, MOVE, Upstream, Upstreams, asks_to_move, check_set};

@@ -14,6 +14,7 @@ use crate::end::topology::{durable_queue, ensure_queue};
 use crate::end::{self, Protocol, Sink, Subscription};
 use crate::error::{Error, Result};
 use crate::pump::{Pump, Transform};
+use crate::refusals::OnRefusal;
 use crate::rewrite;
 use crate::worker::Worker;
 
@@ -39,6 +40,8 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
     destination.start_publishing(Sink::Queue).await?;
     let pump =
         slot.insert(Pump::new(worker, source, destination, upstream.ack_mode, transform(worker, upstream, &uri)));
+    // The link shares work with the upstream's consumers, so it must not sit on all that it has prefetched.
+    pump.on_refusal = OnRefusal::Pass;
     let tag = upstream.tag(&key.upstream);
     let arguments = FieldTable::new().with("x-priority", PRIORITY);
     let subscription =
@@ -56,7 +59,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
         subscribed = demand;
         let moved = forward(pump, poll, upstream.prefetch.into()).await?;
         poll = if moved > 0 { MIN_POLL } else { MAX_POLL.min(poll * 2) };
-        worker.report.progress(pump.progress());
+        worker.follow(pump);
     }
 }
 

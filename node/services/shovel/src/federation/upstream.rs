@@ -22,6 +22,8 @@ pub const MOVE: &str = "move";
 pub const ALL_QUEUES: &str = "all-queues";
 
 pub struct Upstream {
+    /// What it was parsed from.
+    pub definition: Value,
     pub uris: Vec<Uri>,
     pub prefetch: u16,
     pub reconnect_delay: Duration,
@@ -56,6 +58,7 @@ impl Upstream {
         fields.flag("bind-nowait");
         fields.word("channel-use-mode", &["multiple", "single"]);
         let upstream = Upstream {
+            definition: value.clone(),
             uris,
             prefetch: fields.prefetch("prefetch-count"),
             reconnect_delay: fields.reconnect_delay(),

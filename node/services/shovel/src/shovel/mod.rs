@@ -2,7 +2,10 @@
 
 pub mod declarations;
 mod definition;
+pub mod stream;
 mod transform;
+
+use std::sync::Arc;
 
 use tokio::time::{sleep, timeout};
 use warren_client::Uri;
@@ -16,11 +19,12 @@ use crate::status::State;
 use crate::worker::Worker;
 use definition::{DeleteAfter, Terminus};
 pub use definition::{Shovel, Side};
+use stream::Tracker;
 use transform::Transform;
 
 /// Runs for as long as the source stays connected. Returns `Ok` once the shovel has finished.
 #[warren_env::boxed]
-pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> Result {
+pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, slot: &mut Option<Pump>) -> Result {
     let remaining = worker.report.remaining();
     if remaining == Some(0) || shovel.delete_after == DeleteAfter::Count(0) {
         return Ok(());
@@ -32,6 +36,9 @@ pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> R
     let (destination, to) = open_destination(worker, shovel).await?;
     let (mut source, from, terminus) = open(worker, &shovel.source).await?;
     let queue = source_queue(&mut *source, terminus, &shovel.source.queue_arguments).await?;
+    let stream = stream::Source::new(worker, shovel, tracker, &*source, &from, &queue);
+    let remaining = stream.remaining().or(remaining);
+
     let pump =
         slot.insert(Pump::new(worker, source, destination, shovel.ack_mode, transform(worker, shovel, &from, &to)));
     pump.quota = match shovel.delete_after {
@@ -45,11 +52,31 @@ pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> R
     }
     let tag = shovel.consumer_name.clone().unwrap_or_else(|| format!("shovel-{}", worker.key.name));
     let prefetch = pump.quota.map_or(shovel.prefetch, |quota| quota.min(shovel.prefetch.into()) as u16);
-    pump.source
-        .subscribe(&Subscription { queue: &queue, tag: &tag, prefetch, arguments: &shovel.consumer_arguments })
-        .await?;
-    report_started(worker, shovel, &from, &to);
-    let forward = forward(worker, shovel, &from, pump);
+    let subscription = Subscription { queue: &queue, tag: &tag, prefetch, arguments: &shovel.consumer_arguments };
+    stream.subscribe(pump, &subscription).await?;
+
+    // With `next`, report the start only once its offset is saved, since an interruption could still move it.
+    let starts_at_end = stream.starts_at_end();
+    worker.report.describe(details(shovel, &from, &to));
+    if !starts_at_end {
+        worker.started([]);
+    }
+    let watch = async {
+        if starts_at_end {
+            stream.fix_start().await;
+            if worker.report.state() == State::Starting {
+                worker.started([]);
+            }
+        }
+        stream.await_miss().await
+    };
+    let forward = async {
+        tokio::select! {
+            biased;
+            error = watch => Err(error),
+            outcome = forward(worker, shovel, &from, pump) => outcome,
+        }
+    };
     match shovel.lifetime {
         Some(lifetime) => {
             let minimum = worker.settings.min_lifetime;
@@ -66,18 +93,20 @@ pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> R
 /// delivery limit, and lose an exclusive queue.
 async fn forward(worker: &Worker, shovel: &Shovel, from: &Uri, pump: &mut Pump) -> Result {
     while !pump.is_finished() {
-        worker.report.progress(pump.progress());
+        worker.follow(pump);
         let Err(error) = pump.turn().await else { continue };
         if !pump.destination_failed() || shovel.reconnect_delay.is_zero() {
             return Err(error);
         }
-        worker.failed(State::Failed, &error);
+        worker.report.progress(pump.progress());
+        worker.failed(State::Failed, &pump.problem().map_or_else(|| error.to_string(), str::to_owned));
         let (destination, to) = tokio::select! {
             failed = pump.hold() => return failed,
             opened = reopen_destination(worker, shovel) => opened,
         };
         pump.resume(destination, transform(worker, shovel, from, &to)).await;
-        report_started(worker, shovel, from, &to);
+        // The status keeps naming a refused message until the new destination has taken it.
+        worker.report.describe(details(shovel, from, &to));
     }
     Ok(())
 }
@@ -85,10 +114,6 @@ async fn forward(worker: &Worker, shovel: &Shovel, from: &Uri, pump: &mut Pump) 
 fn transform(worker: &Worker, shovel: &Shovel, from: &Uri, to: &Uri) -> pump::Transform {
     let mut transform = Transform::new(worker, shovel, from, to);
     Box::new(move |delivery| transform.apply(delivery.message).map(Some))
-}
-
-fn report_started(worker: &Worker, shovel: &Shovel, from: &Uri, to: &Uri) {
-    worker.started(details(shovel, from, to));
 }
 
 fn details(shovel: &Shovel, from: &Uri, to: &Uri) -> Vec<(String, String)> {

@@ -76,7 +76,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
         tag: &tag,
         connection,
         pump: &mut pumps.forward,
-        way_back: WayBack::new(worker, &queue, uri, &tag, &mut pumps.back),
+        way_back: WayBack::new(worker, &queue, uri, &tag, &mut pumps.second),
         unattended: UnattendedWatch::default(),
         is_subscribed: false,
         has_served: false,
@@ -190,7 +190,7 @@ impl Link<'_> {
             brought = forward(pump, time, self.upstream.prefetch.into()) => brought? > 0,
             () = self.unattended.wait() => true,
         };
-        self.worker.report.progress(pump.progress());
+        self.worker.follow(pump);
         Ok(is_busy)
     }
 
