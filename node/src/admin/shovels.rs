@@ -30,6 +30,10 @@ pub async fn restart_link(broker: &Broker, request: &Request) -> CommandResult {
     reply(control::restart(broker, OPERATOR, &control::link(broker, request.text("id")?).await?).await)
 }
 
+pub async fn forget_upstream_queue(broker: &Broker, request: &Request) -> CommandResult {
+    reply(control::forget_upstream_queue(broker, OPERATOR, &request.vhost, request.text("queue")?).await)
+}
+
 /// The HTTP API's item under rabbitmqctl's column names. What does not apply is empty.
 fn row(status: &Status, request: &Request) -> Row {
     let item = status.to_json();

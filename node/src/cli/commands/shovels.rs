@@ -72,4 +72,9 @@ pub const COMMANDS: &[Command] = &[
         .about("Makes a federation link reconnect")
         .example("3fa85f64")
         .runs(&async |c| shovels::restart_link(c.broker()?, c.request).await),
+    command("forget_upstream_queue", &["queue"], "Forgetting upstream queue \"{queue}\" ...", Kind::Done(""))
+        .in_vhost()
+        .about("Gives up a link's former queue at an upstream that is gone")
+        .example("'federation: orders -> west'")
+        .runs(&async |c| shovels::forget_upstream_queue(c.broker()?, c.request).await),
 ];

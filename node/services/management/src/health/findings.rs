@@ -75,6 +75,8 @@ pub enum Problem {
     CommitsRefused,
     /// Shovels or federation upstreams have URIs that were stored under another cluster secret.
     UndecryptableUri,
+    /// A federation link cannot drain a queue that it has left at an upstream.
+    StrandedUpstreamQueue,
     /// A virtual host is at its quota of bytes.
     QuotaReached,
     /// A warm standby does not keep up with its primary, or its promotion is stuck.
@@ -123,7 +125,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 43] = [
+    pub const ALL: [Problem; 44] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -145,6 +147,7 @@ impl Problem {
         Problem::ResultsStalled,
         Problem::CommitsRefused,
         Problem::UndecryptableUri,
+        Problem::StrandedUpstreamQueue,
         Problem::QuotaReached,
         Problem::StandbyBehind,
         Problem::BackupFailed,
@@ -193,6 +196,7 @@ impl Problem {
             Problem::ResultsStalled => "results_stalled",
             Problem::CommitsRefused => "commits_refused",
             Problem::UndecryptableUri => "undecryptable_uri",
+            Problem::StrandedUpstreamQueue => "stranded_upstream_queue",
             Problem::QuotaReached => "quota_reached",
             Problem::StandbyBehind => "standby_behind",
             Problem::BackupFailed => "backup_failed",

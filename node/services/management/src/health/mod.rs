@@ -21,6 +21,7 @@ mod summary;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod upstream_queues;
 mod uris;
 mod voters;
 
@@ -45,7 +46,7 @@ use std::sync::Arc;
 use network::Network;
 use warren_broker::placement::Weakness;
 use warren_broker::quota::Usage;
-use warren_metastore::records::{Binding, Parameter};
+use warren_metastore::records::{Binding, Parameter, UpstreamQueue};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::majority::{self, Fitness};
 
@@ -79,6 +80,8 @@ pub struct Health {
     compound_bindings: Vec<Binding>,
     /// The parameters with a URI that the surveying node cannot decrypt.
     undecryptable: Vec<Parameter>,
+    /// The queues at upstreams that federation links have left and cannot drain.
+    stranded_queues: Vec<UpstreamQueue>,
     policies: Vec<Ineffective>,
     /// The queues whose policy asks for atomic commits, which their type does not have.
     not_atomic: Vec<GroupName>,
@@ -112,6 +115,7 @@ impl Health {
             drill_lag_seconds: None,
             compound_bindings: Vec::new(),
             undecryptable: Vec::new(),
+            stranded_queues: Vec::new(),
             policies: Vec::new(),
             not_atomic: Vec::new(),
             quotas: Vec::new(),

@@ -48,6 +48,7 @@ impl Health {
             drill_lag_seconds: drill_lag_seconds(broker),
             compound_bindings,
             undecryptable: super::uris::undecryptable(broker),
+            stranded_queues: super::upstream_queues::stranded(broker),
             policies,
             not_atomic: super::commits::of_other_types(broker),
             quotas: broker.quotas().all(),

@@ -47,6 +47,7 @@ impl Health {
         rules.quotas();
         rules.standby();
         rules.uris();
+        rules.found.extend(self.stranded_queue_findings(is_visible));
         rules.drill();
         rules.found.extend(self.backups.iter().flat_map(|backups| backups.findings(is_visible)));
         rules.bindings();

@@ -1,0 +1,42 @@
+//! The finding about queues that federation links have left at their upstreams, and cannot drain.
+
+use warren_broker::Broker;
+use warren_metastore::records::UpstreamQueue;
+
+use super::rules::quoted;
+use super::{Finding, Health, MAX_NAMED, Problem};
+
+/// The former queues for which a link has recorded an error, by virtual host and exchange.
+pub(super) fn stranded(broker: &Broker) -> Vec<UpstreamQueue> {
+    let view = broker.metadata().projections().load();
+    let records = view.vhosts().flat_map(|vhost| UpstreamQueue::list(view.tree(), &vhost.name).unwrap_or_default());
+    let mut found: Vec<_> = records.map(|stored| stored.record).filter(|record| record.error.is_some()).collect();
+    found.sort_by(|a, b| (&a.vhost, &a.exchange, &a.queue).cmp(&(&b.vhost, &b.exchange, &b.queue)));
+    found
+}
+
+impl Health {
+    /// One finding for each of the first stranded queues in the virtual hosts that `is_visible` accepts.
+    pub(super) fn stranded_queue_findings(&self, is_visible: &dyn Fn(&str) -> bool) -> Vec<Finding> {
+        self.stranded_queues.iter().filter(|record| is_visible(&record.vhost)).take(MAX_NAMED).map(finding).collect()
+    }
+}
+
+fn finding(record: &UpstreamQueue) -> Finding {
+    let UpstreamQueue { vhost, exchange, queue, address, .. } = record;
+    let error = record.error.as_deref().unwrap_or_default();
+    let problem = Problem::StrandedUpstreamQueue;
+    Finding {
+        problem,
+        severity: problem.severity(),
+        nodes: Vec::new(),
+        queues: Vec::new(),
+        queue_count: 0,
+        reason: format!(
+            "Messages for exchange '{exchange}' in vhost '{vhost}' may wait in the queue '{queue}' at {address}, which \
+             its link has left and cannot drain: {error}"
+        ),
+        remedy: "The link keeps trying. If that upstream is gone, or you have dealt with the queue there, give it up:",
+        command: format!("warren ctl forget_upstream_queue -p {} {}", quoted(vhost), quoted(queue)),
+    }
+}
