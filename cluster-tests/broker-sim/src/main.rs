@@ -22,6 +22,7 @@ mod defects;
 mod departure;
 mod drawn;
 mod faults;
+mod forwarding;
 mod grey;
 mod health;
 mod impact;

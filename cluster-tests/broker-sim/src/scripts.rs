@@ -50,6 +50,18 @@ pub enum Script {
     PublishesAcrossPause,
     /// Shovels go on after the home of their classic source queues has restarted
     ShovelSourceRestarts,
+    /// A shovel keeps its backlog while its definition is written again with the same value
+    UnchangedImport,
+    /// A message that a shovel's destination refuses waits, is named, and does not multiply those before it
+    RefusedMessage,
+    /// A shovel goes on in its stream after a restart and a crash, and starts anew with another offset or stream
+    StreamPosition,
+    /// A shovel from a stream's end skips nothing, although it is interrupted before its first message
+    StreamFromNext,
+    /// A link drains and deletes the queue of the cluster's former name, and keeps one that its successor shares
+    RenamedCluster,
+    /// A link drains and deletes its queue at a former address, unless that is another address of its upstream
+    MovedUpstream,
     /// A consumer on another node is served as soon as its classic queue's home has booted
     HomeRestarts,
     /// A QoS 0 subscriber gets each dead letter once while their source changes its leader
@@ -227,6 +239,12 @@ impl Script {
             Script::ConsumerReturnsWithoutLeader => crate::pauses::consumer_returns_without_leader(&world).await,
             Script::PublishesAcrossPause => crate::pauses::publishes_across_pause(&world).await,
             Script::ShovelSourceRestarts => shovel_source_restarts(&world).await,
+            Script::UnchangedImport => crate::forwarding::shovels::unchanged_import(&world).await,
+            Script::RefusedMessage => crate::forwarding::shovels::refused_message(&world).await,
+            Script::StreamPosition => crate::forwarding::shovels::stream_position(&world).await,
+            Script::StreamFromNext => crate::forwarding::shovels::stream_from_next(&world).await,
+            Script::RenamedCluster => crate::forwarding::links::renamed_cluster(&world).await,
+            Script::MovedUpstream => crate::forwarding::links::moved_upstream(&world).await,
             Script::WrongClockBehindSlowLink => wrong_clock_behind_slow_link(&world).await,
             Script::MinorityOfWrongClocks => crate::clocks::minority_of_wrong_clocks(&world).await,
             Script::TwoWrongClocksOfFive => crate::clocks::minority_of_wrong_clocks(&world).await,

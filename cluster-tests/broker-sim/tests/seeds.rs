@@ -237,6 +237,24 @@ fn shovels_go_on_after_the_home_of_their_source_has_restarted() {
 }
 
 #[test]
+fn a_shovel_keeps_what_it_holds_through_an_import_and_a_refusal() {
+    passes("run 1 --script unchanged-import");
+    passes("run 1 --script refused-message");
+}
+
+#[test]
+fn a_shovel_from_a_stream_goes_on_where_it_stopped() {
+    passes("run 1 --script stream-position");
+    passes("run 1 --script stream-from-next");
+}
+
+#[test]
+fn a_link_drains_and_deletes_its_former_queue() {
+    passes("run 1 --script renamed-cluster");
+    passes("run 1 --script moved-upstream");
+}
+
+#[test]
 fn a_two_way_link_follows_the_consumers_through_an_alarm_and_crashes() {
     passes("run 1 --script two-way-classic");
     passes("run 1 --script two-way-quorum");

@@ -42,6 +42,7 @@ pub enum Workload {
     Redeclare,
     Stream,
     DeadLetters,
+    /// A shovel between drawn queues, and another that feeds a federation link amid imports, refusals and a rename.
     Shovel,
     Bindings,
     Users,
@@ -118,7 +119,10 @@ pub async fn start(world: Rc<World>) {
             Workload::Redeclare => queues::start_redeclared(world, name).await,
             Workload::Stream => streams::start(world, name).await,
             Workload::DeadLetters => pipelines::start_dead_letters(world, name).await,
-            Workload::Shovel => pipelines::start_shovel(world, name).await,
+            Workload::Shovel => {
+                pipelines::start_shovel(world, name).await;
+                crate::forwarding::workload::start(world, name).await;
+            }
             Workload::Bindings => bindings::start(world, name).await,
             Workload::Users => world.spawn_duty(users::run(Rc::clone(world))),
             Workload::Operator => {

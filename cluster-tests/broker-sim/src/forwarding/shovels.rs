@@ -1,0 +1,175 @@
+//! The scripts of shovels.
+
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use warren_broker::operations::Actor;
+use warren_metastore::records::Parameter;
+use warren_proto::amqp091::QueueDelete;
+use warren_shovel::control;
+
+use super::{
+    CLOSED, OPEN, SETTLE, address, binding, connect, define, expect, import, parameter, permission, publish,
+    publish_at, queue, quorum_queue, restrict, take, until,
+};
+use crate::clients::short;
+use crate::faults::{Fault, Order};
+use crate::node::name;
+use crate::world::{Attempt, World};
+
+/// A shovel from an exchange has its backlog in an exclusive queue, which any restart would delete.
+pub async fn unchanged_import(world: &World) -> Attempt {
+    let shovel =
+        json!({"src-uri": "amqp://", "src-exchange": "amq.fanout", "dest-uri": "amqp://", "dest-queue": "out"});
+    let definitions = json!({
+        "queues": [queue("out", json!({"x-max-length": 5, "x-overflow": "reject-publish"}))],
+        "parameters": [parameter("shovel", "s", shovel.clone())],
+    });
+    define(world, definitions.clone()).await?;
+    publish("/", "amq.fanout", OPEN, 0..20).await?;
+
+    let read =
+        || world.operate(0, |broker| async move { Parameter::get(&broker.metadata().tree(), "/", "shovel", "s") });
+    let before = read().await?.ok_or("the shovel is missing")?;
+    for node in 0..world.plan.nodes {
+        import(world, node, &definitions).await?;
+    }
+    assert_eq!(read().await?.as_ref(), Some(&before), "an equal value has changed the parameter");
+
+    // A node of release 0.8 encrypts the same value anew.
+    let (broker, _) = world.nodes[0].borrow().broker().ok_or("the node is not running")?;
+    let rewritten = Parameter { value: broker.encrypt_uris(shovel)?, ..before.record };
+    world.operate(0, |broker| async move { broker.metadata().write(rewritten.set()).await }).await?;
+    sleep(SETTLE).await;
+
+    assert_eq!(take("out", 0..20).await?.len(), 20);
+    delete(world, "s").await
+}
+
+/// The source would drop a message that came back even once.
+pub async fn refused_message(world: &World) -> Attempt {
+    let source = queue("in", json!({"x-queue-type": "quorum", "x-delivery-limit": 0}));
+    let topology = json!({
+        "users": [{"name": "mover", "password": "guest", "tags": []}],
+        "permissions": [permission("mover", "/")],
+        "queues": [source, quorum_queue("out")],
+        "bindings": [binding("amq.fanout", "in"), binding("amq.topic", "out")],
+    });
+    define(world, topology).await?;
+
+    // Another broker closes the channel, and so loses the confirms of the messages before the refused one.
+    for (destination, most_copies) in [("amqp://mover@".to_owned(), 1), (address("mover", 1, "/"), 2)] {
+        restrict(world, 0, "mover", "amq.topic", OPEN).await?;
+        let messages = Vec::from_iter((0..15).map(|number| (number, if number == 10 { CLOSED } else { OPEN })));
+        publish_at(0, "/", "amq.fanout", &messages).await?;
+        let shovel = json!({
+            "src-uri": address("guest", 2, "/"), "src-queue": "in", "reconnect-delay": 0.2,
+            "dest-uri": destination, "dest-exchange": "amq.topic",
+        });
+        define(world, json!({"parameters": [parameter("shovel", "s", shovel)]})).await?;
+
+        let taken = take("out", 0..10).await?;
+        assert!(taken.len() <= 10 * most_copies && taken.iter().all(|number| *number < 10), "{taken:?}");
+        let failed = status(world, "s").await?;
+        let reason = failed["reason"].as_str().unwrap_or_default();
+        assert!(
+            failed["state"] == "terminated" && reason.contains("\"m10\"") && reason.contains("refused"),
+            "{failed}"
+        );
+
+        restrict(world, 0, "mover", "amq.topic", ".*").await?;
+        expect("out", 10..15).await?;
+        assert_eq!(status(world, "s").await?["state"], "running");
+        delete(world, "s").await?;
+    }
+    Ok(())
+}
+
+pub async fn stream_position(world: &World) -> Attempt {
+    define(world, json!({"queues": [stream(), quorum_queue("out")]})).await?;
+    publish("/", "", "log", 0..100).await?;
+    define(world, from_stream("amqp://", json!("first"))).await?;
+    expect("out", 0..100).await?;
+
+    restart(world, "s").await?;
+    publish("/", "", "log", 100..110).await?;
+    expect("out", 100..110).await?;
+
+    // The position is saved within a second, so a crash of the idle shovel repeats nothing either.
+    let running = status(world, "s").await?;
+    let node = (0..world.plan.nodes).find(|node| running["node"] == name(*node)).ok_or("the shovel has no node")?;
+    world.order.set(Some(Order { fault: Fault::Kill, node, lasts_ms: 1_000 }));
+    sleep(5 * SETTLE).await;
+    publish("/", "", "log", 110..120).await?;
+    expect("out", 110..120).await?;
+
+    define(world, from_stream("amqp://", json!(115))).await?;
+    expect("out", 115..120).await?;
+    define(world, from_stream("amqp://", json!("first"))).await?;
+    expect("out", 0..120).await?;
+
+    // The new stream ends before the position.
+    connect(0, "/").await?.call(QueueDelete { queue: short("log"), ..Default::default() }).await?;
+    define(world, json!({"queues": [stream()]})).await?;
+    publish("/", "", "log", 200..205).await?;
+    expect("out", 200..205).await?;
+
+    delete(world, "s").await?;
+    define(world, from_stream("amqp://", json!("first"))).await?;
+    expect("out", 200..205).await?;
+    delete(world, "s").await
+}
+
+/// The shovel is interrupted before it has seen a message: once on an empty stream, and once on one with messages.
+pub async fn stream_from_next(world: &World) -> Attempt {
+    // The second shovel's source is no stream, but its messages have offsets.
+    let onward =
+        json!({"src-uri": address("guest", 1, "/"), "src-queue": "out", "dest-uri": "amqp://", "dest-queue": "end"});
+    let queues = [stream(), quorum_queue("out"), quorum_queue("end")];
+    define(world, json!({"queues": queues, "parameters": [parameter("shovel", "onward", onward)]})).await?;
+
+    let source = address("guest", 1, "/");
+    for numbers in [0..50, 50..100] {
+        define(world, from_stream(&source, json!("next"))).await?;
+        until("the shovel", async || Ok(status(world, "s").await?["state"] == "running")).await?;
+        define(world, from_stream(&source.replace(":guest", ":wrong"), json!("next"))).await?;
+        publish("/", "", "log", numbers.clone()).await?;
+        define(world, from_stream(&source, json!("next"))).await?;
+        expect("end", numbers).await?;
+
+        restart(world, "onward").await?;
+        delete(world, "s").await?;
+    }
+    delete(world, "onward").await
+}
+
+fn stream() -> Value {
+    queue("log", json!({"x-queue-type": "stream"}))
+}
+
+fn from_stream(uri: &str, offset: Value) -> Value {
+    let shovel = json!({
+        "src-uri": uri, "src-queue": "log", "src-predeclared": true, "src-consumer-args": {"x-stream-offset": offset},
+        "src-prefetch-count": 10, "dest-uri": "amqp://", "dest-queue": "out", "reconnect-delay": 1,
+    });
+    json!({"parameters": [parameter("shovel", "s", shovel)]})
+}
+
+async fn status(world: &World, shovel: &'static str) -> Attempt<Value> {
+    Ok(world.operate(0, |broker| async move { control::shovel(&broker, "/", shovel).await }).await?.to_json())
+}
+
+async fn restart(world: &World, shovel: &'static str) -> Attempt {
+    let restart = world.operate(0, |broker| async move {
+        control::restart(&broker, &Actor::Operator, &control::shovel(&broker, "/", shovel).await?).await
+    });
+    restart.await
+}
+
+async fn delete(world: &World, shovel: &'static str) -> Attempt {
+    let delete = world.operate(0, |broker| async move {
+        control::delete_shovel(&broker, &Actor::Operator, "/", shovel, false).await
+    });
+    delete.await?;
+    sleep(SETTLE).await;
+    Ok(())
+}
