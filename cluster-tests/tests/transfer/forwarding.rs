@@ -103,7 +103,7 @@ fn transfer_and_cutover_lose_nothing() {
 #[test]
 fn a_move_changes_no_message_and_harms_no_source() {
     let (_peer, nodes, _ports) = start_with_all_protocols("peer", 1_000_000);
-    move_from(nodes, "moves");
+    move_from(nodes, "moves,oversized");
 }
 
 #[test]

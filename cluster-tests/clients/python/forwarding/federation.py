@@ -62,6 +62,26 @@ def test_an_exchange_follows_its_bindings(home: Site, peer: Site) -> None:
     await_mirrored(peer)
 
 
+def test_a_queue_at_a_lost_upstream_is_a_finding_until_it_is_forgotten(home: Site, peer: Site) -> None:
+    def findings() -> list[dict]:
+        found = home.api("GET", "health/findings")["findings"]
+        return [item for item in found if item["problem"] == "stranded_upstream_queue" and home.vhost in item["reason"]]
+
+    subscribe(home, "#")
+    home.policy("^x$")
+    with peer.sibling("-old") as old:
+        home.upstream(old.uri)
+        home.links(1)
+        [queue] = old.api("GET", f"queues/{old.v}")
+    home.upstream(peer.uri)
+    [finding] = until(findings)
+    assert f"'{queue['name']}'" in finding["reason"] and "guest" not in str(finding)
+
+    home.ctl("forget_upstream_queue", queue["name"])
+    until(lambda: not findings())
+    home.links(1)
+
+
 def test_the_upstream_exchange_checks_hops(home: Site) -> None:
     arguments = {"x-max-hops": 2, "x-downstream-name": "c", "x-downstream-vhost": "v"}
     home.channel.exchange_declare("x", "x-federation-upstream", durable=True, arguments=arguments)

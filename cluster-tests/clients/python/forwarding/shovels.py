@@ -100,6 +100,27 @@ def test_an_exchange_as_the_source(home: Site, peer: Site) -> None:
     until(lambda: not home.api("GET", f"queues/{home.v}"))
 
 
+def test_a_stream_is_copied_once_over_either_protocol(home: Site, peer: Site) -> None:
+    peer.queue("log", x_queue_type="stream")
+    peer.channel.confirm_delivery()
+    peer.publish("log", range(5))
+    sources = {"amqp091": {"src_queue": "log"}, "amqp10": {"src_protocol": "amqp10", "src_address": "/queues/log"}}
+
+    def define(uri: str, state: str) -> None:
+        for name, source in sources.items():
+            home.shovel(name, src_uri=uri, src_consumer_args={"x-stream-offset": "next"}, dest_queue=name, **source)
+        for name in sources:
+            until(lambda name=name: home.shovel_status(name), lambda status: state in status.get("reason", status["state"]))
+
+    define(peer.uri, "running")
+    for numbers in [range(5, 10), range(10, 15)]:
+        define(peer.uri.replace(":guest", ":wrong"), "failed to connect")
+        peer.publish("log", numbers)
+        define(peer.uri, "running")
+        for name in sources:
+            home.expect(name, numbers)
+
+
 def test_delete_after_a_count(home: Site, peer: Site) -> None:
     home.queue("b")
     for site, uri in [(home, home.local), (peer, peer.uri)]:
