@@ -1,12 +1,12 @@
 //! One connection: a task that reads, handles and writes in batches.
 
 mod acks;
+mod admission;
 mod assignments;
 mod close;
 mod commit;
 mod delayed;
 mod deliver;
-mod door;
 mod fencing;
 mod held;
 mod open;

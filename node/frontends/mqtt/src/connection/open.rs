@@ -25,7 +25,7 @@ use warren_proto::table::{FieldTable, FieldValue};
 
 use super::publish::check_limits;
 use super::waiting::LONG_WAIT;
-use super::{Connection, Registration, Will, door};
+use super::{Connection, Registration, Will, admission};
 use crate::encoder::Encoder;
 use crate::fault::Fault;
 use crate::flows::Identity;
@@ -144,17 +144,17 @@ async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) ->
     let writes = mqtt.writes_of(&login.vhost);
     let mut reservation = reserve(mqtt, &login);
     let arrived_at = Instant::now();
-    let _turn = door::wait(mqtt, &writes, transport, &mut reservation).await?;
+    let _turn = admission::wait(mqtt, &writes, transport, &mut reservation).await?;
     let has_waited = arrived_at.elapsed() >= LONG_WAIT;
-    door::check_open(mqtt, was_drained)?;
+    admission::check_open(mqtt, was_drained)?;
 
     // Keep the turn until the client's old connection has ended. That one leaves its line, perhaps on another node, so
     // nothing else bounds how many of them write at once.
     let admitted = Box::pin(claim(mqtt, login, transport.framing(), connect, reservation)).await?;
-    door::check_open(mqtt, was_drained)?;
+    admission::check_open(mqtt, was_drained)?;
 
     // A client that gave up in line never had this connection, so it gets neither a will nor a clean start from it.
-    if has_waited && admitted.claim.is_taken_over() && !door::has_early_packets(transport) {
+    if has_waited && admitted.claim.is_taken_over() && !admission::has_early_packets(transport) {
         return Err(Fault::new(Reason::SERVER_UNAVAILABLE, "the client connected again while this connection waited"));
     }
     Ok(admitted)
