@@ -90,14 +90,6 @@ impl Cache {
         }
     }
 
-    /// Takes time in proportion to the entries.
-    pub fn remove(&mut self, key: &Key) {
-        if let Some(reply) = self.replies.remove(key) {
-            self.bytes -= ENTRY_OVERHEAD + reply.len();
-            self.inserted.retain(|(_, other)| other != key);
-        }
-    }
-
     pub fn clear(&mut self) {
         *self = Cache::new(self.ttl, self.max_bytes);
     }
@@ -115,17 +107,6 @@ impl Cache {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_reply_that_is_removed_and_inserted_again_gets_a_new_lifetime() {
-        let now = Instant::now();
-        let ttl = Duration::from_secs(15);
-        let mut cache = Cache::new(ttl, ENTRY_OVERHEAD);
-        cache.insert([1; 32], "", now);
-        cache.remove(&[1; 32]);
-        cache.insert([1; 32], "", now + ttl / 2);
-        assert!(cache.get(&[1; 32], now + ttl).is_some());
-    }
 
     #[test]
     fn replies_leave_by_age_and_by_size() {

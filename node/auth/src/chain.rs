@@ -54,9 +54,9 @@ pub enum Authority {
     /// The scopes of [`Login::token`].
     Scopes,
     /// An HTTP server.
-    Http(Box<HttpSession>),
+    Http(Arc<HttpSession>),
     /// An LDAP directory.
-    Ldap(Box<LdapSession>),
+    Ldap(Arc<LdapSession>),
     /// Nobody: everything is allowed. No backend returns this.
     Unrestricted,
 }
@@ -139,17 +139,17 @@ impl Backend {
         let (tags, token, authority) = match self {
             Backend::Internal => (users(name, password).ok_or(AuthError::Credentials)?, None, Authority::Internal),
             Backend::OAuth2(backend) => {
-                let token = backend.login(password.unwrap_or_default()).await?;
+                let token = backend.login(password.unwrap_or_default(), client).await?;
                 (token.tags().to_vec(), Some(token), Authority::Scopes)
             }
             Backend::Http(backend) => {
                 let tags = backend.login(name, password, client).await?;
                 let session = HttpSession::new(Arc::clone(backend), name, &tags);
-                (tags, None, Authority::Http(Box::new(session)))
+                (tags, None, Authority::Http(Arc::new(session)))
             }
             Backend::Ldap(backend) => {
                 let (tags, session) = backend.login(name, password, client).await?;
-                (tags, None, Authority::Ldap(Box::new(session)))
+                (tags, None, Authority::Ldap(Arc::new(session)))
             }
         };
         let name = token.as_ref().map_or(name, Token::user).to_owned();

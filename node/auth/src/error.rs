@@ -23,9 +23,9 @@ pub enum AuthError {
     /// The directory gave no decision.
     #[error("LDAP: {0}")]
     Ldap(#[from] crate::LdapError),
-    /// Too many requests wait for servers already.
-    #[error("too many requests are waiting for the backend")]
-    Overloaded,
+    /// The request was never sent, because the server leaves earlier ones unanswered.
+    #[error(transparent)]
+    Silent(#[from] crate::Silent),
 }
 
 /// A setting of a backend cannot take effect.

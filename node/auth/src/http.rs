@@ -1,7 +1,7 @@
 //! The `http` backend, which asks a server, and the `cache` backend in front of it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -9,13 +9,17 @@ use url::{Url, form_urlencoded};
 use warren_env::time::Instant;
 use warren_net::{Applied, TlsOptions};
 
-use crate::blocking::{self, LoginPool};
-use crate::cache::{self, Cache, Caching, NodeCache};
+use crate::cache::{self, Cache, Caching, Key, NodeCache};
+use crate::decision::Request;
 use crate::fetch::{Fetcher, TIMEOUT, unavailable};
-use crate::{AuthError, Client, Question, SettingError, permission_name, tls, value};
+use crate::turns::{CONCURRENT_LOGINS, Turns};
+use crate::{AuthError, Client, Decision, Inquiry, Question, SettingError, permission_name, tls, value};
 
 /// Bytes of a reply: a word, and tags or a reason.
 const MAX_RESPONSE_BYTES: usize = 4096;
+/// Permission checks that the server works on at a time. Each takes a thread meanwhile. With the logins, that is half
+/// of the runtime's blocking pool, so that disk work always finds a thread.
+const CONCURRENT_CHECKS: usize = 224;
 
 #[derive(Clone, Copy, Default)]
 enum Method {
@@ -32,6 +36,15 @@ pub struct HttpSettings {
     connection_timeout: Option<Duration>,
     request_timeout: Option<Duration>,
     tls: TlsOptions,
+    /// Shared by all entries of both chains, so that the limits hold for the node.
+    lines: OnceLock<Lines>,
+}
+
+/// Logins have turns of their own, so that a burst of them does not hold up the checks of open connections.
+#[derive(Clone)]
+struct Lines {
+    logins: Arc<Turns>,
+    checks: Arc<Turns>,
 }
 
 impl HttpSettings {
@@ -60,12 +73,15 @@ impl HttpSettings {
         self.require("user_path")?;
         let tls = self.paths.values().any(|url| url.scheme() == "https").then_some(&self.tls);
         let timeout = self.request_timeout.unwrap_or(TIMEOUT);
+        let turns = |count| Arc::new(Turns::new(count, timeout));
+        let lines =
+            self.lines.get_or_init(|| Lines { logins: turns(CONCURRENT_LOGINS), checks: turns(CONCURRENT_CHECKS) });
         Ok(HttpBackend {
             method: self.method,
             paths: self.paths.clone(),
             fetcher: Fetcher::new(tls, self.connection_timeout.unwrap_or(timeout), timeout)?,
             cache: NodeCache::new(caching),
-            logins: LoginPool::default(),
+            lines: lines.clone(),
         })
     }
 }
@@ -75,7 +91,7 @@ pub struct HttpBackend {
     paths: BTreeMap<String, Url>,
     fetcher: Fetcher,
     cache: NodeCache,
-    logins: LoginPool,
+    lines: Lines,
 }
 
 impl HttpBackend {
@@ -100,7 +116,7 @@ impl HttpBackend {
         }
         let reply = match self.cached("user_path", &form) {
             Some(reply) => reply,
-            None => self.logins.run(move || backend.ask("user_path", &form)).await?,
+            None => self.lines.logins.run(client.login_line(), move || backend.ask("user_path", &form)).await?,
         };
         if !starts_with_word(&reply, "allow") {
             return Err(AuthError::Denied(reply));
@@ -117,14 +133,14 @@ impl HttpBackend {
         self.cache.get(&cache::key(path, form))
     }
 
-    /// Returns a reply that starts with `allow` or `deny`. Failures are never cached.
+    /// Returns a reply that starts with `allow` or `deny`. Failures are never cached. Blocks the thread.
     fn ask(&self, path: &str, form: &str) -> Result<String, AuthError> {
         let unset = || AuthError::Unavailable { url: format!("auth_http.{path}"), reason: "it is not set".to_owned() };
         let url = self.paths.get(path).ok_or_else(unset)?;
-        let reply = blocking::wait(|| match self.method {
+        let reply = match self.method {
             Method::Post => self.fetcher.fetch(url, Some(form)),
             Method::Get => self.fetcher.fetch(&with_query(url, form), None),
-        })?;
+        }?;
         let allowed = starts_with_word(&reply, "allow");
         if reply.len() > MAX_RESPONSE_BYTES || !(allowed || starts_with_word(&reply, "deny")) {
             return Err(unavailable(url, "the body is neither allow nor deny"));
@@ -148,17 +164,24 @@ impl HttpSession {
         HttpSession { backend, user: user.to_owned(), tags: tags.join(" "), allowed }
     }
 
-    /// Whether the server allows it. Blocks the calling task, and no other, unless the reply is cached.
-    pub fn allows(&self, client: &Client, vhost: &str, question: Question<'_>) -> bool {
+    /// Decides from the caches if it can.
+    pub fn decide(self: &Arc<Self>, client: &Client, vhost: &str, question: Question<'_>) -> Decision {
         let (path, form) = self.request(client, vhost, question);
         let key = cache::key(path, &form);
         if self.allowed.lock().get(&key, Instant::now()).is_some() {
-            return true;
+            return Decision::Known(true);
         }
-        let reply = self.backend.cached(path, &form).map_or_else(|| self.backend.ask(path, &form), Ok);
-        let allowed = reply
-            .inspect_err(|error| tracing::warn!(user = self.user, %error, "authorisation backend failed"))
-            .is_ok_and(|reply| starts_with_word(&reply, "allow"));
+        if let Some(reply) = self.backend.cache.get(&key) {
+            return Decision::Known(self.accept(key, &reply));
+        }
+
+        let check = Check { session: Arc::clone(self), vhost: vhost.to_owned(), path, form, key };
+        Decision::Open(Inquiry(Request::Http(Box::new(check))))
+    }
+
+    /// Returns whether `reply` allows, and remembers it if so.
+    fn accept(&self, key: Key, reply: &str) -> bool {
+        let allowed = starts_with_word(reply, "allow");
         if allowed {
             self.allowed.lock().insert(key, "", Instant::now());
         }
@@ -187,6 +210,29 @@ impl HttpSession {
         };
         fields.extend(client.client_id.as_deref().map(|id| (client_id, id)));
         (path, encode(&fields))
+    }
+}
+
+/// A permission check that the server has to answer.
+pub struct Check {
+    session: Arc<HttpSession>,
+    vhost: String,
+    path: &'static str,
+    form: String,
+    pub key: Key,
+}
+
+impl Check {
+    pub async fn ask(self) -> bool {
+        let Check { session, vhost, path, form, key } = self;
+        let backend = Arc::clone(&session.backend);
+        // Look into the cache again, since another connection may have asked the same while this one waited.
+        let request = move || backend.cache.get(&key).map_or_else(|| backend.ask(path, &form), Ok);
+
+        let reply = session.backend.lines.checks.run(&vhost, request).await;
+        reply
+            .inspect_err(|error| tracing::warn!(user = session.user, %error, "authorisation backend failed"))
+            .is_ok_and(|reply| session.accept(key, &reply))
     }
 }
 

@@ -2,13 +2,14 @@
 //!
 //! [`ChainSettings`] reads the configuration and builds a [`Chain`], which tries its backends in order. The resulting
 //! [`Login`] names the [`Authority`] that decides each later [`Question`]: the internal database, which belongs to the
-//! broker, a [`Token`], an HTTP server or an LDAP directory. A backend that cannot be reached denies.
+//! broker, a [`Token`], an HTTP server or an LDAP directory. The last two return an open [`Decision`] for what they
+//! have not cached, which the caller awaits. A backend that cannot be reached denies.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
-mod blocking;
 mod cache;
 mod chain;
+mod decision;
 mod error;
 mod fetch;
 #[doc(hidden)]
@@ -19,9 +20,11 @@ mod oauth2;
 mod question;
 mod settings;
 mod tls;
+mod turns;
 mod value;
 
 pub use chain::{Authority, Chain, Login};
+pub use decision::{Decision, Inquiry, InquiryId};
 pub use error::{AuthError, SettingError};
 pub use http::HttpSession;
 pub use ldap::{LdapError, LdapSession, QueryError};
@@ -31,3 +34,4 @@ pub use oauth2::sign_in::{
 };
 pub use question::{Client, Question, Resource, permission_name};
 pub use settings::ChainSettings;
+pub use turns::Silent;

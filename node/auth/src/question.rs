@@ -29,6 +29,11 @@ impl Client {
         Client::new(socket.peer_addr().ip(), socket.is_loopback())
     }
 
+    /// The virtual host in whose line its login waits. Protocols that name it only later share one line.
+    pub(crate) fn login_line(&self) -> &str {
+        self.vhost.as_deref().unwrap_or_default()
+    }
+
     /// The command line, or a client inside the node.
     pub fn local() -> Self {
         Client::new(Ipv4Addr::LOCALHOST.into(), true)

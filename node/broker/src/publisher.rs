@@ -2,6 +2,10 @@
 //!
 //! A frontend asks its [`Publisher`] for a [`Route`] and hands route and message to
 //! [`Session::submit`](crate::Session::submit).
+//!
+//! Routing never waits. If the HTTP or LDAP backend has to be asked, it fails as if the backend had refused, and
+//! [`Publisher::awaits_backend`] is true. The frontend then keeps the message, awaits [`Publisher::ask_backend`], and
+//! routes the message again.
 
 mod put;
 
@@ -11,12 +15,13 @@ use smallvec::SmallVec;
 use warren_cluster::feature_flags::Release;
 use warren_env::time::wall_ms;
 use warren_metastore::projections::{HeaderLookup, StampedHeaders};
+use warren_metastore::records::ExchangeKind;
 use warren_proto::amqp091::PropertiesRef;
 use warren_proto::message::{Format, Stamps};
 use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 use warren_queue_host::route::{Route, Traced};
 
-use crate::access::{IMPERSONATOR, Permission, Principal, Resource, check_topics};
+use crate::access::{IMPERSONATOR, Inquiries, Permission, Principal, Resource, resource_refused, topic_refused};
 use crate::node::Broker;
 use crate::operations::holding::check_not_holding;
 
@@ -34,20 +39,65 @@ pub struct Publisher {
     writable: SmallVec<[Arc<str>; 2]>,
     generation: u64,
     stamps: Option<Arc<Stamps>>,
+    inquiries: Inquiries,
 }
 
 impl Publisher {
     /// A publisher for an authenticated user.
     pub fn new(broker: Arc<Broker>, user: Arc<Principal>, vhost: Arc<str>) -> Self {
         let stamps = broker.config.interceptors.incoming(broker.name());
-        Publisher { broker, user, vhost, writable: SmallVec::new(), generation: 0, stamps }
+        Publisher {
+            broker,
+            user,
+            vhost,
+            writable: SmallVec::new(),
+            generation: 0,
+            stamps,
+            inquiries: Inquiries::default(),
+        }
     }
 
     /// Routes a message by its routing keys and headers.
     ///
     /// Fails with `NotFound` for a missing exchange, and with `AccessRefused` for an internal exchange or a missing
-    /// write or topic permission.
+    /// write or topic permission. After a failure, ask [`awaits_backend`](Self::awaits_backend) whether it is final.
+    #[inline]
     pub fn route(
+        &mut self,
+        exchange: &str,
+        keys: &[&[u8]],
+        headers: Option<&dyn HeaderLookup>,
+    ) -> Result<Route, BrokerError> {
+        self.inquiries.begin();
+        let route = self.attempt(exchange, keys, headers);
+        self.inquiries.end();
+        route
+    }
+
+    /// Whether the latest routing failed only because a backend has yet to be asked.
+    #[inline]
+    pub fn awaits_backend(&self) -> bool {
+        self.inquiries.are_open()
+    }
+
+    /// Waits for the answers that the latest routing lacked. The next routing uses them. Cancel safe.
+    #[warren_env::boxed]
+    pub async fn ask_backend(&mut self) {
+        self.inquiries.ask().await;
+    }
+
+    /// Repeats `route`, which routes one message with this publisher, until its outcome is final.
+    pub async fn with_backend<T, E>(&mut self, mut route: impl FnMut(&mut Self) -> Result<T, E>) -> Result<T, E> {
+        loop {
+            match route(self) {
+                Err(_) if self.awaits_backend() => {}
+                outcome => return outcome,
+            }
+            self.ask_backend().await;
+        }
+    }
+
+    fn attempt(
         &mut self,
         exchange: &str,
         keys: &[&[u8]],
@@ -81,7 +131,23 @@ impl Publisher {
                 }
                 .into());
             }
-            check_topics(vhost, &self.user, record, Permission::Write, keys)?;
+            if record.kind == ExchangeKind::Topic {
+                let mut refused = None;
+                for key in keys {
+                    match self.inquiries.decide(self.user.may_use_topic(vhost, record, Permission::Write, key)) {
+                        Some(true) => {}
+                        // Go on, so that one wait answers for all keys.
+                        None => refused = Some(key),
+                        Some(false) => {
+                            refused = Some(key);
+                            break;
+                        }
+                    }
+                }
+                if let Some(key) = refused {
+                    return Err(topic_refused(&self.user, &self.vhost, exchange, Permission::Write, key));
+                }
+            }
         }
 
         if vhost.record().is_some_and(|vhost| vhost.tracing) {
@@ -114,8 +180,15 @@ impl Publisher {
     }
 
     /// Whether [`may_reuse`](Self::may_reuse) notices every change of the user's rights.
+    #[inline]
     pub fn notices_revocations(&self) -> bool {
         !self.user.has_remote_authority()
+    }
+
+    /// Whether routing can ever have to wait for a backend.
+    #[inline]
+    pub fn has_backend(&self) -> bool {
+        self.user.has_remote_authority()
     }
 
     /// The newest message format that every node reads.
@@ -157,7 +230,11 @@ impl Publisher {
             return Ok(Arc::clone(name));
         }
 
-        self.broker.access.check(&self.user, &self.vhost, Permission::Write, Resource::Exchange(exchange))?;
+        let resource = Resource::Exchange(exchange);
+        let decision = self.user.may_use(self.broker.metadata(), &self.vhost, Permission::Write, resource);
+        if self.inquiries.decide(decision) != Some(true) {
+            return Err(resource_refused(&self.user, &self.vhost, Permission::Write, resource));
+        }
         if self.writable.len() == CACHED_EXCHANGES {
             self.writable.remove(0);
         }

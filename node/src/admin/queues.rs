@@ -44,7 +44,7 @@ pub async fn attention(process: &dyn Process, request: &Request) -> CommandResul
         process.broker()?.accounts().existing_vhost(&request.vhost)?;
     }
     let selects = |vhost: &str| global || vhost == request.vhost;
-    let found = attention::list(process, Scope::Vhosts(&selects), thresholds, &|_, _| true).await?;
+    let found = attention::list(process, Scope::Vhosts(&selects), thresholds, attention::Reader::Operator).await?;
     let warning = |node: &String| format!("the findings of {node} are missing: it is down or slow");
     rows_with_warnings(found.items, found.unresponsive.iter().map(warning).collect())
 }

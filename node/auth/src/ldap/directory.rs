@@ -50,16 +50,16 @@ impl Directory {
         let searcher = self.lookup.as_ref().and_then(|lookup| lookup.bind.as_ref());
         let mut lease = match (password, searcher) {
             (Some(password), Some(searcher)) => {
-                let mut lease = self.pool.lease(searcher).await?;
+                let mut lease = self.pool.lease(searcher, variables.vhost()).await?;
                 dn = self.look_up(&mut lease, dn).await?;
                 lease.bind(&account(&dn, password)?).await.map_err(refusal)?;
                 lease
             }
             (Some(password), None) => {
                 let user = account(&self.user_bind.fill(&variables, Syntax::Dn), password)?;
-                self.pool.lease(&user).await.map_err(refusal)?
+                self.pool.lease(&user, variables.vhost()).await.map_err(refusal)?
             }
-            (None, _) => self.pool.lease(&self.reader(&dn, None)?).await?,
+            (None, _) => self.pool.lease(&self.reader(&dn, None)?, variables.vhost()).await?,
         };
         if searcher.is_none() {
             dn = self.look_up(&mut lease, dn).await?;
@@ -88,7 +88,7 @@ impl Directory {
         query: &Query,
         variables: &Variables,
     ) -> Result<bool, LdapError> {
-        let lease = self.pool.lease(reader).await?;
+        let lease = self.pool.lease(reader, variables.vhost()).await?;
         Evaluation { lease, variables, user_dn, group_base: &self.group_base }.holds(query).await
     }
 

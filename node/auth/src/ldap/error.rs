@@ -1,15 +1,13 @@
 //! Why the directory gave no decision.
 
-use std::time::Duration;
-
 /// A failure of the LDAP backend. It denies, and is never cached.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum LdapError {
     #[error("no server answers; {server}: {reason}")]
     Unreachable { server: String, reason: String },
-    #[error("no connection became free within {waited:?}")]
-    PoolExhausted { waited: Duration },
+    #[error("no connection became free: {0}")]
+    PoolExhausted(#[from] crate::Silent),
     #[error("the bind as {dn:?} failed: {}", result.escape_debug())]
     Bind { dn: String, code: u32, result: String },
     #[error("the search under {base:?} failed: {}", result.escape_debug())]

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use directory::{Directory, Profile};
 pub use error::LdapError;
 pub use query::QueryError;
-pub use session::LdapSession;
+pub use session::{Check, LdapSession};
 pub use settings::LdapSettings;
 use template::Variables;
 
@@ -64,7 +64,7 @@ impl LdapBackend {
     }
 
     async fn ask(&self, key: Key, variables: Variables, password: Option<&str>) -> Result<Profile, AuthError> {
-        let permit = self.directory.pool.admit_login().await?;
+        let permit = self.directory.pool.admit_login(variables.vhost()).await?;
         let directory = Arc::clone(&self.directory);
         let password = password.map(str::to_owned);
         // Run the login in its own task, so that an unresponsive server is detected even if every client gives up

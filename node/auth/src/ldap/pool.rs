@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use url::Host;
@@ -12,6 +11,7 @@ use warren_env::time::Instant;
 
 use super::connection::{Connection, Entry, Identity, LdapReply, Search, Tls};
 use super::error::LdapError;
+use crate::turns::{Turn, Turns};
 
 /// How long a server that failed is tried after the others.
 const DEMOTION: Duration = Duration::from_secs(60);
@@ -35,8 +35,8 @@ impl PoolConfig {
 
 pub struct Pool {
     pub config: Arc<PoolConfig>,
-    leases: Semaphore,
-    logins: Arc<Semaphore>,
+    leases: Turns,
+    logins: Turns,
     /// Most recently used last.
     idle: Arc<Mutex<Vec<Idle>>>,
     /// By server.
@@ -68,9 +68,11 @@ struct Idle {
 
 impl Pool {
     pub fn new(config: PoolConfig) -> Self {
+        // A request that is ahead may try its open connection, and then each server.
+        let longest_request = config.timeout.saturating_mul(config.servers.len() as u32 + 1);
         Pool {
-            leases: Semaphore::new(config.size),
-            logins: Arc::new(Semaphore::new(config.size.div_ceil(2))),
+            leases: Turns::new(config.size, longest_request),
+            logins: Turns::new(config.size.div_ceil(2), longest_request),
             idle: Arc::default(),
             failed_at: Mutex::new(vec![None; config.servers.len()]),
             probes: config.servers.iter().map(|_| Arc::default()).collect(),
@@ -79,22 +81,16 @@ impl Pool {
     }
 
     /// Logins get half of the pool, so that a burst of them does not queue ahead of the checks of open connections.
-    pub async fn admit_login(&self) -> Result<OwnedSemaphorePermit, LdapError> {
-        self.queue(Arc::clone(&self.logins).acquire_owned()).await
+    pub async fn admit_login(&self, vhost: &str) -> Result<Turn, LdapError> {
+        Ok(self.logins.take(vhost).await?)
     }
 
     /// Waits for a free place in the pool, and binds.
-    pub async fn lease(&self, identity: &Identity) -> Result<Lease<'_>, LdapError> {
-        let _permit = self.queue(self.leases.acquire()).await?;
-        let mut lease = Lease { pool: self, link: self.take_idle(), identity: Identity::Anonymous, _permit };
+    pub async fn lease(&self, identity: &Identity, vhost: &str) -> Result<Lease<'_>, LdapError> {
+        let _turn = self.leases.take(vhost).await?;
+        let mut lease = Lease { pool: self, link: self.take_idle(), identity: Identity::Anonymous, _turn };
         lease.bind(identity).await?;
         Ok(lease)
-    }
-
-    /// Waits for as long as a request that is ahead can take.
-    async fn queue<T, E>(&self, permit: impl Future<Output = Result<T, E>>) -> Result<T, LdapError> {
-        let waited = self.config.timeout.saturating_mul(self.config.servers.len() as u32 + 1);
-        timeout(waited, permit).await.ok().and_then(Result::ok).ok_or(LdapError::PoolExhausted { waited })
     }
 
     fn take_idle(&self) -> Option<Link> {
@@ -175,7 +171,7 @@ pub struct Lease<'p> {
     /// Taken out during a request, so that a connection with a reply outstanding never returns to the pool.
     link: Option<Link>,
     identity: Identity,
-    _permit: SemaphorePermit<'p>,
+    _turn: Turn,
 }
 
 impl Lease<'_> {
@@ -266,6 +262,12 @@ impl Lease<'_> {
 
 impl Drop for Lease<'_> {
     fn drop(&mut self) {
+        // Only a lease whose last request was answered has its link. So a server that takes binds, and leaves searches
+        // unanswered, does not count as making progress.
+        if self.link.is_some() {
+            self.pool.leases.note_answer();
+            self.pool.logins.note_answer();
+        }
         if let Some(link) = self.link.take().filter(|_| !self.pool.config.idle_timeout.is_zero()) {
             self.pool.keep_idle(link);
         }

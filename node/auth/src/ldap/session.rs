@@ -1,11 +1,8 @@
 //! The permission checks of one login.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use warren_env::time::Instant;
 
 use super::connection::Identity;
@@ -15,15 +12,11 @@ use super::query::{Parsed, Query};
 use super::template::Variables;
 use super::{LdapBackend, LdapError};
 use crate::cache::{self, Cache, Key};
-use crate::{AuthError, Client, Question, blocking, permission_name};
+use crate::decision::Request;
+use crate::{AuthError, Client, Decision, Inquiry, Question, permission_name};
 
 /// Bytes of a name in a query. Servers hang up on large requests, which would pass for an outage.
 const MAX_VALUE_BYTES: usize = 64 << 10;
-/// How old a grant may be and still stand in for a check that finds no thread to wait on.
-const OVERLOAD_GRACE: Duration = Duration::from_secs(300);
-
-/// Checks that may wait for the directory: three quarters of the threads that all backends share.
-static WAITING: Semaphore = Semaphore::const_new(192);
 
 type Selector = fn(&Queries) -> &Parsed<Query>;
 
@@ -33,10 +26,7 @@ pub struct LdapSession {
     user: String,
     dn: String,
     reader: Identity,
-    runtime: Handle,
     allowed: Mutex<Cache>,
-    /// The same grants, for [`OVERLOAD_GRACE`].
-    allowed_lately: Mutex<Cache>,
     /// Set once the server rejects the user's password. More binds with it could lock the account.
     rejected: OnceLock<LdapError>,
 }
@@ -44,20 +34,11 @@ pub struct LdapSession {
 impl LdapSession {
     pub(super) fn new(backend: Arc<LdapBackend>, user: &str, dn: String, reader: Identity) -> Self {
         let allowed = Mutex::new(Cache::of_session());
-        LdapSession {
-            backend,
-            user: user.to_owned(),
-            dn,
-            reader,
-            runtime: Handle::current(),
-            allowed,
-            allowed_lately: Mutex::new(Cache::new(OVERLOAD_GRACE, cache::SESSION_CACHE_BYTES)),
-            rejected: OnceLock::new(),
-        }
+        LdapSession { backend, user: user.to_owned(), dn, reader, allowed, rejected: OnceLock::new() }
     }
 
-    /// Whether the query for it holds. Blocks the calling task, and no other, unless the answer is cached.
-    pub fn allows(&self, client: &Client, vhost: &str, question: Question<'_>) -> bool {
+    /// Decides from the caches if it can.
+    pub fn decide(self: &Arc<Self>, client: &Client, vhost: &str, question: Question<'_>) -> Decision {
         let (kind, select): (_, Selector) = match question {
             Question::Vhost => ("vhost", |queries| &queries.vhost),
             Question::Resource(..) => ("resource", |queries| &queries.resource),
@@ -65,59 +46,26 @@ impl LdapSession {
         };
         let query = select(&self.backend.directory.queries);
         if let Query::Constant(allowed) = query.value {
-            return allowed;
+            return Decision::Known(allowed);
         }
         let variables = self.variables(client, vhost, question);
         // Build the cache key from only the variables that the query reads. Otherwise every new routing key would cost
         // a round trip.
         let values: Vec<_> = query.needs.variables.iter().map(|name| variables.get(name)).collect();
         if values.iter().flatten().any(|value| value.len() > MAX_VALUE_BYTES) {
-            return false;
+            return Decision::Known(false);
         }
         let key = cache::key(kind, &format!("{:?}", (&self.dn, values)));
         if self.allowed.lock().get(&key, Instant::now()).is_some() {
-            return true;
+            return Decision::Known(true);
         }
-        let cached = self.backend.cache.get(&key).map(|reply| reply == "allow");
-        let answer = cached.map_or_else(|| self.ask(key, select, variables), Ok);
-        let mut lately = self.allowed_lately.lock();
-        if answer == Err(AuthError::Overloaded) && lately.get(&key, Instant::now()).is_some() {
-            return true;
-        }
-        lately.remove(&key);
-        let allowed = answer
-            .inspect_err(|error| tracing::warn!(user = self.user, %error, "authorisation backend failed"))
-            .unwrap_or(false);
-        if self.backend.directory.pool.config.log {
-            tracing::info!(user = ?self.user, ?vhost, ?question, allowed, "LDAP decision");
-        }
-        if allowed {
-            lately.insert(key, "", Instant::now());
-            self.allowed.lock().insert(key, "", Instant::now());
-        }
-        allowed
-    }
 
-    fn ask(&self, key: Key, select: Selector, variables: Variables) -> Result<bool, AuthError> {
-        if let Some(error) = self.rejected.get() {
-            return Err(error.clone().into());
+        let logged_as = self.backend.directory.pool.config.log.then(|| format!("{question:?}"));
+        let check = Check { session: Arc::clone(self), select, variables, logged_as, key };
+        match self.backend.cache.get(&key) {
+            Some(reply) => Decision::Known(check.conclude(reply == "allow")),
+            None => Decision::Open(Inquiry(Request::Ldap(Box::new(check)))),
         }
-        let _permit = WAITING.try_acquire().map_err(|_| AuthError::Overloaded)?;
-        let directory = Arc::clone(&self.backend.directory);
-        let reader = self.reader.clone();
-        let dn = self.dn.clone();
-        let check = async move { directory.check(&reader, &dn, &select(&directory.queries).value, &variables).await };
-        // Spawned, so that neither a panic of ldap3 nor the runtime's shutdown unwinds through the caller.
-        let joined = blocking::wait(|| Ok(self.runtime.block_on(self.runtime.spawn(check))))?;
-        let answer = joined.unwrap_or(Err(LdapError::Aborted));
-        if let Err(error @ LdapError::Bind { code: code::INVALID_CREDENTIALS, .. }) = &answer
-            && self.backend.directory.other_bind.is_none()
-        {
-            self.rejected.get_or_init(|| error.clone());
-        }
-        let allowed = answer?;
-        self.backend.cache.insert(key, if allowed { "allow" } else { "deny" }, allowed);
-        Ok(allowed)
     }
 
     fn variables(&self, client: &Client, vhost: &str, question: Question<'_>) -> Variables {
@@ -137,5 +85,59 @@ impl LdapSession {
                 .with("routing_key", key)
                 .with("variable_map.client_id", client_id),
         }
+    }
+}
+
+/// A permission check that the directory has to answer.
+pub struct Check {
+    session: Arc<LdapSession>,
+    select: Selector,
+    variables: Variables,
+    /// The question, if `auth_ldap.log` is on.
+    logged_as: Option<String>,
+    pub key: Key,
+}
+
+impl Check {
+    pub async fn ask(self) -> bool {
+        // Spawned, so that a panic of ldap3 does not unwind through the caller.
+        let asking = tokio::spawn(async move {
+            let answer = self.evaluate().await;
+            let user = &self.session.user;
+            let answer = answer.inspect_err(|error| tracing::warn!(user, %error, "authorisation backend failed"));
+            self.conclude(answer.unwrap_or(false))
+        });
+        asking.await.unwrap_or(false)
+    }
+
+    async fn evaluate(&self) -> Result<bool, AuthError> {
+        let LdapSession { backend, dn, reader, rejected, .. } = &*self.session;
+        if let Some(error) = rejected.get() {
+            return Err(error.clone().into());
+        }
+
+        let directory = &backend.directory;
+        let answer = directory.check(reader, dn, &(self.select)(&directory.queries).value, &self.variables).await;
+        if let Err(error @ LdapError::Bind { code: code::INVALID_CREDENTIALS, .. }) = &answer
+            && directory.other_bind.is_none()
+        {
+            rejected.get_or_init(|| error.clone());
+        }
+
+        let allowed = answer?;
+        backend.cache.insert(self.key, if allowed { "allow" } else { "deny" }, allowed);
+        Ok(allowed)
+    }
+
+    /// Logs the decision, remembers it if it allows, and returns it.
+    fn conclude(&self, allowed: bool) -> bool {
+        if let Some(question) = &self.logged_as {
+            let vhost = self.variables.vhost();
+            tracing::info!(user = ?self.session.user, ?vhost, %question, allowed, "LDAP decision");
+        }
+        if allowed {
+            self.session.allowed.lock().insert(self.key, "", Instant::now());
+        }
+        allowed
     }
 }

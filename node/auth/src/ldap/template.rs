@@ -22,6 +22,11 @@ impl Variables {
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(own, _)| *own == name).map(|(_, value)| value.as_str())
     }
+
+    /// The virtual host, which is empty for a login that has not named one.
+    pub fn vhost(&self) -> &str {
+        self.get("vhost").unwrap_or_default()
+    }
 }
 
 /// What the filled text is used as.

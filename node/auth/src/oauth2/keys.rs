@@ -12,7 +12,7 @@ use warren_env::time::Instant;
 
 use super::jwk::{SigningKey, Unusable};
 use crate::fetch::{Fetcher, unavailable};
-use crate::{AuthError, blocking, value};
+use crate::{AuthError, value};
 
 /// Age at which the set is downloaded again, so that a withdrawn key stops working.
 const REFRESH_AFTER: Duration = Duration::from_secs(300);
@@ -55,14 +55,14 @@ impl KeySet {
         }
     }
 
-    /// Of several keys with this id, the one for `algorithm` is preferred (RFC 7517, 4.5).
+    /// Of several keys with this id, the one for `algorithm` is preferred (RFC 7517, 4.5). May block the thread.
     pub fn key(&self, id: Option<&str>, algorithm: Algorithm) -> Result<Arc<SigningKey>, AuthError> {
         // While another login is downloading the keys, accept an older cached key instead of waiting.
         let max_age = if self.last_download.is_locked() { MAX_AGE } else { REFRESH_AFTER };
         if let Some(key) = self.cached(id, algorithm, max_age) {
             return Ok(key);
         }
-        let refreshed = blocking::wait(|| self.refresh());
+        let refreshed = self.refresh();
         self.cached(id, algorithm, MAX_AGE).ok_or(refreshed.err().unwrap_or(UNKNOWN_KEY))
     }
 

@@ -15,8 +15,8 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
 
-use crate::blocking::LoginPool;
-use crate::{AuthError, Question};
+use crate::turns::Turns;
+use crate::{AuthError, Client, Question};
 use claims::ClaimRules;
 use provider::Provider;
 use scope::Scope;
@@ -41,7 +41,7 @@ pub struct OAuth2 {
     /// The server for tokens that name none, if audiences are not verified.
     fallback: Option<usize>,
     require_exp: bool,
-    logins: LoginPool,
+    logins: Arc<Turns>,
 }
 
 impl fmt::Debug for OAuth2 {
@@ -55,14 +55,19 @@ impl fmt::Debug for OAuth2 {
 }
 
 impl OAuth2 {
-    pub async fn login(self: &Arc<Self>, token: &[u8]) -> Result<Token, AuthError> {
-        // Ordinary passwords go on to the next backend without waiting for the pool.
+    pub async fn login(self: &Arc<Self>, token: &[u8], client: &Client) -> Result<Token, AuthError> {
+        self.verify_in_turn(token, client.login_line()).await
+    }
+
+    async fn verify_in_turn(self: &Arc<Self>, token: &[u8], vhost: &str) -> Result<Token, AuthError> {
+        // Ordinary passwords go on to the next backend without waiting for a turn.
         jsonwebtoken::decode_header(token).map_err(|_| MALFORMED)?;
         let backend = Arc::clone(self);
         let token = token.to_vec();
-        self.logins.run(move || backend.verify(&token)).await
+        self.logins.run(vhost, move || backend.verify(&token)).await
     }
 
+    /// Blocks the thread if keys must be downloaded.
     fn verify(self: &Arc<Self>, token: &[u8]) -> Result<Token, AuthError> {
         if token.len() > MAX_TOKEN_BYTES {
             return Err(AuthError::Token("it is larger than 64 KiB"));
@@ -143,9 +148,9 @@ impl Token {
         self.scopes.iter().any(|scope| scope.allows(vhost, question))
     }
 
-    /// Verifies the same user's next token. Blocks the calling task, and no other, if keys must be downloaded.
-    pub fn refresh(&self, token: &[u8]) -> Result<Token, AuthError> {
-        let next = self.backend.verify(token)?;
+    /// Verifies the same user's next token, for a connection to `vhost`. It waits like a login.
+    pub async fn refresh(&self, token: &[u8], vhost: &str) -> Result<Token, AuthError> {
+        let next = self.backend.verify_in_turn(token, vhost).await?;
         if next.user == self.user { Ok(next) } else { Err(AuthError::Token("it is for another user")) }
     }
 }

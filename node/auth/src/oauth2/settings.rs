@@ -4,13 +4,15 @@
 //! dropped with an unused root provider: the named providers inherit them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use warren_net::Applied;
 
 use super::claims::ClaimRules;
 use super::provider::ProviderSettings;
 use super::{OAuth2, ResourceServer};
-use crate::blocking::LoginPool;
+use crate::fetch::TIMEOUT;
+use crate::turns::{CONCURRENT_LOGINS, Turns};
 use crate::{SettingError, value};
 
 #[derive(Default)]
@@ -154,7 +156,8 @@ impl OAuth2Settings {
             servers: self.all_servers().map(|server| self.build_server(server)).collect::<Result<_, _>>()?,
             fallback,
             require_exp: self.require_exp.unwrap_or(true),
-            logins: LoginPool::default(),
+            // A login may have to download the discovery document, and then the keys.
+            logins: Arc::new(Turns::new(CONCURRENT_LOGINS, 2 * TIMEOUT)),
         })
     }
 
@@ -169,7 +172,6 @@ impl OAuth2Settings {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use jsonwebtoken::{Algorithm, EncodingKey, Header};
     use serde_json::json;

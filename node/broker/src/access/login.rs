@@ -114,12 +114,13 @@ impl Access {
 
     /// Replaces the token of a connection to `vhost`; without effect if it logged in by other means. Fails with
     /// `NotAllowed`, and the caller then closes the connection.
-    pub fn update_secret(&self, user: &Principal, secret: &[u8], vhost: &str) -> Result<(), BrokerError> {
+    #[warren_env::boxed]
+    pub async fn update_secret(&self, user: &Principal, secret: &[u8], vhost: &str) -> Result<(), BrokerError> {
         let Some(current) = user.token.load_full() else { return Ok(()) };
         let events = self.metadata.events();
         let fields = || FieldTable::new().with("name", &*user.name);
 
-        let token = current.refresh(secret).map_err(|error| {
+        let token = current.refresh(secret, vhost).await.map_err(|error| {
             tracing::warn!(user = &*user.name, %error, "token refresh refused");
             events.emit(EventKind::UserAuthenticationFailure, || fields().with("error", error.to_string()));
             BrokerError::from(Restriction::SecretRefused)

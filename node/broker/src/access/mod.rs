@@ -1,6 +1,9 @@
 //! Authentication and authorisation of clients.
+//!
+//! A check waits only if the HTTP or LDAP backend decides on the user's rights, and has not cached the answer.
 
 mod account;
+mod inquiries;
 mod login;
 mod principal;
 mod verdicts;
@@ -9,13 +12,13 @@ mod watch;
 use std::sync::Arc;
 pub use warren_auth::{Client, Resource};
 
-use warren_auth::{Question, permission_name};
+use warren_auth::permission_name;
 pub use warren_metastore::projections::Access as Permission;
-use warren_metastore::projections::VhostView;
-use warren_metastore::records::{Exchange, ExchangeKind, User};
+use warren_metastore::records::{ExchangeKind, User};
 
 use crate::config::NodeConfig;
 pub use account::{Account, AccountRevoked};
+pub(crate) use inquiries::Inquiries;
 pub use principal::Principal;
 use warren_cluster::metadata::Metadata;
 use warren_queue_host::error::{BrokerError, Refusal, Restriction};
@@ -33,88 +36,117 @@ pub struct Access {
 
 impl Access {
     /// Whether the user may open connections to the vhost.
-    pub fn check_vhost_access(&self, user: &Principal, vhost: &str) -> Result<(), BrokerError> {
-        if self.metadata.vhost(vhost).is_none() {
-            return Err(Restriction::NoVhost { vhost: vhost.to_string() }.into());
-        }
-        if user.may_enter(&self.metadata, vhost) { Ok(()) } else { Err(vhost_refused(user, vhost)) }
+    pub async fn check_vhost_access(&self, user: &Principal, vhost: &str) -> Result<(), BrokerError> {
+        self.require_vhost(vhost)?;
+        if user.may_enter(&self.metadata, vhost).resolve().await { Ok(()) } else { Err(vhost_refused(user, vhost)) }
     }
 
     /// [`check_vhost_access`](Self::check_vhost_access) for a client that logs in. The history keeps a refusal.
-    pub fn check_vhost_login(&self, user: &Principal, vhost: &str) -> Result<(), BrokerError> {
-        self.check_vhost_access(user, vhost).inspect_err(|error| {
+    pub async fn check_vhost_login(&self, user: &Principal, vhost: &str) -> Result<(), BrokerError> {
+        self.check_vhost_access(user, vhost).await.inspect_err(|error| {
             let fields = || serde_json::json!({"name": &*user.name, "vhost": vhost, "error": error.to_string()});
             self.metadata.events().history.record("user.access.refused", Some(&*user.name), fields);
         })
     }
 
     /// Checks one permission.
-    pub fn check(
+    pub async fn check(
         &self,
         user: &Principal,
         vhost: &str,
         permission: Permission,
         resource: Resource<'_>,
     ) -> Result<(), BrokerError> {
-        if user.may_use(&self.metadata, vhost, permission, resource) {
-            return Ok(());
-        }
-
-        let user = &user.name;
-        let kind = resource.kind();
-        let name = resource.name();
-        Err(Refusal::Resource {
-            permission: permission_name(permission),
-            kind,
-            name: name.to_string(),
-            vhost: vhost.to_string(),
-            user: user.to_string(),
-        }
-        .into())
+        let allowed = user.may_use(&self.metadata, vhost, permission, resource).resolve().await;
+        if allowed { Ok(()) } else { Err(resource_refused(user, vhost, permission, resource)) }
     }
 
     /// Checks that the user has any of the three permissions: what a passive declare needs.
-    pub fn check_any(&self, user: &Principal, vhost: &str, resource: Resource<'_>) -> Result<(), BrokerError> {
-        let any = [Permission::Configure, Permission::Write, Permission::Read]
-            .into_iter()
-            .any(|p| self.check(user, vhost, p, resource).is_ok());
-        if any { Ok(()) } else { self.check(user, vhost, Permission::Configure, resource) }
+    pub async fn check_any(&self, user: &Principal, vhost: &str, resource: Resource<'_>) -> Result<(), BrokerError> {
+        for permission in [Permission::Configure, Permission::Write, Permission::Read] {
+            if user.may_use(&self.metadata, vhost, permission, resource).resolve().await {
+                return Ok(());
+            }
+        }
+        Err(resource_refused(user, vhost, Permission::Configure, resource))
+    }
+
+    /// Checks the topic permission on a binding key. A missing exchange, or one of another type, allows every key.
+    pub async fn check_binding_key(
+        &self,
+        user: &Principal,
+        vhost: &str,
+        exchange: &str,
+        key: &[u8],
+    ) -> Result<(), BrokerError> {
+        let decision = {
+            let view = self.metadata.projections().peek();
+            let Some(vhost) = view.vhost(vhost) else { return Ok(()) };
+            let exchange = vhost.exchange(exchange).map(|exchange| exchange.record());
+            let Some(exchange) = exchange.filter(|exchange| exchange.kind == ExchangeKind::Topic) else {
+                return Ok(());
+            };
+            user.may_use_topic(vhost, exchange, Permission::Read, key)
+        };
+        if decision.resolve().await { Ok(()) } else { Err(topic_refused(user, vhost, exchange, Permission::Read, key)) }
+    }
+
+    /// Checks a permission that is in use, after a [`Watch`] has reported a change. It never waits: if a server has to
+    /// be asked, the permission stands until that refuses, and the watch then reports another change.
+    pub fn recheck(
+        &self,
+        user: &Arc<Principal>,
+        vhost: &str,
+        permission: Permission,
+        resource: Resource<'_>,
+    ) -> Result<(), BrokerError> {
+        let allowed = user.recheck(user.may_use(&self.metadata, vhost, permission, resource));
+        if allowed { Ok(()) } else { Err(resource_refused(user, vhost, permission, resource)) }
+    }
+
+    /// [`recheck`](Self::recheck) for the access to the virtual host.
+    pub fn recheck_vhost(&self, user: &Arc<Principal>, vhost: &str) -> Result<(), BrokerError> {
+        self.require_vhost(vhost)?;
+        if user.recheck(user.may_enter(&self.metadata, vhost)) { Ok(()) } else { Err(vhost_refused(user, vhost)) }
+    }
+
+    fn require_vhost(&self, vhost: &str) -> Result<(), BrokerError> {
+        self.metadata.vhost(vhost).map(drop).ok_or_else(|| Restriction::NoVhost { vhost: vhost.to_string() }.into())
     }
 }
 
 /// The tag of users who may publish in another user's name.
 pub const IMPERSONATOR: &str = "impersonator";
 
-/// Checks the topic permission on routing keys or a binding key. Exchanges of other types allow every key.
-pub fn check_topics(
-    vhost: &VhostView,
+pub(crate) fn resource_refused(
     user: &Principal,
-    exchange: &Exchange,
+    vhost: &str,
     permission: Permission,
-    topics: &[&[u8]],
-) -> Result<(), BrokerError> {
-    if exchange.kind != ExchangeKind::Topic {
-        return Ok(());
-    }
+    resource: Resource<'_>,
+) -> BrokerError {
+    BrokerError::from(Refusal::Resource {
+        permission: permission_name(permission),
+        kind: resource.kind(),
+        name: resource.name().to_string(),
+        vhost: vhost.to_string(),
+        user: user.name.to_string(),
+    })
+}
 
-    let allows = |topic: &[u8]| {
-        let internal = || user.has_topic(vhost, &exchange.name, permission, topic);
-        let key = String::from_utf8_lossy(topic);
-        user.decide(&exchange.vhost, Question::Topic { permission, exchange: &exchange.name, key: &key }, internal)
-    };
-
-    let user = &user.name;
-    match topics.iter().find(|topic| !allows(topic)) {
-        None => Ok(()),
-        Some(topic) => Err(Refusal::Topic {
-            permission: permission_name(permission),
-            topic: String::from_utf8_lossy(topic).to_string(),
-            exchange: exchange.name.to_string(),
-            vhost: exchange.vhost.to_string(),
-            user: user.to_string(),
-        }
-        .into()),
-    }
+pub(crate) fn topic_refused(
+    user: &Principal,
+    vhost: &str,
+    exchange: &str,
+    permission: Permission,
+    topic: &[u8],
+) -> BrokerError {
+    BrokerError::from(Refusal::Topic {
+        permission: permission_name(permission),
+        topic: String::from_utf8_lossy(topic).to_string(),
+        exchange: exchange.to_string(),
+        vhost: vhost.to_string(),
+        user: user.name.to_string(),
+    })
 }
 
 fn vhost_refused(user: &Principal, vhost: &str) -> BrokerError {

@@ -1,15 +1,17 @@
 //! An authenticated user and the source of its rights.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use warren_auth::{Authority, Client, Login, Question, Token};
+use parking_lot::Mutex;
+use warren_auth::{Authority, Client, Decision, Inquiry, InquiryId, Login, Question, Token};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::VhostView;
-use warren_metastore::records::User;
+use warren_metastore::records::{Exchange, User};
 
 use super::verdicts::Verdicts;
 use super::{Permission, Resource};
@@ -27,6 +29,8 @@ pub struct Principal {
     refreshes: AtomicU64,
     client: Client,
     verdicts: Verdicts,
+    /// What a server has been asked again since the token was replaced, and whether that is still allowed.
+    rechecks: Mutex<HashMap<InquiryId, bool>>,
 }
 
 impl fmt::Debug for Principal {
@@ -46,6 +50,7 @@ impl Principal {
             refreshes: AtomicU64::new(0),
             client,
             verdicts: Verdicts::default(),
+            rechecks: Mutex::default(),
         })
     }
 
@@ -90,11 +95,12 @@ impl Principal {
     }
 
     /// Whether a server decides on its rights, which can then change without this node hearing of it.
+    #[inline]
     pub(crate) fn has_remote_authority(&self) -> bool {
         matches!(self.authority, Authority::Http(_) | Authority::Ldap(_))
     }
 
-    /// Grows whenever the token is replaced.
+    /// Grows whenever the token is replaced, and when a server withdraws a right that was in use then.
     #[inline]
     pub fn revision(&self) -> u64 {
         self.refreshes.load(Ordering::Acquire)
@@ -102,7 +108,28 @@ impl Principal {
 
     pub(super) fn replace_token(&self, token: Token) {
         self.token.store(Some(Arc::new(token)));
+        self.rechecks.lock().clear();
         self.refreshes.fetch_add(1, Ordering::Release);
+    }
+
+    /// Whether a right that is in use still stands. Its holder cannot wait, so the server is asked in the background.
+    /// A refusal raises the [revision](Self::revision), which makes the holder call again.
+    pub(super) fn recheck(self: &Arc<Self>, decision: Decision) -> bool {
+        match decision {
+            Decision::Known(allowed) => allowed,
+            Decision::Open(inquiry) => *self.rechecks.lock().entry(inquiry.id()).or_insert_with(|| {
+                tokio::spawn(Arc::clone(self).revoke_if_refused(inquiry));
+                true
+            }),
+        }
+    }
+
+    async fn revoke_if_refused(self: Arc<Self>, inquiry: Inquiry) {
+        let id = inquiry.id();
+        if !inquiry.ask().await {
+            self.rechecks.lock().insert(id, false);
+            self.refreshes.fetch_add(1, Ordering::Release);
+        }
     }
 
     /// Whether its authority gives the user this tag now.
@@ -114,11 +141,17 @@ impl Principal {
         }
     }
 
-    pub(crate) fn may_enter(&self, metadata: &Metadata, vhost: &str) -> bool {
+    pub(crate) fn may_enter(&self, metadata: &Metadata, vhost: &str) -> Decision {
         self.decide(vhost, Question::Vhost, || metadata.projections().peek().permission(vhost, &self.name).is_some())
     }
 
-    pub(super) fn may_use(&self, metadata: &Metadata, vhost: &str, permission: Permission, on: Resource<'_>) -> bool {
+    pub(crate) fn may_use(
+        &self,
+        metadata: &Metadata,
+        vhost: &str,
+        permission: Permission,
+        on: Resource<'_>,
+    ) -> Decision {
         self.decide(vhost, Question::Resource(permission, on), || {
             let view = metadata.projections().peek();
             let Some(granted) = view.permission(vhost, &self.name) else { return false };
@@ -128,20 +161,37 @@ impl Principal {
         })
     }
 
-    /// Asks the authority. `internal` gives the metadata's decision.
-    pub(super) fn decide(&self, vhost: &str, question: Question<'_>, internal: impl FnOnce() -> bool) -> bool {
-        self.time_left() != Some(Duration::ZERO)
-            && match &self.authority {
-                Authority::Internal => internal(),
-                Authority::Scopes => self.token.load().as_ref().is_some_and(|token| token.allows(vhost, question)),
-                Authority::Http(session) => session.allows(&self.client, vhost, question),
-                Authority::Ldap(session) => session.allows(&self.client, vhost, question),
-                Authority::Unrestricted => true,
+    /// Whether it may use a routing key or a binding key on a topic exchange.
+    pub(crate) fn may_use_topic(
+        &self,
+        vhost: &VhostView,
+        exchange: &Exchange,
+        permission: Permission,
+        topic: &[u8],
+    ) -> Decision {
+        let internal = || self.has_topic(vhost, &exchange.name, permission, topic);
+        let key = String::from_utf8_lossy(topic);
+        self.decide(&exchange.vhost, Question::Topic { permission, exchange: &exchange.name, key: &key }, internal)
+    }
+
+    /// Asks the authority, without waiting. `internal` gives the metadata's decision.
+    fn decide(&self, vhost: &str, question: Question<'_>, internal: impl FnOnce() -> bool) -> Decision {
+        if self.time_left() == Some(Duration::ZERO) {
+            return Decision::Known(false);
+        }
+        match &self.authority {
+            Authority::Internal => Decision::Known(internal()),
+            Authority::Scopes => {
+                Decision::Known(self.token.load().as_ref().is_some_and(|token| token.allows(vhost, question)))
             }
+            Authority::Http(session) => session.decide(&self.client, vhost, question),
+            Authority::Ldap(session) => session.decide(&self.client, vhost, question),
+            Authority::Unrestricted => Decision::Known(true),
+        }
     }
 
     /// The metadata's decision about a topic. Without a topic permission on the exchange, all topics are allowed.
-    pub(super) fn has_topic(&self, vhost: &VhostView, exchange: &str, permission: Permission, topic: &[u8]) -> bool {
+    fn has_topic(&self, vhost: &VhostView, exchange: &str, permission: Permission, topic: &[u8]) -> bool {
         let Some(shared) = vhost.topic_permission(&self.name, exchange) else { return true };
         let compile = || match &self.client.client_id {
             Some(client_id) => shared.with_client_id(client_id).pattern(permission),

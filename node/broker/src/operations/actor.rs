@@ -75,17 +75,18 @@ impl Actor {
     }
 
     /// Also admits policymakers who have permissions in the virtual host.
-    pub fn require_policymaker(&self, metadata: &Metadata, vhost: &str) -> Result<(), Denied> {
-        self.policymaker_in(vhost, |user| user.may_enter(metadata, vhost))
+    pub async fn require_policymaker(&self, metadata: &Metadata, vhost: &str) -> Result<(), Denied> {
+        let Some(user) = self.confined_policymaker()? else { return Ok(()) };
+        if user.may_enter(metadata, vhost).resolve().await { Ok(()) } else { Err(Denied::Vhost(vhost.to_owned())) }
     }
 
-    fn policymaker_in(&self, vhost: &str, has_access: impl Fn(&Principal) -> bool) -> Result<(), Denied> {
+    /// The user, if it may set policies only in its own virtual hosts. Fails if it may set none.
+    fn confined_policymaker(&self) -> Result<Option<&Principal>, Denied> {
         match self {
-            Actor::Operator | Actor::Internal => Ok(()),
-            Actor::User(user) if user.has_tag(ADMINISTRATOR) => Ok(()),
-            Actor::User(user) if !user.has_tag(POLICYMAKER) => Err(Denied::Tag(POLICYMAKER)),
-            Actor::User(user) if has_access(user) => Ok(()),
-            Actor::User(_) => Err(Denied::Vhost(vhost.to_owned())),
+            Actor::Operator | Actor::Internal => Ok(None),
+            Actor::User(user) if user.has_tag(ADMINISTRATOR) => Ok(None),
+            Actor::User(user) if user.has_tag(POLICYMAKER) => Ok(Some(user)),
+            Actor::User(_) => Err(Denied::Tag(POLICYMAKER)),
         }
     }
 }
@@ -112,7 +113,7 @@ mod tests {
     fn operators_and_administrators_need_no_permissions() {
         for actor in [Actor::Operator, tagged(ADMINISTRATOR)] {
             assert_eq!(actor.require_administrator(), Ok(()));
-            assert_eq!(actor.policymaker_in("shop", |_| false), Ok(()));
+            assert!(matches!(actor.confined_policymaker(), Ok(None)));
         }
     }
 
@@ -120,8 +121,7 @@ mod tests {
     fn a_policymaker_is_confined_to_policies_of_its_vhosts() {
         let actor = tagged(POLICYMAKER);
         assert_eq!(actor.require_administrator(), Err(Denied::Tag(ADMINISTRATOR)));
-        assert_eq!(actor.policymaker_in("shop", |user| &*user.name == "ada"), Ok(()));
-        assert_eq!(actor.policymaker_in("shop", |_| false), Err(Denied::Vhost("shop".to_owned())));
-        assert_eq!(tagged("monitoring").policymaker_in("shop", |_| true), Err(Denied::Tag(POLICYMAKER)));
+        assert!(matches!(actor.confined_policymaker(), Ok(Some(user)) if &*user.name == "ada"));
+        assert_eq!(tagged("monitoring").confined_policymaker().err(), Some(Denied::Tag(POLICYMAKER)));
     }
 }

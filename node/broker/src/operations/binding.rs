@@ -15,7 +15,7 @@ use super::arguments::show;
 use super::exchange::bare;
 use super::topology_rules::TopologyRules;
 use super::{Context, clean_name, write_failed};
-use crate::access::{Permission, Resource, check_topics};
+use crate::access::{Permission, Resource};
 use crate::operations::Topology;
 
 /// A binding to be made or removed.
@@ -45,7 +45,7 @@ impl Topology {
             self.metadata.find(|| self.metadata.queue(&cx.vhost, &spec.destination)).await;
         }
 
-        self.check_binding(cx, &spec)?;
+        self.check_binding(cx, &spec).await?;
         let source = source.ok_or_else(|| no_exchange(&cx.vhost, &spec.source))?;
         self.check_arguments(&spec.arguments)?;
         fits(self.rules(), &source, &spec)?;
@@ -77,7 +77,7 @@ impl Topology {
     #[warren_env::boxed]
     pub async fn unbind(&self, cx: &Context, spec: BindingSpec) -> Result<(), BrokerError> {
         let spec = cleaned(spec);
-        self.check_binding(cx, &spec)?;
+        self.check_binding(cx, &spec).await?;
         let deleted = cx.on_behalf(self.delete_binding(&binding(&cx.vhost, &spec), &cx.user.name)).await;
         deleted.map_err(|error| write_failed(error, "unbinding", &spec.destination))
     }
@@ -100,7 +100,7 @@ impl Topology {
     }
 
     /// Whether the user may make and remove the binding.
-    pub fn check_binding(&self, cx: &Context, spec: &BindingSpec) -> Result<(), BrokerError> {
+    pub async fn check_binding(&self, cx: &Context, spec: &BindingSpec) -> Result<(), BrokerError> {
         let default = || BrokerError::from(Refusal::DefaultExchange);
         let destination = match spec.kind {
             DestinationKind::Queue => {
@@ -120,13 +120,9 @@ impl Topology {
             return Err(default());
         }
 
-        self.access.check(&cx.user, &cx.vhost, Permission::Write, destination)?;
-        self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&spec.source))?;
-        if let Some(vhost) = self.metadata.projections().peek().vhost(&cx.vhost)
-            && let Some(source) = vhost.exchange(&spec.source)
-        {
-            check_topics(vhost, &cx.user, source.record(), Permission::Read, &[&spec.key])?;
-        }
+        self.access.check(&cx.user, &cx.vhost, Permission::Write, destination).await?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&spec.source)).await?;
+        self.access.check_binding_key(&cx.user, &cx.vhost, &spec.source, &spec.key).await?;
 
         if spec.kind == DestinationKind::Queue
             && let Some(queue) = self.metadata.queue(&cx.vhost, &spec.destination)

@@ -64,7 +64,7 @@ impl Topology {
         }
 
         if spec.passive {
-            self.access.check_any(&cx.user, &cx.vhost, Resource::Exchange(&name))?;
+            self.access.check_any(&cx.user, &cx.vhost, Resource::Exchange(&name)).await?;
             if self.metadata.has_majority() {
                 self.finish_deletes_behind(&cx.vhost, &name).await?;
             }
@@ -75,7 +75,7 @@ impl Topology {
         let kind = ExchangeKind::from_name(&spec.kind);
         check_type(&kind, &spec.arguments)?;
         self.rules().check_all_nodes_route(&kind)?;
-        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name)).await?;
         let alternate = alternate_of(cx, &name, &spec.arguments)?;
         if self.metadata.exchange(&cx.vhost, &name).is_none() {
             self.check_arguments(&spec.arguments)?;
@@ -107,8 +107,8 @@ impl Topology {
             return Err(Refusal::ReservedPrefix { kind: "exchange", name: name.to_string() }.into());
         }
         if let Some(alternate) = alternate {
-            self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&name))?;
-            self.access.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(alternate))?;
+            self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&name)).await?;
+            self.access.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(alternate)).await?;
         }
         self.sessions.budget().check_room("an exchange")?;
 
@@ -149,7 +149,7 @@ impl Topology {
         if name.starts_with("amq.") {
             return Err(Refusal::SystemExchange { exchange: name.to_string(), vhost: cx.vhost.to_string() }.into());
         }
-        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name)).await?;
 
         let mode = if if_unused { DeleteExchange::IfUnused } else { DeleteExchange::Always };
         let deleting = self.metadata.write(Exchange::delete(&cx.vhost, &name, mode));

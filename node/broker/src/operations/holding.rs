@@ -10,7 +10,7 @@ use warren_queues::quorum::{MV4, MV6};
 use super::exchange::check_routing_type;
 use super::topology_rules::TopologyRules;
 use super::{QueueSpec, Topology, write_failed};
-use crate::access::{Permission, Principal, Resource, check_topics};
+use crate::access::{Permission, Principal, Resource};
 use crate::node::QUEUE_TIMEOUT;
 
 const CACHE_SIZE: &str = "x-cache-size";
@@ -142,27 +142,23 @@ impl Topology {
 
     /// A holding queue needs the permission on its exchange too, since many users have rights to all names that begin
     /// with `amq.`.
-    pub(super) fn check_holder(
+    pub(super) async fn check_holder(
         &self,
         user: &Principal,
         permission: Permission,
         queue: &Queue,
     ) -> Result<(), BrokerError> {
         let Some(exchange) = queue.holds_for() else { return Ok(()) };
-        self.access.check(user, &queue.vhost, permission, Resource::Exchange(exchange))?;
+        self.access.check(user, &queue.vhost, permission, Resource::Exchange(exchange)).await?;
 
         // A holding queue has the messages of all topics, so it is only for users who could subscribe to all topics.
-        let view = self.metadata.projections().load();
-        let Some(vhost) = view.vhost(&queue.vhost) else { return Ok(()) };
-        vhost
-            .exchange(exchange)
-            .map_or(Ok(()), |exchange| check_topics(vhost, user, exchange.record(), Permission::Read, &[b"#"]))
+        self.access.check_binding_key(user, &queue.vhost, exchange, b"#").await
     }
 
     /// Checks that a user may read a queue's messages. Work that goes on for long repeats it.
-    pub fn check_read(&self, user: &Principal, queue: &Queue) -> Result<(), BrokerError> {
-        self.access.check(user, &queue.vhost, Permission::Read, Resource::Queue(&queue.name))?;
-        self.check_holder(user, Permission::Read, queue)
+    pub async fn check_read(&self, user: &Principal, queue: &Queue) -> Result<(), BrokerError> {
+        self.access.check(user, &queue.vhost, Permission::Read, Resource::Queue(&queue.name)).await?;
+        self.check_holder(user, Permission::Read, queue).await
     }
 
     /// Fails for a holding queue that its exchange needs. MQTT's can be deleted, since it is created on demand.

@@ -1,5 +1,7 @@
 //! Setting the parameters of shovels and federation.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use serde_json::Value;
@@ -22,17 +24,36 @@ impl Parameters {
         self.extension.get()?.upgrade()
     }
 
-    /// What is wrong with a parameter's value; `None` while the node boots.
-    pub(crate) fn parameter_problems(
-        &self,
-        actor: &Actor,
-        vhost: &str,
-        component: &str,
-        value: &Value,
-    ) -> Option<Vec<String>> {
-        let may_manage = |vhost: &str| actor.require_policymaker(&self.metadata, vhost).is_ok();
-        let author = Author { is_administrator: actor.require_administrator().is_ok(), may_manage: &may_manage };
+    /// What is wrong with a parameter's value if an operator sets it; `None` while the node boots.
+    pub(crate) fn parameter_problems(&self, vhost: &str, component: &str, value: &Value) -> Option<Vec<String>> {
+        let author = Author { is_administrator: true, may_manage: &|_| true };
         Some(self.extension()?.validate(&author, vhost, component, value))
+    }
+
+    /// The same for any actor.
+    async fn problems_for(&self, actor: &Actor, vhost: &str, component: &str, value: &Value) -> Option<Vec<String>> {
+        let extension = self.extension()?;
+        let is_administrator = actor.require_administrator().is_ok();
+
+        // The validation cannot wait for a backend, so a first run only finds the virtual hosts that the value names.
+        let named = {
+            let named = RefCell::new(BTreeSet::new());
+            let may_manage = |vhost: &str| {
+                named.borrow_mut().insert(vhost.to_owned());
+                true
+            };
+            extension.validate(&Author { is_administrator, may_manage: &may_manage }, vhost, component, value);
+            named.into_inner()
+        };
+        let mut managed = BTreeSet::new();
+        for vhost in named {
+            if actor.require_policymaker(&self.metadata, &vhost).await.is_ok() {
+                managed.insert(vhost);
+            }
+        }
+
+        let author = Author { is_administrator, may_manage: &|vhost| managed.contains(vhost) };
+        Some(extension.validate(&author, vhost, component, value))
     }
 
     pub(super) async fn set_extension_parameter(
@@ -44,7 +65,8 @@ impl Parameters {
         value: Value,
     ) -> Result<(), SetError> {
         let mut problems = self
-            .parameter_problems(actor, vhost, component, &value)
+            .problems_for(actor, vhost, component, &value)
+            .await
             .unwrap_or_else(|| vec!["the node has not finished booting".to_owned()]);
         problems.extend(self.flags.require(Release::V0_2, component).err().map(|error| error.to_string()));
         problems.extend(name_fault(name).into_iter().chain(value_fault("value", &value)));

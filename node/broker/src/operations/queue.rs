@@ -140,7 +140,7 @@ impl Topology {
         } else if spec.name.starts_with("amq.") {
             return Err(Refusal::ReservedPrefix { kind: "queue", name: spec.name.to_string() }.into());
         }
-        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&spec.name))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&spec.name)).await?;
 
         // Catch up first. A node that is behind could still find a queue whose deletion was already confirmed to a
         // client.
@@ -184,7 +184,7 @@ impl Topology {
         self.rules().check_deprecated(spec)?;
         self.rules().check_type_enabled(kind)?;
         self.check_queue_limit(&cx.vhost, &spec.name)?;
-        self.check_dead_letter(cx, spec)?;
+        self.check_dead_letter(cx, spec).await?;
 
         arguments::warn(kind, &spec.arguments, named);
         if Capabilities::of(kind).quorum_arguments {
@@ -250,12 +250,12 @@ impl Topology {
     }
 
     /// Dead-lettering moves messages, so it needs the permissions to read the queue and to write to the exchange.
-    fn check_dead_letter(&self, cx: &Context, spec: &QueueSpec) -> Result<(), BrokerError> {
+    async fn check_dead_letter(&self, cx: &Context, spec: &QueueSpec) -> Result<(), BrokerError> {
         let Some(exchange) = spec.arguments.get("x-dead-letter-exchange").and_then(FieldValue::as_str) else {
             return Ok(());
         };
-        self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(&spec.name))?;
-        self.access.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(exchange))
+        self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(&spec.name)).await?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(exchange)).await
     }
 
     /// What publishing and consuming need to know of a queue.
@@ -266,11 +266,11 @@ impl Topology {
     /// Finds a queue for `basic.consume`, `basic.get` and the like; checks existence, permission and exclusivity.
     #[warren_env::boxed]
     pub async fn queue_to_read(&self, cx: &Context, name: &str) -> Result<Arc<QueueTarget>, BrokerError> {
-        self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(name))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(name)).await?;
         let queue = self.metadata.find(|| self.metadata.queue(&cx.vhost, name)).await;
         let queue = queue.ok_or_else(|| no_queue(&cx.vhost, name))?;
         self.check_exclusive(cx, &queue)?;
-        self.check_holder(&cx.user, Permission::Read, &queue)?;
+        self.check_holder(&cx.user, Permission::Read, &queue).await?;
         self.target(cx, name)
     }
 
@@ -318,7 +318,7 @@ impl Topology {
         if_empty: bool,
     ) -> Result<u64, BrokerError> {
         let name = clean_name(name);
-        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&name))?;
+        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&name)).await?;
 
         // Catch up before treating the queue as absent, since it may have been declared through another node. If this
         // node cannot catch up, fail instead of reporting the queue as deleted.
@@ -328,7 +328,7 @@ impl Topology {
         }
         let Some(queue) = self.metadata.queue(&cx.vhost, &name) else { return Ok(0) };
         self.check_exclusive(cx, &queue)?;
-        self.check_holder(&cx.user, Permission::Configure, &queue)?;
+        self.check_holder(&cx.user, Permission::Configure, &queue).await?;
         self.check_deletable(&queue)?;
         check_unprotected(&self.metadata, &queue)?;
         if !Capabilities::of(queue.kind).conditional_delete && (if_unused || if_empty) {

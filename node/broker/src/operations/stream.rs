@@ -98,7 +98,7 @@ impl Topology {
         }
 
         streams.iter().copied().chain([name]).try_for_each(check_name)?;
-        self.check_configure(cx, name, partitions)?;
+        self.check_configure(cx, name, partitions).await?;
         if self.metadata.exchange(&cx.vhost, name).is_some()
             || streams.iter().any(|s| self.metadata.queue(&cx.vhost, s).is_some())
         {
@@ -118,10 +118,11 @@ impl Topology {
         outcome.map(|()| true)
     }
 
-    fn check_configure(&self, cx: &Context, name: &str, partitions: &[Partition]) -> Result<(), BrokerError> {
-        let mut resources =
-            partitions.iter().map(|partition| Resource::Queue(&partition.stream)).chain([Resource::Exchange(name)]);
-        resources.try_for_each(|resource| self.access.check(&cx.user, &cx.vhost, Permission::Configure, resource))
+    async fn check_configure(&self, cx: &Context, name: &str, partitions: &[Partition]) -> Result<(), BrokerError> {
+        for partition in partitions {
+            self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&partition.stream)).await?;
+        }
+        self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(name)).await
     }
 
     async fn create_partitions(
@@ -166,7 +167,7 @@ impl Topology {
     #[warren_env::boxed]
     pub async fn super_stream_delete(&self, cx: &Context, name: &str) -> Result<(), BrokerError> {
         let partitions = self.stream_partitions(&cx.vhost, name)?;
-        self.check_configure(cx, name, &partitions)?;
+        self.check_configure(cx, name, &partitions).await?;
         // If a policy protects any partition from deletion, none is deleted.
         for stream in partitions.iter().filter_map(|partition| self.metadata.queue(&cx.vhost, &partition.stream)) {
             super::admin::check_unprotected(&self.metadata, &stream)?;

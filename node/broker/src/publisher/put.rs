@@ -30,8 +30,15 @@ impl Publisher {
     /// The route of a put. It also needs the permission to publish to the default exchange, and fails with `NotFound`
     /// for a missing queue. A holding queue needs the write permission on its exchange too.
     pub fn route_put(&mut self, queue: &str) -> Result<Route, BrokerError> {
+        self.inquiries.begin();
+        let route = self.attempt_put(queue);
+        self.inquiries.end();
+        route
+    }
+
+    fn attempt_put(&mut self, queue: &str) -> Result<Route, BrokerError> {
         self.check_put()?;
-        let mut route = self.route("", &[], None)?;
+        let mut route = self.attempt("", &[], None)?;
         let target =
             self.broker.metadata().queue_target(&self.vhost, queue).ok_or_else(|| no_queue(&self.vhost, queue))?;
         if let Some(exchange) = target.record().holds_for() {

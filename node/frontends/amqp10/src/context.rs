@@ -27,11 +27,10 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn check(&self, permission: Permission, resource: Resource<'_>) -> Result<(), Fault> {
-        self.broker
-            .access()
-            .check(&self.caller.user, &self.caller.vhost, permission, resource)
-            .map_err(|e| self.fault(e))
+    /// Checks a permission that a link uses, after the user's rights have changed.
+    pub fn recheck(&self, permission: Permission, resource: Resource<'_>) -> Result<(), Fault> {
+        let checked = self.broker.access().recheck(&self.caller.user, &self.caller.vhost, permission, resource);
+        checked.map_err(|error| self.fault(error))
     }
 
     pub fn fault(&self, error: BrokerError) -> Fault {
@@ -51,9 +50,10 @@ impl Context {
     }
 
     /// Checks that the user may write to an exchange, and that it is not internal. The latter ends only the link.
-    pub fn check_exchange(&self, name: &str) -> Result<(), Fault> {
-        self.check(Permission::Write, Resource::Exchange(name))?;
-        let vhost = &self.caller.vhost;
+    pub async fn check_exchange(&self, name: &str) -> Result<(), Fault> {
+        let operations::Context { user, vhost, .. } = &self.caller;
+        let checked = self.broker.access().check(user, vhost, Permission::Write, Resource::Exchange(name)).await;
+        checked.map_err(|error| self.fault(error))?;
         if self.broker.metadata().exchange(vhost, name).is_some_and(|exchange| exchange.internal) {
             let text = format!("cannot publish to internal exchange '{name}' in vhost '{vhost}'");
             return Err(Fault::new(condition::UNAUTHORIZED_ACCESS, text));

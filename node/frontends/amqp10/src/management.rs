@@ -75,7 +75,7 @@ async fn respond(
         }
         Ok(Operation::ReplaceToken(token)) => {
             // Record a refused token so that the connection closes. Clients expect that, rather than an error status.
-            if let Err(error) = cx.broker.access().update_secret(&cx.caller.user, token, &cx.caller.vhost) {
+            if let Err(error) = cx.broker.access().update_secret(&cx.caller.user, token, &cx.caller.vhost).await {
                 cx.refused_token.get_or_init(|| error);
             }
             Ok(Response::NO_CONTENT)

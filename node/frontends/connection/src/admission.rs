@@ -75,7 +75,7 @@ pub async fn admit(
     if let Some(limit) = node_limit.filter(|limit| broker.connections().len() >= *limit) {
         return Err(Refusal::NodeLimit { limit });
     }
-    broker.access().check_vhost_login(user, vhost).map_err(Refusal::VhostAccess)?;
+    broker.access().check_vhost_login(user, vhost).await.map_err(Refusal::VhostAccess)?;
     reserve(broker, user, vhost, [slots, None]).await
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::HttpBody as _;
 use axum::extract::{Extension, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -128,7 +129,8 @@ async fn run(api: &Arc<Api>, route: &Route, peer: Peer, segments: &[&str], reque
     };
     auth::require(&user, route.role).inspect_err(|error| audit::record_refusal(&api.broker, &user, peer, error))?;
     let mut call = Call::new(api, route, segments, head, peer, user)?;
-    let account = body::account(&call, &body);
+    let max_bytes = body.size_hint().upper();
+    let account = body::account(&call, max_bytes).await;
     let (bytes, inflow) = body::read(body, call.head.version, limit, &account).await?;
     call.body = bytes;
     match call.check_vhost().await {

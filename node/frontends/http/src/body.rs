@@ -28,11 +28,14 @@ pub const MAX_NAME: usize = 255;
 
 /// The intake account that a request's body is charged to: that of the virtual host in the path, if the user may access
 /// it.
-pub fn account(call: &Call, body: &Body) -> Arc<Account> {
+pub async fn account(call: &Call, max_bytes: Option<u64>) -> Arc<Account> {
     // Skip the access check for a body within the free allowance, since the check may ask an authorisation backend.
-    let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= ALLOWANCE as u64);
-    let vhost = call.optional_param("vhost").filter(|vhost| !is_small && call.sees_vhost(vhost));
-    call.broker.sessions().budget().intake.account(vhost.unwrap_or_default())
+    let is_small = max_bytes.is_some_and(|bytes| bytes <= ALLOWANCE as u64);
+    let vhost = match call.optional_param("vhost") {
+        Some(vhost) if !is_small && call.sees_vhost(vhost).await => vhost,
+        _ => "",
+    };
+    call.broker.sessions().budget().intake.account(vhost)
 }
 
 /// Reads a body. One above `limit` is read to its end and dropped, so that the client gets to see the error.

@@ -76,7 +76,7 @@ impl Call {
             "PUT" | "POST" => ApiError::new(StatusCode::NOT_FOUND, "not_found", "vhost_not_found"),
             _ => ApiError::not_found(),
         })?;
-        if self.sees_vhost(vhost) {
+        if self.sees_vhost(vhost).await {
             Ok(())
         } else {
             Err(ApiError::refused("User not authorised to access virtual host"))
@@ -166,9 +166,11 @@ impl Call {
     }
 
     /// Whether the user may use this route in a virtual host.
-    pub fn sees_vhost(&self, vhost: &str) -> bool {
+    pub async fn sees_vhost(&self, vhost: &str) -> bool {
         let monitors = self.head.method.is_safe() && self.role != Role::Policymaker && self.has(Role::Monitoring);
-        monitors || self.has(Role::Administrator) || self.broker.access().check_vhost_access(&self.user, vhost).is_ok()
+        monitors
+            || self.has(Role::Administrator)
+            || self.broker.access().check_vhost_access(&self.user, vhost).await.is_ok()
     }
 
     /// Whether the user may see the connections of `name`.
@@ -177,21 +179,31 @@ impl Call {
     }
 
     /// `{vhost}`, or without it all virtual hosts that the user sees, sorted.
-    pub fn vhosts(&self) -> Vec<Arc<str>> {
+    pub async fn vhosts(&self) -> Vec<Arc<str>> {
         if let Some(vhost) = self.optional_param("vhost") {
             return vec![vhost.into()];
         }
         let view = self.broker.metadata().projections().load();
         let mut names: Vec<_> = view.vhosts().map(|vhost| vhost.name.clone()).collect();
-        names.retain(|name| self.sees_vhost(name));
         names.sort();
-        names
+        self.visible(names).await
+    }
+
+    /// The virtual hosts among `names` that the user [sees](Self::sees_vhost).
+    pub(crate) async fn visible<T: AsRef<str>>(&self, names: Vec<T>) -> Vec<T> {
+        let mut visible = Vec::new();
+        for name in names {
+            if self.sees_vhost(name.as_ref()).await {
+                visible.push(name);
+            }
+        }
+        visible
     }
 
     /// Collects items from each of [`vhosts`](Self::vhosts), skipping one that is deleted meanwhile.
-    pub(crate) fn in_vhosts(&self, items: &dyn Fn(&str) -> Result<Vec<Value>>) -> Result<Vec<Value>> {
+    pub(crate) async fn in_vhosts(&self, items: &(dyn Fn(&str) -> Result<Vec<Value>> + Sync)) -> Result<Vec<Value>> {
         let mut all = Vec::new();
-        for vhost in self.vhosts() {
+        for vhost in self.vhosts().await {
             match items(&vhost) {
                 Err(error) if error.status == StatusCode::NOT_FOUND => {}
                 found => all.extend(found?),

@@ -23,17 +23,28 @@ pub(crate) fn body<T: Into<Bytes>, E: Into<BoxError>>(
     let account = call.actor().account(broker.metadata());
     let mut checked_generation = None;
 
-    Body::from_stream(pieces.map(move |piece| -> Result<Bytes, BoxError> {
-        if user.time_left() == Some(Duration::ZERO) {
-            return Err(Revoked::Expired.into());
-        }
+    Body::from_stream(pieces.then(move |piece| {
+        let piece: Result<Bytes, BoxError> = piece.map(Into::into).map_err(Into::into);
         // A permission check may ask an external authorisation server, so repeat it only after the metadata has
         // changed.
         let generation = broker.metadata().projections().generation();
-        if checked_generation.replace(generation) != Some(generation) {
-            account.iter().try_for_each(|account| account.check(broker.metadata()))?;
-            queue.iter().try_for_each(|queue| broker.topology().check_read(&user, &queue.record()))?;
+        let has_changed = checked_generation.replace(generation) != Some(generation);
+        let account = account.clone().filter(|_| has_changed);
+        let queue = queue.clone().filter(|_| has_changed);
+        let broker = Arc::clone(&broker);
+        let user = Arc::clone(&user);
+
+        async move {
+            if user.time_left() == Some(Duration::ZERO) {
+                return Err(BoxError::from(Revoked::Expired));
+            }
+            if let Some(account) = account {
+                account.check(broker.metadata())?;
+            }
+            if let Some(queue) = queue {
+                broker.topology().check_read(&user, &queue.record()).await?;
+            }
+            piece
         }
-        piece.map(Into::into).map_err(Into::into)
     }))
 }

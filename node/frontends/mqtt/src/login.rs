@@ -123,6 +123,7 @@ impl Mqtt {
         self.broker
             .access()
             .check_vhost_login(&user, &vhost)
+            .await
             .map_err(|error| Fault::new(Reason::NOT_AUTHORIZED, error))?;
         Ok(Login { user, vhost, client_id, mechanism, certificate_name })
     }

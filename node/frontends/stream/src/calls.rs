@@ -111,7 +111,7 @@ async fn create_super(
 }
 
 async fn partitions(cx: &Context, name: &str, key: Option<&str>) -> Result<Vec<String>, Code> {
-    cx.broker.access().check_any(&cx.caller.user, &cx.caller.vhost, Resource::Exchange(name)).map_err(code)?;
+    cx.broker.access().check_any(&cx.caller.user, &cx.caller.vhost, Resource::Exchange(name)).await.map_err(code)?;
     // Wait until this node's bindings are current, because the client routes its messages by this answer.
     cx.broker.metadata().await_routes(&cx.caller.vhost).await;
     let all = cx.broker.topology().stream_partitions(&cx.caller.vhost, name).map_err(code)?.into_iter();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use warren_broker::access::{Permission, Revoked};
+use warren_broker::access::{Permission, Resource, Revoked};
 use warren_broker::intake::Held;
 use warren_broker::stats::{Protocol, Recorder};
 use warren_broker::{Broker, CloseReason, EventReceiver, HoldReason, Session, SessionEvent, operations};
@@ -202,7 +202,9 @@ impl Connection {
             match request {
                 Request::Publish { publisher, filtered, entries } => self.publish(publisher, filtered, entries),
                 Request::Credit { subscription, credit } => self.credit(subscription, credit),
-                Request::StoreOffset { reference, stream, offset } => self.store_offset(reference, &stream, offset),
+                Request::StoreOffset { reference, stream, offset } => {
+                    self.store_offset(reference, &stream, offset).await
+                }
                 Request::ConsumerUpdated { correlation, offset } => self.consumer_updated(correlation, offset),
                 Request::Call { key, correlation, call } => Box::pin(self.call(key, correlation, call)).await?,
                 Request::Heartbeat | Request::Tune { .. } | Request::Closed => {}
@@ -307,7 +309,10 @@ impl Connection {
         let written = self.publishers.by_id.values().map(|publisher| (Permission::Write, &publisher.target));
         let used = written.chain(self.subscriptions.by_id.values().map(|handle| (Permission::Read, &handle.target)));
         let lost = used.filter(|(permission, target)| {
-            !metadata.has_queue(target.group) || (changed && cx.check(*permission, &target.name).is_err())
+            let stream = Resource::Queue(&target.name);
+            !metadata.has_queue(target.group)
+                || (changed
+                    && cx.broker.access().recheck(&cx.caller.user, &cx.caller.vhost, *permission, stream).is_err())
         });
         for stream in lost.map(|(_, target)| Arc::clone(&target.name)).collect::<BTreeSet<_>>() {
             self.leave_stream(&stream);

@@ -21,12 +21,12 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn check(&self, permission: Permission, stream: &str) -> Result<(), BrokerError> {
-        self.broker.access().check(&self.caller.user, &self.caller.vhost, permission, Resource::Queue(stream))
+    pub async fn check(&self, permission: Permission, stream: &str) -> Result<(), BrokerError> {
+        self.broker.access().check(&self.caller.user, &self.caller.vhost, permission, Resource::Queue(stream)).await
     }
 
     pub async fn stream(&self, permission: Permission, name: &str) -> Result<Arc<QueueTarget>, Code> {
-        self.check(permission, name).map_err(code)?;
+        self.check(permission, name).await.map_err(code)?;
         self.broker.topology().stream(&self.caller.vhost, name).await.map_err(code)
     }
 

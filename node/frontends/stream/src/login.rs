@@ -66,7 +66,7 @@ pub async fn reauthenticate(cx: &Context, transport: &Transport, mechanism: &str
     let plain = PlainResponse::parse(response);
     if current.has_token() {
         let token = plain.ok_or_else(|| refused(Code::SaslError, "malformed SASL response"))?.password;
-        let updated = cx.broker.access().update_secret(current, token, &cx.caller.vhost);
+        let updated = cx.broker.access().update_secret(current, token, &cx.caller.vhost).await;
         return updated.map_err(|_| refused(Code::AuthenticationFailure, "the new secret is refused"));
     }
 

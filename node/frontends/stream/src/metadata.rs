@@ -43,7 +43,7 @@ async fn brokers(cx: &Context) -> Vec<(NodeId, Endpoint)> {
 async fn locate(cx: &Context, stream: &str, brokers: &[(NodeId, Endpoint)]) -> Result<(u16, Vec<u16>), Code> {
     let broker = &cx.broker;
     let vhost = &cx.caller.vhost;
-    broker.access().check_any(&cx.caller.user, vhost, Resource::Queue(stream)).map_err(code)?;
+    broker.access().check_any(&cx.caller.user, vhost, Resource::Queue(stream)).await.map_err(code)?;
     let target = broker.topology().stream(vhost, stream).await.map_err(code)?;
     let index = |node: NodeId| brokers.iter().position(|(id, _)| *id == node).map(|at| at as u16);
     let leader = broker

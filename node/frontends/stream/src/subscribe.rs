@@ -176,8 +176,8 @@ impl Connection {
     }
 
     /// The command has no response, so a refusal is only logged.
-    pub fn store_offset(&mut self, reference: String, stream: &str, offset: u64) {
-        let allowed = reference.len() <= MAX_REFERENCE && self.cx.check(Permission::Read, stream).is_ok();
+    pub async fn store_offset(&mut self, reference: String, stream: &str, offset: u64) {
+        let allowed = reference.len() <= MAX_REFERENCE && self.cx.check(Permission::Read, stream).await.is_ok();
         match self.cx.broker.metadata().queue_target(&self.cx.caller.vhost, stream) {
             Some(target) if allowed && target.kind == QueueKind::Stream => {
                 self.session.store_offset(&target, reference, offset)

@@ -76,11 +76,11 @@ pub async fn serve(broker: &Arc<Broker>, request: &Request) -> Result<Value> {
 /// permission on the default exchange.
 #[warren_env::boxed]
 pub async fn start(broker: &Arc<Broker>, actor: &Actor, vhost: &str, queue: &str, spec: Spec) -> Result<Job> {
-    let source = broker.topology().authorised_queue(actor, Permission::Read, vhost, queue)?;
+    let source = broker.topology().authorised_queue(actor, Permission::Read, vhost, queue).await?;
     match (spec.action, actor) {
         (Action::Delete, _) => check_unprotected(broker.metadata(), &source.record())?,
-        (_, Actor::User(user)) => broker.access().check(user, vhost, Permission::Write, Resource::Exchange(""))?,
-        (_, Actor::Operator) => {}
+        (_, Actor::User(user)) => broker.access().check(user, vhost, Permission::Write, Resource::Exchange("")).await?,
+        (_, Actor::Operator | Actor::Internal) => {}
     }
     broker.check_not_standby(vhost)?;
     spec.check()?;
@@ -115,7 +115,11 @@ pub async fn list(broker: &Broker, actor: &Actor, vhost: &str) -> Result<Listing
     broker.accounts().existing_vhost(vhost)?;
     let mut jobs = gather(broker, vhost).await;
     if matches!(actor, Actor::User(_)) {
-        jobs.items.retain(|job| broker.topology().authorised_queue(actor, Permission::Read, vhost, &job.queue).is_ok());
+        for job in std::mem::take(&mut jobs.items) {
+            if broker.topology().authorised_queue(actor, Permission::Read, vhost, &job.queue).await.is_ok() {
+                jobs.items.push(job);
+            }
+        }
     }
     Ok(jobs)
 }

@@ -40,20 +40,22 @@ impl Owner {
 
     /// Fails if its token has expired, or it is deleted, or has lost a tag or a permission that it needed to start the
     /// job.
-    pub fn check(&self, broker: &Broker, queue: &QueueTarget, action: Action) -> Result<(), JobError> {
+    pub async fn check(&self, broker: &Broker, queue: &QueueTarget, action: Action) -> Result<(), JobError> {
         if self.expires_at.is_some_and(|at| at <= warren_env::time::wall_ms()) {
             return Err(JobError::Expired { user: self.name.clone() });
         }
 
-        let is_permitted = |user: &Principal| {
-            let may_publish = || broker.access().check(user, &queue.vhost, Permission::Write, Resource::Exchange(""));
-            broker.topology().check_read(user, &queue.record()).is_ok()
-                && (action == Action::Delete || may_publish().is_ok())
-        };
-        let metadata = broker.metadata();
-        let is_allowed = self.account.as_ref().is_none_or(|account| account.check(metadata).is_ok())
-            && (!self.is_internal
-                || metadata.user(&self.name).is_some_and(|user| is_permitted(&Principal::internal(&user))));
+        let is_allowed = self.account.as_ref().is_none_or(|account| account.check(broker.metadata()).is_ok())
+            && (!self.is_internal || self.is_permitted(broker, queue, action).await);
         if is_allowed { Ok(()) } else { Err(JobError::Revoked { user: self.name.clone() }) }
+    }
+
+    async fn is_permitted(&self, broker: &Broker, queue: &QueueTarget, action: Action) -> bool {
+        let Some(user) = broker.metadata().user(&self.name).map(|user| Principal::internal(&user)) else {
+            return false;
+        };
+        broker.topology().check_read(&user, &queue.record()).await.is_ok()
+            && (action == Action::Delete
+                || broker.access().check(&user, &queue.vhost, Permission::Write, Resource::Exchange("")).await.is_ok())
     }
 }

@@ -144,7 +144,7 @@ impl Worker {
                 return Ok(State::Cancelled);
             }
             self.claim.as_ref().map_or(Ok(()), JobOwnership::check)?;
-            self.owner.check(&self.broker, &self.queue, self.spec.action)?;
+            self.owner.check(&self.broker, &self.queue, self.spec.action).await?;
             let is_blocked =
                 self.spec.action != Action::Delete && !self.spec.dry_run && !self.broker.alarms().now().is_empty();
             self.running.update(|job| job.blocked = is_blocked);

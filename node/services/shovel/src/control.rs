@@ -103,7 +103,7 @@ pub async fn link(broker: &Broker, id: &str) -> Result<Status> {
 /// Makes a shovel or link reconnect.
 #[warren_env::boxed]
 pub async fn restart(broker: &Broker, actor: &Actor, status: &Status) -> Result<()> {
-    actor.require_policymaker(broker.metadata(), &status.key.vhost)?;
+    actor.require_policymaker(broker.metadata(), &status.key.vhost).await?;
     let calls =
         rpc::running_nodes(broker).into_iter().map(|node| rpc::call(broker, node, Call::Restart(status.key.id())));
     if !join_all(calls).await.contains(&Some(true)) {
@@ -116,7 +116,7 @@ pub async fn restart(broker: &Broker, actor: &Actor, status: &Status) -> Result<
 /// Makes the links of a virtual host give up their former queues of this name, which they have failed to drain.
 #[warren_env::boxed]
 pub async fn forget_upstream_queue(broker: &Broker, actor: &Actor, vhost: &str, queue: &str) -> Result<()> {
-    actor.require_policymaker(broker.metadata(), vhost)?;
+    actor.require_policymaker(broker.metadata(), vhost).await?;
     let records = UpstreamQueue::list(&broker.metadata().tree(), vhost)?;
     let stranded = records.iter().filter(|record| record.queue == queue && record.error.is_some());
     let Some(delete) = stranded.map(|record| record.delete()).reduce(Write::and) else {

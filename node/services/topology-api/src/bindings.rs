@@ -28,7 +28,8 @@ pub async fn bind(broker: &Broker, caller: &Context, body: FieldTable) -> Result
     Ok(Response { location, ..Response::NO_CONTENT })
 }
 
-pub fn list(broker: &Broker, caller: &Context, target: &Target<'_>) -> Result<Response, ApiError> {
+#[warren_env::boxed]
+pub async fn list(broker: &Broker, caller: &Context, target: &Target<'_>) -> Result<Response, ApiError> {
     let key = target.parameter("key")?;
     let spec = spec(
         target.parameter("src")?,
@@ -36,7 +37,7 @@ pub fn list(broker: &Broker, caller: &Context, target: &Target<'_>) -> Result<Re
         target.parameter("dste")?,
         key.clone().unwrap_or_default(),
     )?;
-    match broker.topology().check_binding(caller, &spec) {
+    match broker.topology().check_binding(caller, &spec).await {
         Ok(()) | Err(BrokerError::ResourceLocked(_)) => {}
         Err(error) => return Err(error.into()),
     }
@@ -52,7 +53,7 @@ pub fn list(broker: &Broker, caller: &Context, target: &Target<'_>) -> Result<Re
 #[warren_env::boxed]
 pub async fn unbind(broker: &Broker, caller: &Context, id: &str) -> Result<Response, ApiError> {
     let (mut spec, wanted) = parse_id(id)?;
-    broker.topology().check_binding(caller, &spec)?;
+    broker.topology().check_binding(caller, &spec).await?;
     if !wanted.is_empty() {
         let stored = || arguments_by_hash(broker, caller, &spec, &wanted).transpose();
         let Some(arguments) = broker.metadata().find(stored).await else { return Ok(Response::NO_CONTENT) };

@@ -38,7 +38,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
 
 #[warren_env::boxed]
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
-    broker.access().check_any(&caller.user, &caller.vhost, Resource::Exchange(name))?;
+    broker.access().check_any(&caller.user, &caller.vhost, Resource::Exchange(name)).await?;
     let metadata = broker.metadata();
     let exchange = metadata.find(|| metadata.exchange(&caller.vhost, name)).await;
     let exchange = exchange.ok_or_else(|| no_exchange(&caller.vhost, name))?;

@@ -125,7 +125,7 @@ async fn dispatch(broker: &Broker, caller: &Context, request: Request<'_>) -> Re
         ("GET", ["exchanges", exchange]) => exchanges::get(broker, caller, &name(exchange)?).await,
         ("PUT", ["exchanges", exchange]) => exchanges::declare(broker, caller, name(exchange)?, body).await,
         ("DELETE", ["exchanges", exchange]) => exchanges::delete(broker, caller, &name(exchange)?).await,
-        ("GET", ["bindings"]) => bindings::list(broker, caller, &target),
+        ("GET", ["bindings"]) => bindings::list(broker, caller, &target).await,
         ("POST", ["bindings"]) => bindings::bind(broker, caller, body).await,
         ("DELETE", ["bindings", id]) => bindings::unbind(broker, caller, id).await,
         _ => Err(ApiError::MethodNotAllowed(allowed)),

@@ -70,7 +70,7 @@ async fn declare_once(broker: &Broker, caller: &Context, spec: &QueueSpec) -> Re
 
 #[warren_env::boxed]
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
-    broker.access().check_any(&caller.user, &caller.vhost, Resource::Queue(name))?;
+    broker.access().check_any(&caller.user, &caller.vhost, Resource::Queue(name)).await?;
     if let Some(address) = broker.reply_addresses().reply_address(&caller.vhost, name.as_bytes())
         && broker.reply_addresses().has_requester(&address).await
     {

@@ -6,18 +6,18 @@ use std::fmt;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use tokio::sync::Semaphore;
 use url::{Url, form_urlencoded};
 
 use super::SignInError;
 use super::discovery::{Discovery, Metadata};
-use crate::fetch::{Fetcher, unavailable};
-use crate::{AuthError, blocking};
+use crate::AuthError;
+use crate::fetch::{Fetcher, TIMEOUT, unavailable};
+use crate::turns::Turns;
 
 /// RabbitMQ's redirect, which providers have registered already.
 const CALLBACK: &str = "js/oidc-oauth/login-callback.html";
-/// Steps of each kind that may wait for one provider. Some need no login, so they must leave threads for the backends.
-pub(super) const CONCURRENT_STEPS: usize = 32;
+/// Steps of each kind that one provider works on at a time. Some need no login, so they must leave threads for the backends.
+const CONCURRENT_STEPS: usize = 32;
 /// Characters of a provider's error that are shown and logged.
 const MAX_ERROR: usize = 500;
 
@@ -53,7 +53,7 @@ pub struct Grant {
     pub scopes: Option<String>,
 }
 
-/// A client of one provider. Its methods block the calling task, and no other.
+/// A client of one provider.
 pub struct RelyingParty {
     /// The name under which it is registered.
     pub client_id: String,
@@ -66,9 +66,14 @@ pub struct RelyingParty {
     pub(super) token_params: Parameters,
     pub(super) discovery: Discovery,
     pub(super) fetcher: Fetcher,
-    pub(super) steps: Semaphore,
+    pub(super) steps: Turns,
     /// For steps that hold a session, so that anonymous ones cannot starve them.
-    pub(super) session_steps: Semaphore,
+    pub(super) session_steps: Turns,
+}
+
+pub(super) fn step_turns() -> Turns {
+    // A step may have to download the discovery document before its own request, which gets twice the time.
+    Turns::new(CONCURRENT_STEPS, 3 * TIMEOUT)
 }
 
 impl fmt::Debug for RelyingParty {
@@ -79,8 +84,8 @@ impl fmt::Debug for RelyingParty {
 
 impl RelyingParty {
     /// Where the browser signs in. A `prompt` is added to the configured ones.
-    pub fn authorization_url(&self, attempt: &Attempt, prompt: Option<&str>) -> Result<Url, SignInError> {
-        let mut url = self.step(&self.steps, |provider| Ok(provider.authorization.clone()))?;
+    pub async fn authorization_url(&self, attempt: &Attempt, prompt: Option<&str>) -> Result<Url, SignInError> {
+        let mut url = self.step(&self.steps, |provider| Ok(provider.authorization.clone())).await?;
         let mut more = self.authorization_params.clone();
         if let Some(prompt) = prompt {
             let all = more.entry("prompt".to_owned()).or_default();
@@ -102,7 +107,7 @@ impl RelyingParty {
     }
 
     /// Redeems the code in `query`, with which the provider has sent the browser back.
-    pub fn redeem(&self, attempt: &Attempt, query: &str) -> Result<Grant, SignInError> {
+    pub async fn redeem(&self, attempt: &Attempt, query: &str) -> Result<Grant, SignInError> {
         let reply: Parameters = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
         // Check `state` first, so that a forged link cannot even put its error text on the login page.
         ensure("state", reply.get("state") == Some(&attempt.derive("state")))?;
@@ -110,21 +115,23 @@ impl RelyingParty {
             return Err(self.refusal(code, reply.get("error_description").map_or("", String::as_str), &[]));
         }
         let code = reply.get("code").ok_or(SignInError::Mismatch { parameter: "code" })?;
-        let grant = self.step(&self.steps, |provider| {
-            // Check the issuer. All providers share one redirect URI, and a code from one provider must not be sent to
-            // another.
-            let is_own = |issuer: &String| self.is_issuer(issuer, provider.issuer.as_deref());
-            ensure("iss", reply.get("iss").map_or(!provider.sends_issuer, is_own))?;
-            let redirect_uri = attempt.redirect_uri();
-            let verifier = attempt.derive("verifier");
-            let form = [
-                ("grant_type", "authorization_code"),
-                ("code", code),
-                ("redirect_uri", &redirect_uri),
-                ("code_verifier", &verifier),
-            ];
-            self.request_tokens(provider, &attempt.home, &form)
-        })?;
+        let grant = self
+            .step(&self.steps, |provider| {
+                // Check the issuer. All providers share one redirect URI, and a code from one provider must not be sent to
+                // another.
+                let is_own = |issuer: &String| self.is_issuer(issuer, provider.issuer.as_deref());
+                ensure("iss", reply.get("iss").map_or(!provider.sends_issuer, is_own))?;
+                let redirect_uri = attempt.redirect_uri();
+                let verifier = attempt.derive("verifier");
+                let form = [
+                    ("grant_type", "authorization_code"),
+                    ("code", code),
+                    ("redirect_uri", &redirect_uri),
+                    ("code_verifier", &verifier),
+                ];
+                self.request_tokens(provider, &attempt.home, &form)
+            })
+            .await?;
         // Check the nonce, which detects a stolen code even if the provider ignores PKCE. The ID token's signature
         // needs no check, because the token came straight from the provider and grants no access.
         if let (Some(token), Some(nonce)) = (&grant.id_token, self.nonce(attempt)) {
@@ -135,41 +142,43 @@ impl RelyingParty {
     }
 
     /// Obtains the next access token, for the scopes that were `granted`. Entra ID needs them, and others refuse more.
-    pub fn refresh(&self, home: &Url, refresh_token: &str, granted: Option<&str>) -> Result<Grant, SignInError> {
+    pub async fn refresh(&self, home: &Url, refresh_token: &str, granted: Option<&str>) -> Result<Grant, SignInError> {
         let form = [
             ("grant_type", "refresh_token"),
             ("refresh_token", refresh_token),
             ("scope", granted.unwrap_or(&self.scopes)),
         ];
-        let request = |form: &[(&str, &str)]| {
-            self.step(&self.session_steps, |provider| self.request_tokens(provider, home, form))
+        let request = |fields: usize| {
+            let form = &form[..fields];
+            self.step(&self.session_steps, move |provider| self.request_tokens(provider, home, form))
         };
         // Leave `scope` out of the form if the configured parameters already have it.
         if self.token_params.contains_key("scope") {
-            return request(&form[..2]);
+            return request(2).await;
         }
-        match request(&form) {
+        match request(3).await {
             // The provider granted fewer scopes than it reported. Retry without `scope`, which renews the scopes that
             // it did grant.
-            Err(SignInError::Refused { code, .. }) if code == "invalid_scope" => request(&form[..2]),
+            Err(SignInError::Refused { code, .. }) if code == "invalid_scope" => request(2).await,
             outcome => outcome,
         }
     }
 
     /// Revokes a refresh token, if the provider has an endpoint for that.
-    pub fn revoke(&self, home: &Url, refresh_token: &str) -> Result<(), SignInError> {
+    pub async fn revoke(&self, home: &Url, refresh_token: &str) -> Result<(), SignInError> {
         self.step(&self.session_steps, |provider| {
             let Some(url) = &provider.revocation else { return Ok(()) };
             self.post(provider, url, home, vec![("token", refresh_token), ("token_type_hint", "refresh_token")])
                 .map(drop)
         })
+        .await
     }
 
     /// Where the browser ends its session with the provider, if there is such a page.
-    pub fn logout_url(&self, home: &Url, id_token: Option<&str>) -> Result<Option<Url>, SignInError> {
+    pub async fn logout_url(&self, home: &Url, id_token: Option<&str>) -> Result<Option<Url>, SignInError> {
         let page = match self.discovery.cached() {
             Some(provider) => provider.end_session.clone(),
-            None => self.step(&self.session_steps, |provider| Ok(provider.end_session.clone()))?,
+            None => self.step(&self.session_steps, |provider| Ok(provider.end_session.clone())).await?,
         };
         let Some(mut url) = page else { return Ok(None) };
         // Add `client_id` only if it is missing. For providers with a non-standard logout, operators write the whole
@@ -193,13 +202,17 @@ impl RelyingParty {
         self.scopes.split_whitespace().any(|scope| scope == "openid").then(|| attempt.derive("nonce"))
     }
 
-    fn step<T>(
+    async fn step<T>(
         &self,
-        permits: &Semaphore,
+        turns: &Turns,
         work: impl FnOnce(&Metadata) -> Result<T, SignInError>,
     ) -> Result<T, SignInError> {
-        let _permit = permits.try_acquire().map_err(|_| AuthError::Overloaded)?;
-        blocking::wait(|| self.discovery.metadata(&self.fetcher).map(|provider| work(&provider)))?
+        let _turn = turns.take("").await.map_err(AuthError::from)?;
+        let outcome = warren_env::blocking::in_place(|| work(&*self.discovery.metadata(&self.fetcher)?));
+        if !matches!(outcome, Err(SignInError::Unavailable(_))) {
+            turns.note_answer();
+        }
+        outcome
     }
 
     fn request_tokens(&self, provider: &Metadata, home: &Url, form: &[(&str, &str)]) -> Result<Grant, SignInError> {

@@ -2,12 +2,11 @@
 //!
 //! As in RabbitMQ, a resource server with incomplete settings is not offered, and the node starts all the same.
 
-use tokio::sync::Semaphore;
 use url::Url;
 use warren_net::Applied;
 
 use super::discovery::Discovery;
-use super::relying_party::{CONCURRENT_STEPS, Parameters};
+use super::relying_party::{Parameters, step_turns};
 use super::{RelyingParty, SignIn, SignInResource};
 use crate::chain::Backend;
 use crate::fetch::Fetcher;
@@ -184,8 +183,8 @@ impl ResourceSettings {
             discovery: Discovery::new(discovery_url, backend.endpoints.clone()),
             fetcher: Fetcher::unpooled(needs_tls.then_some(&backend.tls))
                 .map_err(|cause| self.unusable("https", cause))?,
-            steps: Semaphore::new(CONCURRENT_STEPS),
-            session_steps: Semaphore::new(CONCURRENT_STEPS),
+            steps: step_turns(),
+            session_steps: step_turns(),
         })
     }
 

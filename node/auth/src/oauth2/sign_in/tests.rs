@@ -76,8 +76,8 @@ fn answer(listener: &std::net::TcpListener, status: u16, reply: &serde_json::Val
     body
 }
 
-#[test]
-fn a_renewal_names_its_scopes_unless_the_provider_refuses_them() {
+#[tokio::test]
+async fn a_renewal_names_its_scopes_unless_the_provider_refuses_them() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     let lines = format!("auth_oauth2.issuer = {url}\nmanagement.oauth_scopes = asked");
@@ -90,8 +90,8 @@ fn a_renewal_names_its_scopes_unless_the_provider_refuses_them() {
         [(200, &grant), (400, &refusal), (200, &grant)].map(|(status, reply)| answer(&listener, status, reply))
     });
 
-    let granted = party.refresh(&home, "r", None).unwrap().scopes;
-    party.refresh(&home, "r", granted.as_deref()).unwrap();
+    let granted = party.refresh(&home, "r", None).await.unwrap().scopes;
+    party.refresh(&home, "r", granted.as_deref()).await.unwrap();
     let forms = provider.join().unwrap();
     let scopes = forms.each_ref().map(|form| form.split('&').find_map(|pair| pair.strip_prefix("scope=")));
     assert_eq!(scopes, [Some("asked"), Some("granted"), None]);

@@ -211,11 +211,9 @@ impl Run<'_> {
             component => {
                 let value = self.target.parameters.uri_cipher.decrypt(of.value.clone());
                 let problems = match component {
-                    SHOVEL | UPSTREAM | UPSTREAM_SET => self
-                        .target
-                        .parameters
-                        .parameter_problems(&Actor::Operator, &of.vhost, component, &value)
-                        .unwrap_or_default(),
+                    SHOVEL | UPSTREAM | UPSTREAM_SET => {
+                        self.target.parameters.parameter_problems(&of.vhost, component, &value).unwrap_or_default()
+                    }
                     "federation" => vec!["the component is obsolete".to_owned()],
                     _ => return Err(Rejection::UnknownComponent { component: component.to_string() }),
                 };

@@ -118,10 +118,13 @@ impl Broker {
             self.prepare_change(actor, &queues).await?;
         }
         let mut plans = warren_env::blocking::in_place(|| {
-            let plan = |(queue, patch): &Patch| self.plan_arguments(actor, queue, patch, Some(policies));
+            let plan = |(queue, patch): &Patch| self.plan_arguments(queue, patch, Some(policies));
             patches.iter().map(plan).collect::<Result<Vec<Plan>, AdminError>>()
         })?;
         plans.retain(|plan| !plan.changes.is_empty());
+        for plan in &plans {
+            self.authorise_plan(actor, plan).await?;
+        }
 
         let purpose = if plans.is_empty() { Purpose::Report } else { Purpose::Decision };
         let changes: Vec<&mut Change> = plans.iter_mut().map(|plan| &mut plan.effect).chain(affected).collect();

@@ -21,8 +21,8 @@ impl Topology {
     /// configure and read permission.
     #[warren_env::boxed]
     pub async fn set_paused(&self, actor: &Actor, vhost: &str, name: &str, paused: bool) -> Result<(), AdminError> {
-        self.authorised_queue(actor, Permission::Configure, vhost, name)?;
-        let queue = self.authorised_queue(actor, Permission::Read, vhost, name)?;
+        self.authorised_queue(actor, Permission::Configure, vhost, name).await?;
+        let queue = self.authorised_queue(actor, Permission::Read, vhost, name).await?;
         self.flags.require(Release::V0_3, "pausing a queue").map_err(BrokerError::from)?;
         check_not_holding(&queue.record())?;
         if !matches!(queue.kind, QueueKind::Classic | QueueKind::Quorum) {

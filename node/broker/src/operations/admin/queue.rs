@@ -36,7 +36,7 @@ impl Topology {
     /// Drops a queue's ready messages and returns their number. A user needs read permission.
     #[warren_env::boxed]
     pub async fn purge_queue_as(&self, actor: &Actor, vhost: &str, name: &str) -> Result<u64, AdminError> {
-        let queue = self.authorised_queue(actor, Permission::Read, vhost, name)?;
+        let queue = self.authorised_queue(actor, Permission::Read, vhost, name).await?;
         let messages = self.purge(&queue, actor.name()).await?;
         tracing::info!(%actor, queue = name, vhost, messages, "queue purged");
         Ok(messages)
@@ -53,7 +53,7 @@ impl Topology {
         conditions: DeleteConditions,
         timeout: Duration,
     ) -> Result<u64, AdminError> {
-        let queue = self.authorised_queue(actor, Permission::Configure, vhost, name)?;
+        let queue = self.authorised_queue(actor, Permission::Configure, vhost, name).await?;
         self.check_deletable(&queue.record())?;
         super::check_unprotected(&self.metadata, &queue.record())?;
 
@@ -122,7 +122,7 @@ impl Topology {
     }
 
     /// Looks up a queue on which the actor has a permission.
-    pub fn authorised_queue(
+    pub async fn authorised_queue(
         &self,
         actor: &Actor,
         permission: Permission,
@@ -131,13 +131,13 @@ impl Topology {
     ) -> Result<Arc<QueueTarget>, AdminError> {
         match actor {
             Actor::Operator | Actor::Internal => {}
-            Actor::User(user) => self.access.check(user, vhost, permission, Resource::Queue(name))?,
+            Actor::User(user) => self.access.check(user, vhost, permission, Resource::Queue(name)).await?,
         }
 
         let queue = self.existing_queue(vhost, name)?;
         let record = queue.record();
         if let Actor::User(user) = actor {
-            self.check_holder(user, permission, &record)?;
+            self.check_holder(user, permission, &record).await?;
         }
         // As in RabbitMQ, only the command line overrides a connection's exclusive use.
         if record.exclusive_owner.is_some() && matches!(actor, Actor::User(_)) && !is_topic_subscription(&record) {

@@ -18,7 +18,7 @@ impl Topology {
     /// `false` if no such message waits, as when it is due already. A user needs read permission, as for a purge.
     #[warren_env::boxed]
     pub async fn cancel_scheduled(&self, actor: &Actor, vhost: &str, name: &str, id: &str) -> Result<bool, AdminError> {
-        let queue = self.authorised_queue(actor, Permission::Read, vhost, name)?;
+        let queue = self.authorised_queue(actor, Permission::Read, vhost, name).await?;
         if self.metadata.is_standby_vhost(vhost) {
             return Err(write_failed(WriteError::Standby, "cancelling a message of queue", name).into());
         }

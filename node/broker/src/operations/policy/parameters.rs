@@ -23,7 +23,7 @@ impl Parameters {
         name: &str,
         value: Value,
     ) -> Result<(), SetError> {
-        self.authorise_parameter(actor, vhost, component)?;
+        self.authorise_parameter(actor, vhost, component).await?;
         self.check_parameter_limits(&[(vhost, component, name)])?;
 
         match component {
@@ -55,7 +55,7 @@ impl Parameters {
         component: &str,
         name: &str,
     ) -> Result<(), SetError> {
-        self.authorise_parameter(actor, vhost, component)?;
+        self.authorise_parameter(actor, vhost, component).await?;
         self.must_exist(vhost)?;
         match component {
             POLICY => return Err(SetError::OtherWay("policies may not be cleared using this method")),
@@ -117,9 +117,9 @@ impl Parameters {
         Ok(())
     }
 
-    fn authorise_parameter(&self, actor: &Actor, vhost: &str, component: &str) -> Result<(), Denied> {
+    async fn authorise_parameter(&self, actor: &Actor, vhost: &str, component: &str) -> Result<(), Denied> {
         match component {
-            SHOVEL | UPSTREAM | UPSTREAM_SET => actor.require_policymaker(&self.metadata, vhost),
+            SHOVEL | UPSTREAM | UPSTREAM_SET => actor.require_policymaker(&self.metadata, vhost).await,
             _ => actor.require_administrator(),
         }
     }

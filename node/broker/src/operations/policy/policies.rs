@@ -41,7 +41,7 @@ impl Parameters {
     /// Creates or replaces a policy or an operator policy.
     #[warren_env::boxed]
     pub async fn set_policy(&self, actor: &Actor, kind: Kind, spec: PolicySpec) -> Result<(), SetError> {
-        self.authorise_policy(actor, kind, &spec.vhost)?;
+        self.authorise_policy(actor, kind, &spec.vhost).await?;
         let (policy, notes) = self.draft_policy(kind, spec)?;
         for note in notes {
             tracing::warn!(policy = %policy.name, vhost = %policy.vhost, "{note}");
@@ -133,7 +133,7 @@ impl Parameters {
     /// Removes a policy or an operator policy.
     #[warren_env::boxed]
     pub async fn clear_policy(&self, actor: &Actor, kind: Kind, vhost: &str, name: &str) -> Result<(), SetError> {
-        self.authorise_policy(actor, kind, vhost)?;
+        self.authorise_policy(actor, kind, vhost).await?;
         self.check_policy_exists(kind, vhost, name)?;
 
         let write = match kind {
@@ -157,9 +157,9 @@ impl Parameters {
         if exists.unwrap_or(true) { Ok(()) } else { Err(SetError::NotFound) }
     }
 
-    fn authorise_policy(&self, actor: &Actor, kind: Kind, vhost: &str) -> Result<(), Denied> {
+    async fn authorise_policy(&self, actor: &Actor, kind: Kind, vhost: &str) -> Result<(), Denied> {
         match kind {
-            Kind::Policy => actor.require_policymaker(&self.metadata, vhost),
+            Kind::Policy => actor.require_policymaker(&self.metadata, vhost).await,
             Kind::Operator => actor.require_administrator(),
         }
     }

@@ -44,7 +44,7 @@ impl Topology {
     }
 
     pub(super) async fn declare_passive(&self, cx: &Context, spec: &QueueSpec) -> Result<QueueDeclared, BrokerError> {
-        self.access.check_any(&cx.user, &cx.vhost, Resource::Queue(&spec.name))?;
+        self.access.check_any(&cx.user, &cx.vhost, Resource::Queue(&spec.name)).await?;
         let missing = || no_queue(&cx.vhost, &spec.name);
         let target =
             self.metadata.find(|| self.metadata.queue_target(&cx.vhost, &spec.name)).await.ok_or_else(missing)?;

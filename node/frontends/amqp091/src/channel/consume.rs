@@ -81,7 +81,7 @@ impl Channel {
         let vhost = &context.caller.vhost;
         let refused = self.session.consumed().filter_map(|(tag, queue)| {
             let error =
-                context.broker.access().check(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
+                context.broker.access().recheck(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
             Some((ShortStr::from_raw(tag.clone()).ok()?, error))
         });
 

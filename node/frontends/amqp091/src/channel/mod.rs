@@ -15,11 +15,11 @@ mod watched_headers;
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use warren_broker::{Broker, ChannelStats, Connection, Delivered, EventSender, Publisher, Session};
 use warren_proto::amqp091::{
-    Assembly, BasicPublish, ChannelOpenOk, ContentHeader, Egress, Frame, FrameKind, FrameSink, Method, ProtocolError,
-    ReplyCode, ShortStr, method_ids,
+    Assembly, BasicPublish, ChannelOpenOk, Content, ContentHeader, Egress, Frame, FrameKind, FrameSink, Method,
+    ProtocolError, ReplyCode, ShortStr, method_ids,
 };
 use warren_proto::ids::SessionRef;
 
@@ -55,7 +55,7 @@ pub struct Context {
 pub enum Step {
     /// Nothing further.
     Done,
-    /// This method waits for the metadata or for a queue.
+    /// This method waits for the metadata, a queue or an authorisation backend.
     Slow(Method),
     /// Later frames wait until [`Channel::poll_wait`] returns another step.
     Park,
@@ -84,6 +84,8 @@ pub struct Channel {
     /// The queue that an empty name stands for.
     last_queue: Option<ShortStr>,
     publisher: Publisher,
+    /// The publish that waits for an authorisation backend, with the payload of its method frame.
+    undecided: Option<Box<Content<Bytes>>>,
     cache: PublishCache,
     /// The consumer of direct replies, if there is one.
     replies: Option<ReplyConsumer>,
@@ -115,6 +117,7 @@ impl Channel {
             prefetch: 0,
             last_queue: None,
             publisher: Publisher::new(Arc::clone(broker), Arc::clone(&caller.user), Arc::clone(&caller.vhost)),
+            undecided: None,
             cache: PublishCache::default(),
             replies: None,
             wait: None,
@@ -198,7 +201,7 @@ impl Channel {
         &mut self,
         header: ContentHeader,
         context: &Context,
-    ) -> Result<Option<warren_proto::amqp091::Content<Pending>>, ProtocolError> {
+    ) -> Result<Option<Content<Pending>>, ProtocolError> {
         if self.assembly.is_pending() {
             publish::check_size(header.body_size, context)?;
         }
@@ -206,11 +209,7 @@ impl Channel {
     }
 
     /// Publishes the message if its last frame has arrived.
-    fn complete(
-        &mut self,
-        content: Option<warren_proto::amqp091::Content<Pending>>,
-        arena: &mut BytesMut,
-    ) -> Result<Step, ProtocolError> {
+    fn complete(&mut self, content: Option<Content<Pending>>, arena: &mut BytesMut) -> Result<Step, ProtocolError> {
         if let Some(content) = content {
             self.publish_assembled(content, arena).map_err(|e| e.in_method(BasicPublish::IDS))?;
         }
@@ -269,7 +268,7 @@ impl Channel {
         method.write_frame(self.number, egress.buffer());
     }
 
-    /// Runs a method that waits for the metadata or for a queue.
+    /// Runs a method that waits for the metadata, a queue or an authorisation backend.
     pub async fn run_slow_method(&mut self, method: Method, context: &Context) -> Result<MethodReply, ProtocolError> {
         let ids = method.ids();
         let departure = &context.departure;
@@ -277,6 +276,7 @@ impl Channel {
 
         let reply = match method {
             Method::ChannelOpen(_) => admit(context).await,
+            Method::BasicPublish(_) => self.publish_undecided().await,
             Method::BasicConsume(consume) => {
                 departure.at_least_briefly(self.consume(consume, context)).await.unwrap_or(given_up)
             }

@@ -15,7 +15,7 @@ use warren_proto::message::{DeliveryCounts, KeysHeader, Message, keys_in, parse_
 use super::confirms::write_confirms;
 use super::publish_cache::{CachedPublish, Variant};
 use super::watched_headers::WatchedHeaders;
-use super::{Channel, Context};
+use super::{Channel, Context, MethodReply, Step};
 use crate::errors::from_broker;
 
 /// A publish whose content is on its way.
@@ -91,7 +91,49 @@ impl Channel {
             let options = PublishOptions { token: self.session.next_token(), mandatory: last.mandatory };
             return self.session.submit(&last.route, message, options).map_err(from_broker);
         }
+        if self.publisher.has_backend() {
+            return self.publish_or_keep(content, repeats, arena);
+        }
         self.publish_uncached(content, repeats, arena)
+    }
+
+    /// Keeps the message if a backend has to be asked first. The error then tells the connection to look for it with
+    /// [`undecided_step`](Self::undecided_step), which costs other publishes nothing.
+    fn publish_or_keep(
+        &mut self,
+        content: WholePublish<'_>,
+        repeats: bool,
+        arena: &mut BytesMut,
+    ) -> Result<(), ProtocolError> {
+        let WholePublish { method, properties, body } = content;
+        let published = self.publish_uncached(WholePublish { method, properties, body: body.clone() }, repeats, arena);
+        if published.is_err() && self.publisher.awaits_backend() {
+            let method = Bytes::copy_from_slice(method);
+            let properties = Bytes::copy_from_slice(properties);
+            self.undecided = Some(Box::new(Content { method, properties, body }));
+        }
+        published
+    }
+
+    /// The step that goes on with a publish which has failed only because a backend has yet to be asked.
+    pub fn undecided_step(&self) -> Option<Step> {
+        self.undecided.as_ref().map(|_| Step::Slow(BasicPublish::default().into()))
+    }
+
+    /// Bytes of the publish that waits for a backend, or 0 if there is none.
+    pub fn undecided_bytes(&self) -> usize {
+        self.undecided.as_ref().map_or(0, |kept| kept.method.len() + kept.properties.len() + kept.body.len())
+    }
+
+    /// Waits for the backend, and handles the publish that was kept.
+    pub(super) async fn publish_undecided(&mut self) -> Result<MethodReply, ProtocolError> {
+        let mut published = Ok(());
+        while let Some(kept) = self.undecided.take() {
+            self.publisher.ask_backend().await;
+            let content = WholePublish { method: &kept.method, properties: &kept.properties, body: kept.body.clone() };
+            published = self.publish_or_keep(content, false, &mut BytesMut::new());
+        }
+        published.map(|()| MethodReply::Silence)
     }
 
     fn publish_uncached(

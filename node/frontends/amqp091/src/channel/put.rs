@@ -3,11 +3,11 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
-use warren_broker::PublishOptions;
 use warren_broker::feature_flags::Release;
 use warren_broker::moves::{Moved, Put, check_dead_letter_route, is_deliverable, queue_config, queue_mark};
 use warren_broker::operations::QueueSpec;
 use warren_broker::publisher::adopt_deaths;
+use warren_broker::{BrokerError, PublishOptions, Route};
 use warren_metastore::records::Hold;
 use warren_proto::amqp091::{
     ExchangeDeclare, ExchangeDeclareOk, FieldTable, FieldValue, Original, PUT_EXCHANGE, PropertiesRef, ProtocolError,
@@ -66,12 +66,12 @@ impl Channel {
         if let Some(name) = declare.arguments.get("delays-for").and_then(FieldValue::as_str)
             && let Some(exchange) = broker.metadata().exchange(&context.caller.vhost, name)
         {
-            self.publisher.route(name, &[], None).map_err(from_broker)?;
+            self.publisher.with_backend(|publisher| publisher.route(name, &[], None)).await.map_err(from_broker)?;
             broker.topology().ensure_holding_queue(&exchange, Hold::Delay).await.map_err(from_broker)?;
         }
 
         if let Some(queue) = declare.arguments.get("dead-letters-of").and_then(FieldValue::as_str) {
-            let route = self.publisher.route_put(queue).map_err(from_broker)?;
+            let route = self.route_put(queue).await.map_err(from_broker)?;
             let [any_of, all_of] = ["binding-keys", "required-keys"].map(|argument| {
                 let keys = declare.arguments.get(argument).and_then(FieldValue::as_array).unwrap_or_default();
                 keys.iter().filter_map(FieldValue::as_str).collect::<Vec<&str>>()
@@ -81,7 +81,7 @@ impl Channel {
         }
 
         if let Some(queue) = declare.arguments.get("lifetimes-of").and_then(FieldValue::as_str) {
-            let route = self.publisher.route_put(queue).map_err(from_broker)?;
+            let route = self.route_put(queue).await.map_err(from_broker)?;
             let config = queue_config(broker, &route.queues[0]);
             check_lifetime(declare, "message-ttl", config.message_ttl_ms)?;
             check_lifetime(declare, "expires", config.expires_ms)?;
@@ -98,7 +98,7 @@ impl Channel {
     ) -> Result<QueueDeclareOk, ProtocolError> {
         let name = declare.arguments.get("mark-of").and_then(FieldValue::as_str).unwrap_or_default();
         let Context { broker, caller, .. } = context;
-        if self.publisher.route_put(name).is_err() {
+        if self.route_put(name).await.is_err() {
             let spec = QueueSpec {
                 name: name.to_owned(),
                 passive: true,
@@ -122,6 +122,10 @@ impl Channel {
         let mark = queue_mark(broker, &queue).await.map_err(|error| refusal(error.to_string()))?;
         let mark = mark.ok_or_else(|| refusal("the queue has no mark".to_owned()))?;
         Ok(QueueDeclareOk { queue: ShortStr::truncated(&STANDARD.encode(mark.to_bytes())), ..Default::default() })
+    }
+
+    async fn route_put(&mut self, queue: &str) -> Result<Route, BrokerError> {
+        self.publisher.with_backend(|publisher| publisher.route_put(queue)).await
     }
 
     /// Replies to a passive declare of the exchange of puts.

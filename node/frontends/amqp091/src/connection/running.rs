@@ -97,6 +97,8 @@ pub struct Running {
     /// The client has hung up while a publish was held, and its consumers have been released.
     has_released: bool,
     deferred_close: Option<Box<DeferredClose>>,
+    /// A new token is being verified, and later frames wait for it.
+    updates_secret: bool,
     /// Frames that waited for a channel which is ready again. They come before [`held`](Self::held).
     late: VecDeque<Late>,
     /// The channel of each session.
@@ -190,6 +192,7 @@ impl Running {
             left: None,
             has_released: false,
             deferred_close: None,
+            updates_secret: false,
             late: VecDeque::new(),
             sessions: FxHashMap::default(),
             channel_max: tuning.channel_max,
@@ -390,7 +393,10 @@ impl Running {
             }
             Ok(Step::Slow(method)) => self.begin(number, method),
             Ok(Step::Close) => self.close_channel(number, None),
-            Err(error) => self.fault(number, error),
+            Err(error) => match self.undecided_step(number) {
+                Some(step) => self.step(number, Ok(step)),
+                None => self.fault(number, error),
+            },
         }
     }
 
@@ -504,7 +510,7 @@ impl Running {
                 self.end_batch()?;
                 Err(End::ClosedByClient)
             }
-            Method::ConnectionUpdateSecret(update) => self.update_secret(&update),
+            Method::ConnectionUpdateSecret(update) => self.update_secret(update),
             // The server has sent no close, so a stray reply is ignored.
             Method::ConnectionCloseOk(_) => Ok(()),
             other => {

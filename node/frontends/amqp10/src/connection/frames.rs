@@ -38,6 +38,8 @@ enum Stop {
     Saturated(u16),
     /// The next frame is a transfer on this channel, and the node's routes are out of date.
     Behind(u16),
+    /// The latest transfer on this channel waits for an authorisation backend.
+    Undecided(u16),
     /// The connection has had its thread for long enough.
     Yield,
 }
@@ -57,14 +59,20 @@ impl Running {
         };
         let mut rest = &buffer[..];
         loop {
-            match self.handle_some(&mut rest, &buffer)? {
+            let mut stop = self.handle_some(&mut rest, &buffer)?;
+            if let Stop::Undecided(channel) = stop {
+                Box::pin(self.await_backend(channel)).await;
+                stop = if self.is_saturated(channel) { Stop::Saturated(channel) } else { Stop::Yield };
+            }
+
+            match stop {
                 Stop::End => return Ok(framing?),
                 Stop::Begin => {
                     // Waits for other nodes only if the user has a limit on channels.
                     let admitted = Box::pin(self.cx.broker.admit_channel(&self.cx.caller.user.name)).await;
                     admitted.map_err(|error| self.cx.fault(error))?;
                 }
-                Stop::Yield => self.io.transport.cooperate().await,
+                Stop::Yield | Stop::Undecided(_) => self.io.transport.cooperate().await,
                 Stop::Saturated(_) if self.has_hung_up => {}
                 Stop::Saturated(channel) | Stop::Behind(channel) => {
                     self.unhandled = Some(Box::new(Unhandled {
@@ -128,14 +136,18 @@ impl Running {
                     return Ok(Stop::Behind(channel));
                 }
                 _ => {
-                    let mut is_saturated = false;
+                    let mut stop = None;
                     self.with_session(channel, |session, io| {
                         let handled = session.frame(&performative, payload, buffer, io);
-                        is_saturated = matches!(performative, Performative::Transfer(_)) && session.is_saturated();
+                        if session.awaits_backend() {
+                            stop = Some(Stop::Undecided(channel));
+                        } else if matches!(performative, Performative::Transfer(_)) && session.is_saturated() {
+                            stop = Some(Stop::Saturated(channel));
+                        }
                         handled
                     });
-                    if is_saturated {
-                        return Ok(Stop::Saturated(channel));
+                    if let Some(stop) = stop {
+                        return Ok(stop);
                     }
                     if self.io.transport.must_yield() {
                         return Ok(Stop::Yield);

@@ -166,6 +166,31 @@ impl Running {
         }
     }
 
+    /// Waits until the backend has decided on a channel's latest transfer, and handles that. Only heartbeats are sent
+    /// meanwhile.
+    pub(super) async fn await_backend(&mut self, channel: u16) {
+        loop {
+            // Errors are left to the event loop, so that the frames which were read still take effect.
+            self.flush_sessions();
+            let _ = self.io.transport.try_write();
+
+            let [beat, _] = self.deadlines();
+            let Some(Some(session)) = self.sessions.get_mut(&channel) else { return };
+            if !session.awaits_backend() {
+                return;
+            }
+            match tokio::time::timeout_at(beat.unwrap_or_else(|| Instant::now() + LINK_TICK), session.ask_backend())
+                .await
+            {
+                Ok(()) => self.with_session(channel, Session::publish_undecided),
+                Err(_) if beat.is_some() => self.io.transport.output.buffer().extend_from_slice(&EMPTY_FRAME),
+                Err(_) => {}
+            }
+            // The client's frames cannot be seen meanwhile, so the wait does not count as its silence.
+            self.io.transport.last_read = Instant::now();
+        }
+    }
+
     /// Runs `action` on a channel's session, and ends the session if it fails.
     #[inline]
     pub(super) fn with_session(
@@ -236,12 +261,16 @@ impl Running {
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), End> {
+    fn flush_sessions(&mut self) {
         for channel in self.touched.drain(..) {
             if let Some(Some(session)) = self.sessions.get_mut(&channel) {
                 session.flush(&mut self.io);
             }
         }
+    }
+
+    fn flush(&mut self) -> Result<(), End> {
+        self.flush_sessions();
         if let Some(fault) = self.io.oversized.take() {
             return Err(fault.into());
         }

@@ -125,7 +125,7 @@ async fn read(cx: Arc<Context>, queue: Arc<QueueTarget>, from: Option<Bookmark>,
         CursorError::Unreadable => Fault::new(condition::INTERNAL_ERROR, error),
     })?;
     if !page.is_empty() {
-        cx.broker.topology().check_read(&cx.caller.user, &queue.record()).map_err(|error| cx.fault(error))?;
+        cx.broker.topology().check_read(&cx.caller.user, &queue.record()).await.map_err(|error| cx.fault(error))?;
     }
     Ok(page)
 }

@@ -73,6 +73,7 @@ impl Session {
     fn check_link(&self, link: &Link, permissions_changed: bool) -> Result<(), Fault> {
         let broker = &self.cx.broker;
         let refreshed = permissions_changed && self.cx.caller.user.revision() > 0;
+        let may_write = |exchange: &str| self.cx.recheck(Permission::Write, Resource::Exchange(exchange));
         match link {
             Link::Incoming(link) => match &link.destination {
                 // Detach from a deleted queue only after pending operations and publishes have been answered. A client
@@ -85,9 +86,9 @@ impl Session {
                 {
                     Err(deleted(queue))
                 }
-                Destination::Queue(_) if refreshed => self.cx.check_exchange(""),
-                Destination::Exchange { name, .. } if refreshed => self.cx.check_exchange(name),
-                Destination::Topic(_) if refreshed => self.cx.check_exchange(TOPIC_EXCHANGE),
+                Destination::Queue(_) if refreshed => may_write(""),
+                Destination::Exchange { name, .. } if refreshed => may_write(name),
+                Destination::Topic(_) if refreshed => may_write(TOPIC_EXCHANGE),
                 _ => Ok(()),
             },
             Link::Outgoing(link) => match &link.origin {
@@ -102,7 +103,7 @@ impl Session {
                     Err(Fault::new(condition::ILLEGAL_STATE, text))
                 }
                 Origin::Queue(queue) if permissions_changed => {
-                    self.cx.check(Permission::Read, Resource::Queue(&queue.name))
+                    self.cx.recheck(Permission::Read, Resource::Queue(&queue.name))
                 }
                 _ => Ok(()),
             },

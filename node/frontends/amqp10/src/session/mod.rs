@@ -137,6 +137,8 @@ pub struct Session {
     channel: u16,
     queues: warren_broker::Session,
     publisher: Publisher,
+    /// The message that waits for an authorisation backend. The connection handles no further frame meanwhile.
+    undecided: Option<Box<publish::Undecided>>,
     listing: Arc<Channel>,
     windows: Windows,
     handle_max: u32,
@@ -168,6 +170,7 @@ impl Session {
             cx: Arc::clone(cx),
             channel,
             publisher: Publisher::new(Arc::clone(&cx.broker), cx.caller.user.clone(), cx.caller.vhost.clone()),
+            undecided: None,
             listing: cx.connection.open_channel(channel, queues.id()),
             queues,
             windows,

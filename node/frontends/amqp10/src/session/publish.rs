@@ -2,13 +2,14 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use smallvec::{SmallVec, smallvec};
-use warren_broker::{Attributes, PublishOptions, Publisher, QueuedMessage, Route};
+use warren_broker::error::Refusal;
+use warren_broker::{Attributes, BrokerError, PublishOptions, Publisher, QueuedMessage, Route};
 use warren_proto::amqp10::address::{Address, MAX_NAME};
 use warren_proto::amqp10::{Binary, Rejected, Sections, Symbol, Transfer, Value, condition};
 use warren_proto::message::{CC_ANNOTATION, Message};
 
-use super::confirms::write_dispositions;
-use super::incoming::Delivery;
+use super::confirms::{Confirms, write_dispositions};
+use super::incoming::{Delivery, Incoming};
 use super::{Io, Link, Session, unattached};
 use crate::context::Context;
 use crate::fault::Fault;
@@ -51,7 +52,7 @@ impl Prepared {
             return Ok(());
         }
         let sections = Sections::parse(payload)?;
-        let named = if matches!(to, Destination::Anonymous) { named_by_jms(&sections, cx)? } else { None };
+        let named = if matches!(to, Destination::Anonymous) { named_by_jms(&sections, publisher, cx)? } else { None };
         let to = named.as_ref().unwrap_or(to);
         (self.head, self.route) = route(&sections, to, publisher, cx, arena)?;
         self.is_for_topic = matches!(to, Destination::Topic(_));
@@ -70,10 +71,14 @@ impl Prepared {
 }
 
 /// The destination of a message whose `to` is a plain name that is marked as a JMS queue or topic.
-fn named_by_jms(sections: &Sections<'_>, cx: &Context) -> Result<Option<Destination>, Fault> {
+fn named_by_jms(
+    sections: &Sections<'_>,
+    publisher: &mut Publisher,
+    cx: &Context,
+) -> Result<Option<Destination>, Fault> {
     let Some(kind) = jms::destination_kind(sections.annotations) else { return Ok(None) };
     let name = sections.properties().to.as_str().filter(|to| !to.starts_with('/'));
-    name.map(|name| jms_destination(cx, name, kind)).transpose()
+    name.map(|name| jms_destination(cx, publisher, name, kind)).transpose()
 }
 
 /// Returns the stored head of a message, and its route.
@@ -113,7 +118,13 @@ fn route(
     }
     let message = Message::from_amqp10(arena, exchange, key.as_bytes(), sections, Bytes::new());
     let route = publisher.route(exchange, &keys, Some(&message));
-    let route = route.map_err(|error| cx.check_exchange(exchange).err().unwrap_or_else(|| cx.fault(error)))?;
+    let route = route.map_err(|error| match &error {
+        // Unlike a missing permission, this ends only the link.
+        BrokerError::AccessRefused(refusal) if matches!(**refusal, Refusal::InternalExchange { .. }) => {
+            Fault::new(condition::UNAUTHORIZED_ACCESS, error)
+        }
+        _ => cx.fault(error),
+    })?;
     Ok((message.head().clone(), route))
 }
 
@@ -135,6 +146,31 @@ fn routing_keys<'a>(first: &'a str, sections: &Sections<'a>) -> Result<SmallVec<
     Ok(keys)
 }
 
+/// A complete message, about which a backend has yet to be asked.
+pub struct Undecided {
+    handle: u32,
+    delivery: Delivery,
+    payload: Bytes,
+}
+
+/// Hands the message that `link` has prepared to its queues.
+#[inline]
+fn submit(
+    link: &mut Incoming,
+    delivery: Delivery,
+    body: Bytes,
+    confirms: &mut Confirms,
+    queues: &mut warren_broker::Session,
+) -> Result<(), BrokerError> {
+    // Track a confirm for pre-settled messages too, because the link's credit is renewed as confirms arrive.
+    let prepared = &link.prepared;
+    let message = QueuedMessage { head: prepared.head.clone(), body, attributes: prepared.attributes };
+    let token = Some(confirms.track(link.id, delivery, message.len(), prepared.is_for_topic));
+    link.unconfirmed += 1;
+    let options = PublishOptions { token, mandatory: !delivery.settled && !prepared.is_for_topic };
+    queues.submit(&prepared.route, message, options)
+}
+
 impl Session {
     #[inline]
     pub(super) fn transfer(&mut self, transfer: &Transfer<'_>, payload: Bytes, io: &mut Io) -> Result<(), Fault> {
@@ -151,18 +187,46 @@ impl Session {
         if matches!(link.destination, Destination::Management) {
             return self.request(handle, delivery, &body, io);
         }
-        let prepared = &mut link.prepared;
-        if let Err(fault) = prepared.update(&mut body, &link.destination, &mut self.publisher, &self.cx, &mut io.arena)
-        {
-            let anonymous = matches!(link.destination, Destination::Anonymous);
-            return self.refuse(handle, delivery, anonymous, fault, io);
+        match link.prepared.update(&mut body, &link.destination, &mut self.publisher, &self.cx, &mut io.arena) {
+            Ok(()) => submit(link, delivery, body, &mut self.confirms, &mut self.queues).map_err(|e| self.cx.fault(e)),
+            Err(fault) => self.keep_or_refuse(Undecided { handle, delivery, payload: body }, fault, io),
         }
-        // Track a confirm for pre-settled messages too, because the link's credit is renewed as confirms arrive.
-        let message = QueuedMessage { head: prepared.head.clone(), body, attributes: prepared.attributes };
-        let token = Some(self.confirms.track(link.id, delivery, message.len(), prepared.is_for_topic));
-        link.unconfirmed += 1;
-        let options = PublishOptions { token, mandatory: !delivery.settled && !prepared.is_for_topic };
-        self.queues.submit(&prepared.route, message, options).map_err(|error| self.cx.fault(error))
+    }
+
+    /// Whether the latest transfer waits for an authorisation backend.
+    #[inline]
+    pub fn awaits_backend(&self) -> bool {
+        self.undecided.is_some()
+    }
+
+    /// Waits for the backend's answer, which [`publish_undecided`](Self::publish_undecided) then uses. Cancel safe.
+    pub async fn ask_backend(&mut self) {
+        self.publisher.ask_backend().await;
+    }
+
+    /// Handles the message that has waited for the backend. That may have to wait again, for another question.
+    pub fn publish_undecided(&mut self, io: &mut Io) -> Result<(), Fault> {
+        let Some(kept) = self.undecided.take() else { return Ok(()) };
+        let Undecided { handle, delivery, mut payload } = *kept;
+        let Some(Link::Incoming(link)) = self.links.get_mut(&handle) else { return Ok(()) };
+        match link.prepared.update(&mut payload, &link.destination, &mut self.publisher, &self.cx, &mut io.arena) {
+            Ok(()) => {
+                submit(link, delivery, payload, &mut self.confirms, &mut self.queues).map_err(|e| self.cx.fault(e))
+            }
+            Err(fault) => self.keep_or_refuse(Undecided { handle, delivery, payload }, fault, io),
+        }
+    }
+
+    fn keep_or_refuse(&mut self, message: Undecided, fault: Fault, io: &mut Io) -> Result<(), Fault> {
+        if self.publisher.awaits_backend() {
+            self.undecided = Some(Box::new(message));
+            return Ok(());
+        }
+
+        let link = self.links.get(&message.handle);
+        let anonymous =
+            matches!(link, Some(Link::Incoming(link)) if matches!(link.destination, Destination::Anonymous));
+        self.refuse(message.handle, message.delivery, anonymous, fault, io)
     }
 
     /// A routing error on an anonymous link fails only that message and keeps the link attached, provided that an

@@ -79,7 +79,7 @@ pub async fn resolve(cx: &Context, attach: &Attach<'_>) -> Result<Terminus, Faul
 async fn resolve_target(cx: &Context, target: &Target<'_>, link: &str) -> Result<Terminus, Fault> {
     if target.dynamic {
         check_dynamic(target.address, target.capabilities, TEMPORARY_QUEUE)?;
-        cx.check_exchange("")?;
+        cx.check_exchange("").await?;
         let queue = TemporaryQueue::declare(cx, &temporary::dynamic_prefix(cx, link)).await?;
         return Ok(Terminus { node: Node::Destination(to_queue(cx, queue.name()).await?), temporary: Some(queue) });
     }
@@ -136,7 +136,7 @@ fn bad_address(address: &str) -> Fault {
 }
 
 async fn to_queue(cx: &Context, name: &str) -> Result<Destination, Fault> {
-    cx.check_exchange("")?;
+    cx.check_exchange("").await?;
     if let Some(address) = cx.broker.reply_addresses().reply_address(&cx.caller.vhost, name.as_bytes())
         && cx.broker.reply_addresses().has_requester(&address).await
     {
@@ -152,7 +152,7 @@ async fn to_exchange(cx: &Context, name: &str, key: Option<&str>) -> Result<Dest
     let metadata = cx.broker.metadata();
     let vhost = &cx.caller.vhost;
     let exists = name.is_empty() || metadata.find(|| metadata.exchange(vhost, name)).await.is_some();
-    cx.check_exchange(name)?;
+    cx.check_exchange(name).await?;
     if !exists {
         return Err(cx.fault(no_exchange(vhost, name)));
     }

@@ -1,5 +1,6 @@
 //! Address format version 1: the deprecated feature `amqp_address_v1`.
 
+use warren_broker::Publisher;
 use warren_broker::error::no_queue;
 use warren_broker::feature_flags::{Feature, Release};
 use warren_broker::operations::{BindingSpec, QueueSpec};
@@ -71,11 +72,17 @@ pub async fn target(cx: &Context, address: &str, target: &Target<'_>) -> Result<
 
 /// Where an anonymous JMS producer's message to a plain name goes. A missing queue is not declared, because a transfer
 /// cannot wait for the metadata.
-pub fn jms_destination(cx: &Context, name: &str, kind: jms::Kind) -> Result<Destination, Fault> {
+pub fn jms_destination(
+    cx: &Context,
+    publisher: &mut Publisher,
+    name: &str,
+    kind: jms::Kind,
+) -> Result<Destination, Fault> {
     match permitted(cx, name, kind == jms::Kind::Topic)? {
         Parsed::Topic(key) => Ok(Destination::Topic(key)),
         Parsed::Queue(name) => {
-            cx.check_exchange("")?;
+            // Check the permission first, so that the error does not tell which queues exist.
+            publisher.route("", &[], None).map_err(|error| cx.fault(error))?;
             let vhost = &cx.caller.vhost;
             let queue = cx.broker.metadata().queue_target(vhost, &name);
             queue.map(Destination::Queue).ok_or_else(|| cx.fault(no_queue(vhost, &name)))

@@ -61,8 +61,10 @@ async fn authorize(call: Call) -> Result {
     let mut attempt = Attempt { home: home(body.text("home")?)?, seed: [0; 32] };
     warren_env::random::fill(&mut attempt.seed).map_err(Error::internal)?;
     let prompt = body.flag("another_account", false)?.then_some("login");
-    let url =
-        relying_party(&call, &resource)?.authorization_url(&attempt, prompt).map_err(|error| failure(&call, error))?;
+    let url = relying_party(&call, &resource)?
+        .authorization_url(&attempt, prompt)
+        .await
+        .map_err(|error| failure(&call, error))?;
     let ticket =
         Ticket { resource, home: attempt.home.into(), expiry: now_s() + ATTEMPT_LIFETIME_S, secrets: attempt.seed };
     ok(json!({"url": url.as_str(), "attempt": call.api.tokens.seal(Purpose::Attempt, &ticket)?}))
@@ -71,7 +73,7 @@ async fn authorize(call: Call) -> Result {
 async fn callback(call: Call) -> Result {
     let ticket = open(&call, Purpose::Attempt, "attempt")?;
     let attempt = Attempt { home: home(&ticket.home)?, seed: ticket.secrets };
-    let grant = relying_party(&call, &ticket.resource)?.redeem(&attempt, call.json()?.text("query")?);
+    let grant = relying_party(&call, &ticket.resource)?.redeem(&attempt, call.json()?.text("query")?).await;
     let grant = grant.map_err(|error| failure(&call, error))?;
     let expiry = now_s().saturating_add(call.api.settings.login_session_timeout.as_secs());
     let session = Ticket { resource: ticket.resource, home: ticket.home, expiry, secrets: SessionTokens::default() };
@@ -81,11 +83,9 @@ async fn callback(call: Call) -> Result {
 async fn refresh(call: Call) -> Result {
     let session: Ticket<SessionTokens> = open(&call, Purpose::Session, "session")?;
     let token = session.secrets.refresh.as_ref().ok_or_else(|| unauthenticated("the session has no refresh token"))?;
-    let grant = relying_party(&call, &session.resource)?.refresh(
-        &home(&session.home)?,
-        token,
-        session.secrets.scopes.as_deref(),
-    );
+    let grant = relying_party(&call, &session.resource)?
+        .refresh(&home(&session.home)?, token, session.secrets.scopes.as_deref())
+        .await;
     let grant = grant.map_err(|error| failure(&call, error))?;
     respond(&call, session, grant).await
 }
@@ -95,10 +95,12 @@ async fn logout(call: Call) -> Result {
     let party = relying_party(&call, &session.resource)?;
     let home = home(&session.home)?;
     // Continue the logout if the revocation fails: the browser may reach the provider although this node cannot.
-    if let Some(Err(error)) = session.secrets.refresh.map(|token| party.revoke(&home, &token)) {
+    if let Some(token) = &session.secrets.refresh
+        && let Err(error) = party.revoke(&home, token).await
+    {
         tracing::warn!(resource = session.resource, %error, "failed to revoke a refresh token");
     }
-    let url = party.logout_url(&home, session.secrets.id.as_deref()).map_err(|error| failure(&call, error))?;
+    let url = party.logout_url(&home, session.secrets.id.as_deref()).await.map_err(|error| failure(&call, error))?;
     ok(json!({"url": url.map(String::from)}))
 }
 

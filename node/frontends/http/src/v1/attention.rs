@@ -1,8 +1,7 @@
 //! What needs an operator's attention.
 
 use serde_json::{Value, json};
-use warren_broker::access::{Permission, Resource};
-use warren_management::attention::{self, Scope, Thresholds};
+use warren_management::attention::{self, Reader, Scope, Thresholds};
 use warren_management::unacknowledged;
 
 use super::{consumers, exchanges, queues};
@@ -30,7 +29,7 @@ async fn list(call: Call) -> Result {
         call.query(name).map(str::parse::<u32>).transpose().map_err(invalid)
     })?;
     let mut listing = Listing::parse(&call)?;
-    let vhosts = call.vhosts();
+    let vhosts = call.vhosts().await;
     let is_visible = |name: &str| vhosts.binary_search_by(|vhost| (**vhost).cmp(name)).is_ok();
     let queue = if call.optional_param("queue").is_some() { Some(queues::existing(&call).await?) } else { None };
     let scope = match call.optional_param("exchange") {
@@ -41,10 +40,7 @@ async fn list(call: Call) -> Result {
         None => queue.as_ref().map_or(Scope::Vhosts(&is_visible), Scope::Queue),
     };
 
-    let may_read = |vhost: &str, resource: Resource<'_>| {
-        call.broker.access().check(&call.user, vhost, Permission::Read, resource).is_ok()
-    };
-    let found = attention::list(&*call.process, scope, thresholds, &may_read).await?;
+    let found = attention::list(&*call.process, scope, thresholds, Reader::User(&call.user)).await?;
     call.mark_missing(found.unresponsive);
     let names: Vec<&str> = found.items.iter().map(|finding| finding.name.as_str()).collect();
     let page = listing.select(&names, &|at| json!(found.items[at]))?;

@@ -129,7 +129,7 @@ async fn list(call: Call) -> Result {
     let mut listing = Listing::parse(&call)?;
     let metadata = call.broker.metadata().projections().load();
     let mut all = Vec::new();
-    for vhost in call.vhosts() {
+    for vhost in call.vhosts().await {
         all.extend(warren_env::blocking::in_place(|| selected(&call, &metadata, &vhost))?);
     }
     let names: Vec<&str> = all.iter().map(|binding| &*binding.destination).collect();

@@ -49,7 +49,7 @@ fn aliases(consumer: &Value) -> Vec<&str> {
 
 /// The consumers that the user may see, by virtual host and queue.
 pub async fn gather(call: &Call, query: Query) -> Result<Vec<Value>> {
-    let vhosts = call.vhosts();
+    let vhosts = call.vhosts().await;
     let mut all = Vec::new();
     for mut row in call.gather(query).await?.into_values() {
         if let Some(Value::Array(consumers)) = row.fields.remove("consumer_details") {

@@ -57,7 +57,7 @@ fn declared(call: &Call, vhost: &str) -> Result<Vec<Value>> {
 
 async fn views(call: &Call) -> Result<Vec<Value>> {
     let rates = Rates::parse(call)?;
-    let mut views = call.in_vhosts(&|vhost| declared(call, vhost))?;
+    let mut views = call.in_vhosts(&|vhost| declared(call, vhost)).await?;
     if rates::are_disabled(call)? {
         return Ok(views);
     }

@@ -1,5 +1,6 @@
 //! Health checks: 200 with status `ok`, or 503 with status `failed` and a reason.
 
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ pub fn routes() -> Vec<Route> {
             "The node serves these protocols",
             protocols,
         ),
-        local("GET /health/checks/virtual-hosts", Management, "All virtual hosts are served", vhosts),
+        Route::new("GET /health/checks/virtual-hosts", Management, "All virtual hosts are served", vhosts),
         local("GET /health/checks/metadata-store/initialized", Management, "The metadata store has started", metadata),
         local(
             "GET /health/checks/metadata-store/initialized/with-data",
@@ -57,7 +58,7 @@ pub fn routes() -> Vec<Route> {
         local("GET /health/checks/ready-to-serve-clients", Anyone, "A new client would be served", ready_for_clients),
         local("GET /health/checks/is-primary", Anyone, "The cluster is not a warm standby", is_primary),
         local("GET /health/checks/reached-target-cluster-size", Anyone, "Enough nodes have joined", cluster_size),
-        local("GET /aliveness-test/{vhost}", Management, "The virtual host is served", vhosts),
+        Route::new("GET /aliveness-test/{vhost}", Management, "The virtual host is served", vhosts),
         local("GET /healthchecks/node", Management, "Older name of local-alarms", local_alarms),
         local("GET /healthchecks/node/{node}", Management, "A node is running and has no alarm", named_node),
         Route::new(
@@ -135,9 +136,8 @@ fn protocols(call: &Call) -> Result {
     }
 }
 
-fn vhosts(call: &Call) -> Result {
-    let mut down = health::vhosts_down(&*call.process)?;
-    down.retain(|vhost| call.sees_vhost(vhost));
+async fn vhosts(call: Call) -> Result {
+    let down = call.visible(health::vhosts_down(&*call.process)?).await;
     expect(down.is_empty(), "some virtual hosts are down", json!({"virtual-hosts": down}))
 }
 
@@ -187,9 +187,16 @@ fn timeout(call: &Call) -> Result<Duration> {
     ms.map(Duration::from_millis).map_err(|_| ApiError::bad_request("the timeout header must be milliseconds"))
 }
 
+async fn visible_findings(call: &Call, health: &Health) -> Vec<health::Finding> {
+    // Monitors see all virtual hosts, also one that was deleted during the survey.
+    let sees_all = call.has(crate::Role::Monitoring);
+    let visible = call.vhosts().await;
+    health.findings_in(&|vhost| sees_all || visible.binary_search_by(|name| (**name).cmp(vhost)).is_ok())
+}
+
 async fn findings(call: Call) -> Result {
     let health = Health::survey(&*call.process).await?;
-    let findings = health.findings_in(&|vhost| call.sees_vhost(vhost));
+    let findings = visible_findings(&call, &health).await;
     call.item(json!({"status": health::status_of(&findings), "findings": findings}))
 }
 
@@ -200,7 +207,7 @@ async fn no_findings(call: Call) -> Result {
         return fail("the check timed out", json!({}));
     };
 
-    let mut findings = health?.findings_in(&|vhost| call.sees_vhost(vhost));
+    let mut findings = visible_findings(&call, &health?).await;
     findings.retain(|finding| finding.fails(threshold, node));
     match findings.first() {
         Some(worst) => fail(&worst.reason, json!({"findings": findings})),
@@ -214,7 +221,7 @@ async fn quorum_critical(call: Call) -> Result {
         Ok(Ok(QuorumCheck::UnderMaintenance)) => pass(json!({"reason": "node is under maintenance"})),
         Ok(Ok(QuorumCheck::Safe)) => pass(json!({})),
         Ok(Ok(QuorumCheck::Critical(groups))) => {
-            fail("stopping this node would cost a quorum", affected(&call, groups))
+            fail("stopping this node would cost a quorum", affected(&call, groups).await)
         }
         Ok(Err(error)) => Err(error.into()),
         Err(_) => fail("the check timed out", json!({})),
@@ -225,14 +232,18 @@ async fn leaders(call: Call) -> Result {
     let selector = Selector::new(None, call.optional_param("pattern"))?;
     let check = health::leaderless_queues(&*call.process, &selector, call.optional_param("vhost"));
     match tokio::time::timeout(timeout(&call)?, check).await {
-        Ok(Ok(queues)) => expect(queues.is_empty(), "some queues have no elected leader", affected(&call, queues)),
+        Ok(Ok(queues)) => {
+            expect(queues.is_empty(), "some queues have no elected leader", affected(&call, queues).await)
+        }
         Ok(Err(error)) => Err(error.into()),
         Err(_) => fail("the check timed out", json!({})),
     }
 }
 
-fn affected(call: &Call, mut groups: Vec<health::Affected>) -> Value {
-    groups.retain(|group| group.virtual_host.as_ref().is_none_or(|vhost| call.sees_vhost(vhost)));
+async fn affected(call: &Call, mut groups: Vec<health::Affected>) -> Value {
+    let named: BTreeSet<String> = groups.iter().filter_map(|group| group.virtual_host.clone()).collect();
+    let visible = call.visible(Vec::from_iter(named)).await;
+    groups.retain(|group| group.virtual_host.as_ref().is_none_or(|vhost| visible.binary_search(vhost).is_ok()));
     for group in &mut groups {
         // The metadata group has no virtual host, but statically typed clients need a string in this field.
         group.virtual_host.get_or_insert_with(|| "(not applicable)".to_owned());

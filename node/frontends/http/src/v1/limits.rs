@@ -34,10 +34,13 @@ fn value(call: &Call) -> Result<i64> {
 }
 
 async fn of_vhosts(call: Call) -> Result {
-    call.list(call.in_vhosts(&|vhost| {
-        let limits = vhosts::get(&call.broker, vhost)?.limits;
-        Ok(if limits.is_empty() { Vec::new() } else { vec![json!({"vhost": vhost, "value": limits})] })
-    })?)
+    call.list(
+        call.in_vhosts(&|vhost| {
+            let limits = vhosts::get(&call.broker, vhost)?.limits;
+            Ok(if limits.is_empty() { Vec::new() } else { vec![json!({"vhost": vhost, "value": limits})] })
+        })
+        .await?,
+    )
 }
 
 async fn set_of_vhost(call: Call) -> Result {

@@ -43,7 +43,7 @@ pub fn routes() -> Vec<Route> {
 
 async fn overview(call: Call) -> Result {
     let rates = Rates::parse(&call)?;
-    let vhosts = call.vhosts();
+    let vhosts = call.vhosts().await;
     let of_vhosts = rates.all(Kind::Vhosts).only(vhosts.iter().map(|name| name.to_string()));
     let of_clients = match call.has(Monitoring) {
         true => rates.all(Kind::Nodes).fields(&["listeners", "connections", "channels"]),

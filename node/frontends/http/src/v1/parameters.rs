@@ -39,7 +39,7 @@ pub(super) fn visible(call: &Call, mut parameter: Value) -> Value {
     parameter
 }
 
-fn selected(call: &Call) -> Result<Vec<Value>> {
+async fn selected(call: &Call) -> Result<Vec<Value>> {
     call.in_vhosts(&|vhost| {
         let mut all = policies::parameters(&call.broker, vhost)?;
         all.retain(|one| call.selects("component", &one.component) && call.selects("name", &one.name));
@@ -49,6 +49,7 @@ fn selected(call: &Call) -> Result<Vec<Value>> {
             .map(|one| visible(call, one))
             .collect())
     })
+    .await
 }
 
 fn writable_component(call: &Call) -> Result<&str> {
@@ -59,17 +60,17 @@ fn writable_component(call: &Call) -> Result<&str> {
 }
 
 async fn list(call: Call) -> Result {
-    call.list(selected(&call)?)
+    call.list(selected(&call).await?)
 }
 
 async fn get(call: Call) -> Result {
-    call.only(selected(&call)?)
+    call.only(selected(&call).await?)
 }
 
 async fn put(call: Call) -> Result {
     let component = writable_component(&call)?;
     let value = call.json()?.value("value")?.clone();
-    let existed = !selected(&call)?.is_empty();
+    let existed = !selected(&call).await?.is_empty();
     call.broker
         .parameters()
         .set_parameter(&call.actor(), call.param("vhost"), component, call.param("name"), value)
@@ -79,7 +80,7 @@ async fn put(call: Call) -> Result {
 
 async fn delete(call: Call) -> Result {
     let component = writable_component(&call)?;
-    selected(&call)?.first().ok_or_else(crate::ApiError::not_found)?;
+    selected(&call).await?.first().ok_or_else(crate::ApiError::not_found)?;
     call.broker.parameters().clear_parameter(&call.actor(), call.param("vhost"), component, call.param("name")).await?;
     no_content()
 }

@@ -43,9 +43,9 @@ pub fn routes() -> Vec<Route> {
 }
 
 /// What the path selects. A path with both a virtual host and a user must select something.
-fn selected(call: &Call, in_vhost: &dyn Fn(&str) -> Result<Vec<Value>>) -> Result<Vec<Value>> {
+async fn selected(call: &Call, in_vhost: &(dyn Fn(&str) -> Result<Vec<Value>> + Sync)) -> Result<Vec<Value>> {
     let user = call.optional_param("user").map(|name| call.broker.accounts().existing_user(name)).transpose()?;
-    let mut grants = call.in_vhosts(in_vhost)?;
+    let mut grants = call.in_vhosts(in_vhost).await?;
     grants.retain(|grant| {
         ["user", "exchange"].iter().all(|key| call.selects(key, grant[key].as_str().unwrap_or_default()))
     });
@@ -55,16 +55,18 @@ fn selected(call: &Call, in_vhost: &dyn Fn(&str) -> Result<Vec<Value>>) -> Resul
     Ok(grants)
 }
 
-fn permissions(call: &Call) -> Result<Vec<Value>> {
+async fn permissions(call: &Call) -> Result<Vec<Value>> {
     selected(call, &|vhost| {
         Ok(access::permissions(&call.broker, Scope::Vhost(vhost))?.iter().map(|grant| json!(grant)).collect())
     })
+    .await
 }
 
-fn topic_permissions(call: &Call) -> Result<Vec<Value>> {
+async fn topic_permissions(call: &Call) -> Result<Vec<Value>> {
     selected(call, &|vhost| {
         Ok(access::topic_permissions(&call.broker, Scope::Vhost(vhost))?.iter().map(|grant| json!(grant)).collect())
     })
+    .await
 }
 
 async fn grantee(call: &Call) -> Result<(&str, &str)> {
@@ -76,11 +78,11 @@ async fn grantee(call: &Call) -> Result<(&str, &str)> {
 }
 
 async fn list(call: Call) -> Result {
-    call.list(permissions(&call)?)
+    call.list(permissions(&call).await?)
 }
 
 async fn get(call: Call) -> Result {
-    call.only(permissions(&call)?)
+    call.only(permissions(&call).await?)
 }
 
 async fn put(call: Call) -> Result {
@@ -98,13 +100,13 @@ async fn put(call: Call) -> Result {
 }
 
 async fn delete(call: Call) -> Result {
-    permissions(&call)?;
+    permissions(&call).await?;
     call.broker.accounts().clear_permissions(&call.actor(), call.param("vhost"), call.param("user")).await?;
     no_content()
 }
 
 async fn list_topics(call: Call) -> Result {
-    call.list(topic_permissions(&call)?)
+    call.list(topic_permissions(&call).await?)
 }
 
 async fn put_topic(call: Call) -> Result {
@@ -124,7 +126,7 @@ async fn put_topic(call: Call) -> Result {
 }
 
 async fn delete_topics(call: Call) -> Result {
-    topic_permissions(&call)?;
+    topic_permissions(&call).await?;
     let vhost = call.param("vhost");
     let user = call.param("user");
     call.broker.accounts().clear_topic_permissions(&call.actor(), vhost, user, call.optional_param("exchange")).await?;

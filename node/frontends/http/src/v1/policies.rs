@@ -60,11 +60,12 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-fn selected(call: &Call, kind: Kind) -> Result<Vec<Value>> {
+async fn selected(call: &Call, kind: Kind) -> Result<Vec<Value>> {
     call.in_vhosts(&|vhost| {
         let all = policies::list(&call.broker, vhost, kind)?;
         Ok(all.iter().filter(|policy| call.selects("name", &policy.name)).map(|policy| json!(policy)).collect())
     })
+    .await
 }
 
 pub fn check_unrestricted(call: &Call, kind: Kind) -> Result<()> {
@@ -77,11 +78,11 @@ pub fn check_unrestricted(call: &Call, kind: Kind) -> Result<()> {
 }
 
 async fn list(call: Call, kind: Kind) -> Result {
-    call.list(selected(&call, kind)?)
+    call.list(selected(&call, kind).await?)
 }
 
 async fn get(call: Call, kind: Kind) -> Result {
-    call.only(selected(&call, kind)?)
+    call.only(selected(&call, kind).await?)
 }
 
 fn spec(call: &Call) -> Result<PolicySpec> {
@@ -102,7 +103,7 @@ fn spec(call: &Call) -> Result<PolicySpec> {
 async fn put(call: Call, kind: Kind) -> Result {
     check_unrestricted(&call, kind)?;
     let spec = spec(&call)?;
-    let existed = !selected(&call, kind)?.is_empty();
+    let existed = !selected(&call, kind).await?.is_empty();
     call.broker.parameters().set_policy(&call.actor(), kind, spec).await?;
 
     // RabbitMQ's response has no body, so the warning goes into a header.

@@ -58,10 +58,11 @@ pub async fn existing(call: &Call) -> Result<Arc<QueueTarget>> {
         .ok_or_else(ApiError::not_found)
 }
 
-fn visible(call: &Call) -> Vec<Arc<QueueTarget>> {
+async fn visible(call: &Call) -> Vec<Arc<QueueTarget>> {
+    let vhosts = call.vhosts().await;
     let metadata = call.broker.metadata().projections().load();
     let mut all = Vec::new();
-    for vhost in call.vhosts().iter().filter_map(|name| metadata.vhost(name)) {
+    for vhost in vhosts.iter().filter_map(|name| metadata.vhost(name)) {
         let start = all.len();
         all.extend(vhost.queues().cloned());
         all[start..].sort_unstable_by(|a: &Arc<QueueTarget>, b| a.name.cmp(&b.name));
@@ -76,7 +77,7 @@ async fn list(call: Call, detail: Detail) -> Result {
     let detail = if rates::are_disabled(&call)? { Detail::Totals } else { detail };
     let mut listing = Listing::parse(&call)?;
     let rates = Rates::parse(&call)?;
-    let queues = visible(&call);
+    let queues = visible(&call).await;
     let with_stats =
         detail != Detail::Totals || call.flag("enable_queue_totals")? || call.api.settings.enable_queue_totals;
     let field = listing.sort_field();

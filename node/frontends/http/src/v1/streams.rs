@@ -90,7 +90,7 @@ fn view(client: &Client) -> Value {
 async fn tracking(call: Call) -> Result {
     let vhost = call.param("vhost");
     let name = call.param("queue");
-    call.broker.access().check(&call.user, vhost, Permission::Read, Resource::Queue(name))?;
+    call.broker.access().check(&call.user, vhost, Permission::Read, Resource::Queue(name)).await?;
     let stream = call.broker.topology().stream(vhost, name).await?;
     call.item(json!(streams::tracking(&call.broker, &stream).await?))
 }

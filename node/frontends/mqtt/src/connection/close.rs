@@ -84,7 +84,7 @@ impl Connection {
 
     /// Publishes the will, or leaves it in the session's record until its delay is over.
     async fn publish_will(&mut self, Will { message, delay }: Will, stopping: bool) -> Result<(), Fault> {
-        self.route(&message)?;
+        self.route_waiting(&message).await?;
         if let (delay @ 1.., Some(stored)) = (delay.min(self.expiry), &mut self.record) {
             stored.record.will = [&message.head()[..], message.body()].concat();
             stored.record.will_due_ms = Some(now_ms() + u64::from(delay) * 1000);
@@ -109,7 +109,7 @@ impl Connection {
         if !stopping {
             mqtt.broker.metadata().await_routes(&self.caller.vhost).await;
         }
-        let mut route = self.route(&message)?;
+        let mut route = self.route_waiting(&message).await?;
         held_wills::hold(&mqtt.broker, &self.caller.vhost, &mut route, &message);
         Ok(self.session.submit(&route, queued(&message), PublishOptions { token: None, mandatory: false })?)
     }

@@ -126,7 +126,7 @@ impl Connection {
         }
 
         for (route, message, options) in staged.publishes {
-            let route = self.refresh(route, &message);
+            let route = self.refresh(route, &message).await;
             self.session.submit(&route, message, options)?;
         }
         staged.settlements.into_iter().for_each(|(tag, settlement)| self.settle(tag, settlement));
@@ -159,11 +159,12 @@ impl Connection {
 
     /// Whoever subscribed just before a message was retained must get it live. A route that was drawn or narrowed
     /// stays.
-    fn refresh(&mut self, route: Route, message: &QueuedMessage) -> Route {
+    async fn refresh(&mut self, route: Route, message: &QueuedMessage) -> Route {
         if !route.repeatable || self.publisher.may_reuse(&route) {
             return route;
         }
-        Message::parse(message.head.clone()).ok().and_then(|head| self.route(&head).ok()).unwrap_or(route)
+        let Ok(head) = Message::parse(message.head.clone()) else { return route };
+        self.route_waiting(&head).await.unwrap_or(route)
     }
 
     /// Saves the session's record, unless another connection has taken it.

@@ -185,7 +185,7 @@ async fn claim(
         check_limits(&mqtt.settings, connect.version, will.topic, will.qos, will.retain)?;
     }
     let order = Takeover { cancel_will: !connect.clean_start && will_delay(connect) > 0 };
-    mqtt.check_takeover(&login.user, &login.vhost, &login.client_id, connect.clean_start)?;
+    mqtt.check_takeover(&login.user, &login.vhost, &login.client_id, connect.clean_start).await?;
     let mut claim = broker.router().claim_client_id(reservation, order).await;
 
     // Record no takeover for a server-assigned identifier, which has had no other connection. Record none before

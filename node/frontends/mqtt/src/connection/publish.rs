@@ -26,6 +26,9 @@ pub struct Prepared {
     route: Route,
 }
 
+/// A publish whose flow has begun, and about which an authorisation backend has yet to be asked.
+pub struct Undecided(MqttAttributes);
+
 fn queue_attributes(message: &Message) -> Attributes {
     Attributes { ttl_ms: message.expiration_ms(), ..Attributes::default() }
 }
@@ -51,24 +54,36 @@ pub fn check_limits(
 }
 
 impl Connection {
-    /// The payload of `publish` is a slice of `buffer`.
+    /// The payload of `publish` is a slice of `buffer`. If the publish is left undecided, ask the backend, and call
+    /// again with that result as `earlier`.
     #[inline]
-    pub(super) fn publish(&mut self, publish: &Publish<'_>, buffer: &Bytes) -> Result<(), Fault> {
+    pub(super) fn publish(
+        &mut self,
+        publish: &Publish<'_>,
+        buffer: &Bytes,
+        earlier: Option<Undecided>,
+    ) -> Result<Option<Undecided>, Fault> {
         self.has_published = true;
         let aliased = self.resolve_alias(publish)?;
         let (seconds, topic) = delayed::split(aliased.as_deref().unwrap_or(publish.topic), publish.retain)?;
         let retain_only = self.retain_only(publish, topic);
         let publish = &Publish { topic: retain_only.unwrap_or(topic), ..*publish };
-        let Some(attributes) = self.begin_flow(publish)? else { return Ok(()) };
-        let attributes = delayed::identify(publish, seconds, attributes);
+        let attributes = match earlier {
+            Some(Undecided(attributes)) => attributes,
+            None => {
+                let Some(attributes) = self.begin_flow(publish)? else { return Ok(None) };
+                delayed::identify(publish, seconds, attributes)
+            }
+        };
 
         let payload = buffer.slice_ref(publish.payload);
         let mut prepared = match self.prepare(publish, attributes, &payload) {
             Ok(prepared) => prepared,
+            Err(_) if self.publisher.awaits_backend() => return Ok(Some(Undecided(attributes))),
             Err(fault) => {
                 let reason = self.tolerate(fault)?;
                 self.acks.owe(publish, Some(reason));
-                return Ok(());
+                return Ok(None);
             }
         };
 
@@ -98,6 +113,23 @@ impl Connection {
         // contains its arrival time, so the next message cannot share it.
         self.last_publish =
             Some(prepared).filter(|prepared| !publish.retain && prepared.queue_attributes.ttl_ms.is_none());
+        Ok(None)
+    }
+
+    /// Waits for the backend, and handles the publish. Nothing may be committed in between, or a QoS 2 publish would be
+    /// saved as received before it is routed.
+    pub(super) async fn publish_undecided(
+        &mut self,
+        publish: &Publish<'_>,
+        buffer: &Bytes,
+        undecided: Undecided,
+    ) -> Result<(), Fault> {
+        self.session.flush();
+        let mut undecided = Some(undecided);
+        while undecided.is_some() {
+            self.await_backend().await;
+            undecided = self.publish(publish, buffer, undecided)?;
+        }
         Ok(())
     }
 
@@ -220,8 +252,19 @@ impl Connection {
         }
     }
 
+    /// Like [`route`](Self::route), and waits for an authorisation backend if it has to.
+    pub(super) async fn route_waiting(&mut self, message: &Message) -> Result<Route, Fault> {
+        loop {
+            match self.route(message) {
+                Err(_) if self.publisher.awaits_backend() => {}
+                outcome => return outcome,
+            }
+            self.publisher.ask_backend().await;
+        }
+    }
+
     /// Authorises and routes a message, and applies No Local.
-    pub(super) fn route(&mut self, message: &Message) -> Result<Route, Fault> {
+    fn route(&mut self, message: &Message) -> Result<Route, Fault> {
         let key = message.routing_key();
         // Allow `$SYS/broker/connection/.../state`. A Mosquitto bridge publishes its state there as soon as it has
         // connected, and in its will.

@@ -53,18 +53,22 @@ impl Drop for OpenMailbox {
 }
 
 impl Connection {
-    pub(super) fn check_queue(&self, permission: Permission, name: &str) -> Result<(), BrokerError> {
+    pub(super) fn check_queue<'a>(
+        &'a self,
+        permission: Permission,
+        name: &'a str,
+    ) -> impl Future<Output = Result<(), BrokerError>> + 'a {
         self.mqtt.broker.access().check(&self.caller.user, &self.caller.vhost, permission, Resource::Queue(name))
     }
 
     /// Checks that the client may have one of its own queues, and returns the record to write.
-    pub(super) fn plan_session_queue(&mut self, which: SessionQueue) -> Result<Queue, Fault> {
+    pub(super) async fn plan_session_queue(&mut self, which: SessionQueue) -> Result<Queue, Fault> {
         let kind = match (which, self.expiry) {
             (SessionQueue::Qos0, 0) => QueueKind::MqttQos0,
             (SessionQueue::Qos1, 0) => QueueKind::Classic,
             (SessionQueue::Qos0 | SessionQueue::Qos1, 1..) => self.mqtt.settings.durable_queue_type,
         };
-        let queue = self.plan_queue(which.name(&self.client_id), kind, Lifetime::Session(self.expiry))?;
+        let queue = self.plan_queue(which.name(&self.client_id), kind, Lifetime::Session(self.expiry)).await?;
         if kind == QueueKind::MqttQos0 {
             let broker = Arc::clone(&self.mqtt.broker);
             let messages =
@@ -76,10 +80,15 @@ impl Connection {
     }
 
     /// The same for any queue.
-    pub(super) fn plan_queue(&self, name: String, kind: QueueKind, lifetime: Lifetime) -> Result<Queue, Fault> {
+    pub(super) async fn plan_queue(
+        &mut self,
+        name: String,
+        kind: QueueKind,
+        lifetime: Lifetime,
+    ) -> Result<Queue, Fault> {
         let broker = &self.mqtt.broker;
-        self.check_queue(Permission::Configure, &name)?;
-        self.check_queue(Permission::Read, &name)?;
+        self.check_queue(Permission::Configure, &name).await?;
+        self.check_queue(Permission::Read, &name).await?;
         if broker.metadata().queue_target(&self.caller.vhost, &name).is_none() {
             broker
                 .topology()

@@ -41,7 +41,7 @@ impl Connection {
         let clean_start = connect.clean_start;
         let stored = self.current_record(clean_start).await?;
         // Check the right to take over again, since this node's metadata may have been behind at the first check.
-        mqtt.check_takeover(&self.caller.user, &self.caller.vhost, &self.client_id, clean_start)?;
+        mqtt.check_takeover(&self.caller.user, &self.caller.vhost, &self.client_id, clean_start).await?;
         let same_session = stored.as_ref().map(|stored| stored.require_created(stored.create_revision));
         let mut writes: Vec<Write> =
             stored.iter().map(|stored| stored.require_unchanged(stored.mod_revision)).collect();
@@ -54,7 +54,7 @@ impl Connection {
         let mut queues = mqtt.queues_of(&self.caller.vhost, &self.client_id);
         for slot in &mut queues {
             if let Some(stale) = slot.take_if(|queue| discard || queue.record().exclusive_owner.is_some()) {
-                self.check_queue(Permission::Configure, &stale.name)?;
+                self.check_queue(Permission::Configure, &stale.name).await?;
                 writes.push(sessions::delete_queue(&stale));
             }
         }
@@ -76,7 +76,7 @@ impl Connection {
         }
         if let Some(previous) = &previous
             && self.expiry < previous.expiry
-            && !self.may_end(&previous.shares)
+            && !self.may_end(&previous.shares).await
         {
             self.expiry = previous.expiry;
         }
@@ -88,7 +88,7 @@ impl Connection {
         let shared = mqtt.shared_queues(&record);
         let consumed: Vec<Arc<QueueTarget>> = queues.iter().flatten().cloned().chain(shared).collect();
         for queue in &consumed {
-            self.check_queue(Permission::Read, &queue.name)?;
+            self.check_queue(Permission::Read, &queue.name).await?;
             if let Some(previous) = &previous {
                 // Tell the queue that the previous connection is gone. The queue would otherwise wait for a dead node's
                 // consumer, and deliver newer messages ahead of that consumer's unacknowledged ones.

@@ -21,7 +21,7 @@ impl Mqtt {
 
     /// Checks that a user may end or resume what is stored under a client identifier. This precedes the takeover,
     /// which by itself ends a session that does not persist.
-    pub(super) fn check_takeover(
+    pub(super) async fn check_takeover(
         &self,
         user: &Arc<Principal>,
         vhost: &Arc<str>,
@@ -31,8 +31,9 @@ impl Mqtt {
         let Some(record) = self.record_of(vhost, client_id)? else { return Ok(()) };
         let permission = if clean_start || record.expiry == 0 { Permission::Configure } else { Permission::Read };
         let own = self.queues_of(vhost, client_id).into_iter().flatten().filter(|queue| queue.durable);
-        for queue in own.chain(self.shared_queues(&record)) {
-            self.broker.access().check(user, vhost, permission, Resource::Queue(&queue.name))?;
+        let queues: Vec<_> = own.chain(self.shared_queues(&record)).collect();
+        for queue in queues {
+            self.broker.access().check(user, vhost, permission, Resource::Queue(&queue.name)).await?;
         }
 
         // Any new connection cancels a delayed will. So the user must be allowed either to publish that will or, as in
@@ -42,11 +43,14 @@ impl Mqtt {
                 .broker
                 .access()
                 .check(user, vhost, Permission::Configure, Resource::Queue(&format!("mqtt-will-{client_id}")))
+                .await
                 .is_err()
             && let Ok(will) = Message::parse(record.record.will.into())
         {
             let mut publisher = Publisher::new(Arc::clone(&self.broker), Arc::clone(user), Arc::clone(vhost));
-            let routed = publisher.route(will.exchange(), &[will.routing_key()], Some(&will));
+            let routed = publisher
+                .with_backend(|publisher| publisher.route(will.exchange(), &[will.routing_key()], Some(&will)))
+                .await;
             if let Err(refused @ BrokerError::AccessRefused(_)) = routed {
                 return Err(refused.into());
             }
@@ -58,7 +62,12 @@ impl Mqtt {
 impl Connection {
     /// Whether the user may shorten the expiry interval of a session with these shared subscriptions. As in RabbitMQ,
     /// the session's own queues are no obstacle to one who may read them.
-    pub(super) fn may_end(&self, shares: &[MqttShare]) -> bool {
-        shares.iter().all(|share| self.check_queue(Permission::Configure, &share.queue).is_ok())
+    pub(super) async fn may_end(&mut self, shares: &[MqttShare]) -> bool {
+        for share in shares {
+            if self.check_queue(Permission::Configure, &share.queue).await.is_err() {
+                return false;
+            }
+        }
+        true
     }
 }

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use warren_broker::access::{Permission, Revoked};
+use warren_broker::access::{Permission, Resource, Revoked};
 use warren_broker::events::Attributed;
 use warren_broker::intake::{Held, LARGE};
 use warren_broker::queue_rpc::client_ids::Takeover;
@@ -194,7 +194,9 @@ impl Connection {
                     if publish.topic.starts_with(super::delayed::PREFIX) {
                         Box::pin(self.ensure_holding_queue()).await?;
                     }
-                    self.publish(&publish, &frame.body)?;
+                    if let Some(undecided) = self.publish(&publish, &frame.body, None)? {
+                        Box::pin(self.publish_undecided(&publish, &frame.body, undecided)).await?;
+                    }
                     if (self.is_saturated() || self.staged.is_full()) && self.pacing.pause() {
                         break;
                     }
@@ -212,18 +214,21 @@ impl Connection {
                     Box::pin(self.unsubscribe(packet_id, filters).by(&user.name)).await?
                 }
                 Packet::Pingreq => write::frame(self.transport.output.buffer(), kind::PINGRESP, &[]),
-                Packet::Disconnect { reason, session_expiry } => return Err(self.disconnect(reason, session_expiry)),
+                Packet::Disconnect { reason, session_expiry } => {
+                    return Err(Box::pin(self.disconnect(reason, session_expiry)).await);
+                }
             }
         }
         Ok(())
     }
 
-    fn disconnect(&mut self, reason: Reason, session_expiry: Option<u32>) -> End {
+    async fn disconnect(&mut self, reason: Reason, session_expiry: Option<u32>) -> End {
         if self.expiry == 0 && session_expiry > Some(0) {
             return Violation::protocol("a session expiry interval of 0 cannot be raised").into();
         }
         let wanted = session_expiry.unwrap_or(self.expiry).min(self.mqtt.settings.max_session_expiry);
-        if wanted >= self.expiry || self.may_end(self.shares()) {
+        let shares = self.shares().to_vec();
+        if wanted >= self.expiry || self.may_end(&shares).await {
             self.expiry = wanted;
         }
         self.will.take_if(|_| reason == Reason::SUCCESS);
@@ -333,7 +338,10 @@ impl Connection {
     fn check_access(&mut self) -> Result<(), Fault> {
         match self.registration.shared.check_access(&self.caller) {
             Ok(false) => Ok(()),
-            Ok(true) => Ok(self.consumed().try_for_each(|queue| self.check_queue(Permission::Read, &queue.name))?),
+            Ok(true) => Ok(self.consumed().try_for_each(|queue| {
+                let access = self.mqtt.broker.access();
+                access.recheck(&self.caller.user, &self.caller.vhost, Permission::Read, Resource::Queue(&queue.name))
+            })?),
             Err(Revoked::Closed(reason)) => Err(forced(&self.mqtt.broker, reason)),
             Err(expired @ Revoked::Expired) => Err(Fault::new(Reason::MAXIMUM_CONNECT_TIME, expired)),
         }

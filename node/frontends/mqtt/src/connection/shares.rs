@@ -49,7 +49,7 @@ impl Connection {
         self.record.as_ref().map_or(&[], |record| &record.shares)
     }
 
-    pub(super) fn join_share(
+    pub(super) async fn join_share(
         &mut self,
         filter: &str,
         options: SubscriptionOptions,
@@ -67,12 +67,12 @@ impl Connection {
             return Ok(Reason::QUOTA_EXCEEDED);
         }
 
-        let writes = self.declare_group(&share)?;
+        let writes = self.declare_group(&share).await?;
         let pattern = Subscription::of_share(&share, self.mqtt.settings.translation).pattern;
         self.mqtt.warn_of_literal_star(&self.client_id, filter, &pattern);
         if options.qos == Qos::Two && self.expiry > 0 {
             // The session needs its own queue, to which other members hand over the messages that are assigned to it.
-            self.require_session_queue(SessionQueue::Qos1, changes)?;
+            self.require_session_queue(SessionQueue::Qos1, changes).await?;
         }
 
         let Some(stored) = &mut self.record else { return Ok(Reason::UNSPECIFIED_ERROR) };
@@ -84,11 +84,11 @@ impl Connection {
         Ok(Reason(options.qos as u8))
     }
 
-    pub(super) fn leave_share(&mut self, queue: &str) -> Result<Option<Write>, Fault> {
+    pub(super) async fn leave_share(&mut self, queue: &str) -> Result<Option<Write>, Fault> {
         let Some(at) = self.shares().iter().position(|share| share.queue == queue) else { return Ok(None) };
         // Check the configure permission again: the last member to leave deletes the queue, and another user may have
         // resumed the session since it subscribed.
-        self.check_queue(Permission::Configure, queue)?;
+        self.check_queue(Permission::Configure, queue).await?;
         self.detach(queue);
         let share = self.record.as_mut().map(|stored| stored.record.shares.remove(at));
         Ok(share.map(|share| share.leave(&self.caller.vhost, &self.client_id)))
@@ -138,16 +138,17 @@ impl Connection {
     }
 
     /// Gives the group a bound queue unless it has one, if the client may.
-    fn declare_group(&self, share: &MqttShare) -> Result<Write, Fault> {
-        let settings = &self.mqtt.settings;
+    async fn declare_group(&mut self, share: &MqttShare) -> Result<Write, Fault> {
+        let mqtt = Arc::clone(&self.mqtt);
+        let settings = &mqtt.settings;
         let name = share.queue.clone();
         let binding =
-            self.binding(&Subscription::of_share(share, settings.translation), name.clone(), Arc::default())?;
+            self.binding(&Subscription::of_share(share, settings.translation), name.clone(), Arc::default()).await?;
         let queue = match self.needs_storage(share) {
-            true => self.plan_queue(name, settings.durable_queue_type, Lifetime::Session(u32::MAX))?,
+            true => self.plan_queue(name, settings.durable_queue_type, Lifetime::Session(u32::MAX)).await?,
             false => {
                 let lifetime = Lifetime::Buffer { messages: MAX_BUFFERED, bytes: mailbox::MAX_BYTES as i64 };
-                self.plan_queue(name, QueueKind::Classic, lifetime)?
+                self.plan_queue(name, QueueKind::Classic, lifetime).await?
             }
         };
         Ok(self.mqtt.broker.topology().within_queue_limit(&queue, queue.create_if_absent()).and(binding.put()))
@@ -159,7 +160,7 @@ impl Connection {
         let shares = if self.expiry > 0 { self.shares().to_vec() } else { Vec::new() };
         for share in shares {
             if let Some(queue) = self.queue_of(&share).filter(|queue| !queue.durable) {
-                self.check_queue(Permission::Read, &share.queue)?;
+                self.check_queue(Permission::Read, &share.queue).await?;
                 self.change_queue(&queue, &share).await?;
             }
         }
@@ -180,7 +181,7 @@ impl Connection {
     }
 
     async fn attach_share(&mut self, share: &MqttShare) -> Result<(), Fault> {
-        self.check_queue(Permission::Read, &share.queue)?;
+        self.check_queue(Permission::Read, &share.queue).await?;
         for _ in 0..ATTACH_ATTEMPTS {
             let queue = self.queue_of(share).ok_or_else(queue_deleted)?;
             if self.must_change(&queue, share) {
@@ -217,7 +218,7 @@ impl Connection {
             // Guard the deletion with an update that changes nothing but checks the record's revision. If the queue has
             // become durable since this node read the record, all the writes fail and the queue survives.
             let unchanged = can_convert.then(|| stored.update(stored.mod_revision));
-            unchanged.into_iter().chain([sessions::delete_queue(queue), self.declare_group(share)?]).collect()
+            unchanged.into_iter().chain([sessions::delete_queue(queue), self.declare_group(share).await?]).collect()
         };
 
         let Err(fault) = self.write(writes).await else { return Ok(()) };

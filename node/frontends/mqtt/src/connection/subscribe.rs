@@ -88,10 +88,14 @@ impl Connection {
     ) -> Result<(), Fault> {
         let mut changes = Changes::default();
         let mut planned = Vec::new();
-        let result = filters.iter().try_for_each(|(filter, options)| {
-            planned.push(self.add_filter(filter, *options, id, &mut changes).or_else(|fault| self.tolerate(fault))?);
-            Ok(())
-        });
+        let mut result = Ok(());
+        for (filter, options) in filters {
+            let added = self.add_filter(filter, *options, id, &mut changes).await;
+            result = added.or_else(|fault| self.tolerate(fault)).map(|reason| planned.push(reason));
+            if result.is_err() {
+                break;
+            }
+        }
         // Catch up with the metadata, so that the subscription gets every retained message that was acknowledged before
         // it. If there are writes, they have the same effect.
         if changes.writes.is_empty()
@@ -105,7 +109,7 @@ impl Connection {
         result
     }
 
-    fn add_filter(
+    async fn add_filter(
         &mut self,
         filter: &str,
         options: SubscriptionOptions,
@@ -116,20 +120,20 @@ impl Connection {
             return Ok(Reason::TOPIC_FILTER_INVALID);
         }
         if filter.starts_with(topic::SHARE) {
-            return self.join_share(filter, options, id, changes);
+            return self.join_share(filter, options, id, changes).await;
         }
 
         let options = SubscriptionOptions { qos: options.qos.min(self.mqtt.settings.max_qos), ..options };
         let new = Subscription { pattern: self.mqtt.settings.translation.key(filter).into(), options, id };
-        let binding = self.binding(&new, new.queue().name(&self.client_id), new.arguments())?;
+        let binding = self.binding(&new, new.queue().name(&self.client_id), new.arguments()).await?;
         self.mqtt.warn_of_literal_star(&self.client_id, filter, &new.pattern);
 
         let is_new = self.subscriptions.get(&new.pattern).is_none_or(|(old, _)| *old != new);
         if is_new || !binding.exists(&self.mqtt.broker.metadata().tree())? {
             let room = self.mqtt.broker.topology().check_room_for(&binding);
             room.map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error))?;
-            let replaced = self.stored_binding(&new.pattern)?.filter(|old| *old != binding);
-            self.require_session_queue(new.queue(), changes)?;
+            let replaced = self.stored_binding(&new.pattern).await?.filter(|old| *old != binding);
+            self.require_session_queue(new.queue(), changes).await?;
             changes.writes.push(binding.put());
             changes.writes.extend(replaced.map(|old| old.delete()));
             self.subscriptions.insert(new.clone(), binding.arguments);
@@ -143,10 +147,14 @@ impl Connection {
         Ok(Reason(options.qos as u8))
     }
 
-    pub(super) fn require_session_queue(&mut self, which: SessionQueue, changes: &mut Changes) -> Result<(), Fault> {
+    pub(super) async fn require_session_queue(
+        &mut self,
+        which: SessionQueue,
+        changes: &mut Changes,
+    ) -> Result<(), Fault> {
         let name: Arc<str> = which.name(&self.client_id).into();
         if self.queues[which as usize].is_none() && !changes.queues.contains(&name) {
-            let queue = self.plan_session_queue(which)?;
+            let queue = self.plan_session_queue(which).await?;
             changes.writes.push(self.mqtt.broker.topology().within_queue_limit(&queue, queue.create_or_get()));
             changes.queues.push(name);
             self.record.iter_mut().for_each(|stored| stored.record.queues += 1);
@@ -161,7 +169,7 @@ impl Connection {
         for chunk in filters.chunks(FILTERS_PER_COMMAND) {
             let mut changes = Changes::default();
             for filter in chunk {
-                reasons.push(match self.remove_filter(filter) {
+                reasons.push(match self.remove_filter(filter).await {
                     Ok(Some(write)) => {
                         changes.writes.push(write);
                         Reason::SUCCESS
@@ -176,12 +184,12 @@ impl Connection {
         Ok(())
     }
 
-    fn remove_filter(&mut self, filter: &str) -> Result<Option<Write>, Fault> {
+    async fn remove_filter(&mut self, filter: &str) -> Result<Option<Write>, Fault> {
         if let Some(queue) = shared_queue(filter) {
-            return self.leave_share(&queue);
+            return self.leave_share(&queue).await;
         }
         let pattern = self.mqtt.settings.translation.key(filter);
-        let binding = self.stored_binding(&pattern)?;
+        let binding = self.stored_binding(&pattern).await?;
         self.subscriptions.remove(&pattern);
         if self.expiry > 0 {
             self.queued_replays.get_or_insert_default().has_gaps = true;
@@ -205,16 +213,15 @@ impl Connection {
         self.attach_shares().await
     }
 
-    fn stored_binding(&self, pattern: &str) -> Result<Option<Binding>, Fault> {
-        let stored = self.subscriptions.get(pattern);
-        stored
-            .map(|(old, arguments)| self.binding(old, old.queue().name(&self.client_id), Arc::clone(arguments)))
-            .transpose()
+    async fn stored_binding(&mut self, pattern: &str) -> Result<Option<Binding>, Fault> {
+        let stored = self.subscriptions.get(pattern).map(|(old, arguments)| (old.clone(), Arc::clone(arguments)));
+        let Some((old, arguments)) = stored else { return Ok(None) };
+        self.binding(&old, old.queue().name(&self.client_id), arguments).await.map(Some)
     }
 
     /// The binding of a subscription, if the user may add and remove it.
-    pub(super) fn binding(
-        &self,
+    pub(super) async fn binding(
+        &mut self,
         subscription: &Subscription,
         queue: String,
         arguments: Arc<[u8]>,
@@ -230,7 +237,7 @@ impl Connection {
         };
         let exchange =
             broker.metadata().exchange(vhost, &spec.source).ok_or_else(|| no_exchange(vhost, &spec.source))?;
-        broker.topology().check_binding(&self.caller, &spec)?;
+        broker.topology().check_binding(&self.caller, &spec).await?;
         Ok(Binding {
             vhost: Arc::clone(vhost),
             source: Arc::clone(&exchange.name),

@@ -1,4 +1,4 @@
-//! What a connection does while it waits for the metadata.
+//! What a connection does while it waits for the metadata or for an authorisation backend.
 //!
 //! It is in the middle of a packet or a commit then, so it handles no packet that would change its state, and holds back
 //! the batch's output. It answers pings, and closes the socket of a client that has left.
@@ -57,14 +57,21 @@ impl Connection {
         self.split().0.serve_during(write, since, OnHangup::Keep).await
     }
 
+    /// Waits for the backend's answers about the latest publish.
+    pub(super) async fn await_backend(&mut self) {
+        let Connection { transport, read_ahead, pacing, is_greeted, publisher, .. } = self;
+        let mut client = HeldClient { transport, read_ahead, pacing, gate: None, is_greeted: *is_greeted };
+        client.serve_during(publisher.ask_backend(), Instant::now(), OnHangup::Keep).await;
+    }
+
     fn split(&mut self) -> (HeldClient<'_>, &mut ClientIdGuard) {
         let Connection { transport, read_ahead, pacing, gate, is_greeted, claim, .. } = self;
-        (HeldClient { transport, read_ahead, pacing, gate, is_greeted: *is_greeted }, claim)
+        (HeldClient { transport, read_ahead, pacing, gate: Some(gate), is_greeted: *is_greeted }, claim)
     }
 }
 
 /// A connection whose client is back leaves its line: its last packets and its will must precede what the new one
-/// publishes, and that one keeps other clients at the door meanwhile.
+/// publishes, and that one keeps its turn to connect while this one writes.
 pub async fn unless_taken_over<'a>(claim: &mut ClientIdGuard, turn: impl Future<Output = Turn<'a>>) -> Turn<'a> {
     if claim.takeover.is_terminated() {
         return None;
@@ -98,7 +105,8 @@ struct HeldClient<'a> {
     transport: &'a mut Transport,
     read_ahead: &'a mut Option<Box<ReadAhead>>,
     pacing: &'a mut Pacing,
-    gate: &'a mut Gate,
+    /// Set if the wait is for the metadata, which listings then show.
+    gate: Option<&'a mut Gate>,
     is_greeted: bool,
 }
 
@@ -126,7 +134,9 @@ impl HeldClient<'_> {
 
     /// Returns when there is no more input, or no room for it. Cancel safe.
     async fn serve(&mut self, on_hangup: OnHangup) {
-        self.gate.show(self.gate.reason().or(Some(HoldReason::Metadata)));
+        if let Some(gate) = &mut self.gate {
+            gate.show(gate.reason().or(Some(HoldReason::Metadata)));
+        }
 
         // The batch may have had a ping of its own, whose reply is held back with the rest of its output.
         let replies = self.transport.edit_held_output(take_ping_replies);

@@ -70,7 +70,21 @@ impl Connection {
         if let Some(reply_to) = envelope.properties.reply_to.as_mut().filter(|to| to.starts_with("/temp-queue/")) {
             *reply_to = Box::pin(self.temporary_queue(reply_to)).await?;
         }
-        self.route(&envelope, frame.body.clone())
+        loop {
+            match self.route(&envelope, frame.body.clone()) {
+                Err(_) if self.publisher.awaits_backend() => {}
+                outcome => return outcome,
+            }
+            Box::pin(self.ask_backend()).await?;
+        }
+    }
+
+    /// Waits for the backend's decision on a SEND. Deliveries and receipts go first, as before a declare.
+    async fn ask_backend(&mut self) -> Result<(), Fault> {
+        self.catch_up(None)?;
+        self.flush()?;
+        self.socket.while_waiting(self.publisher.ask_backend()).await;
+        Ok(())
     }
 
     fn route(&mut self, envelope: &Envelope<'_>, body: Bytes) -> Result<(Route, QueuedMessage), Fault> {

@@ -196,7 +196,7 @@ impl Connection {
         let user = &self.caller.user;
         let vhost = &self.caller.vhost;
         let refused = self.session.consumed().filter_map(|(tag, queue)| {
-            let error = access.check(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
+            let error = access.recheck(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
             Some((tag.clone(), error.to_string()))
         });
         for (tag, reason) in refused.collect::<Vec<_>>() {

@@ -136,12 +136,13 @@ impl Node {
             }
             Operation::Take(queue, _) => {
                 self.actor.require_administrator()?;
-                self.broker.topology().check_read(user, &self.target(queue).await?.record())?;
+                self.broker.topology().check_read(user, &self.target(queue).await?.record()).await?;
             }
             // An import needs the same rights as a put, because a line can claim any `user_id`, exchange and history.
             Operation::Import { queue, .. } => {
                 Publisher::new(Arc::clone(&self.broker), Arc::clone(user), queue.vhost.as_str().into())
-                    .route_put(&queue.name)?;
+                    .with_backend(|publisher| publisher.route_put(&queue.name))
+                    .await?;
             }
             // These need no check: a user's requests come from a tool inside the node, which knows only the cursors
             // that it was given.

@@ -13,7 +13,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use warren_broker::access::Resource;
+use warren_broker::Broker;
+use warren_broker::access::{Permission, Principal, Resource};
 use warren_broker::quota::Usage;
 use warren_metastore::projections::QueueTarget;
 
@@ -188,17 +189,35 @@ pub enum Scope<'a> {
     Exchange(&'a str, &'a str),
 }
 
-/// Whether the caller may read from a queue or exchange of a virtual host.
-pub type MayRead<'a> = &'a (dyn Fn(&str, Resource<'_>) -> bool + Sync);
+/// Who may see the parts of messages that findings quote.
+#[derive(Clone, Copy)]
+pub enum Reader<'a> {
+    /// Nothing is quoted.
+    Nobody,
+    /// Everything is quoted.
+    Operator,
+    /// Only the queues and exchanges that this user may read from are quoted.
+    User(&'a Principal),
+}
 
-/// Lists the findings, sorted by urgency and then by queue depth. A finding quotes parts of messages only if `may_read`
-/// allows the caller to read them.
+impl Reader<'_> {
+    async fn may_read(self, broker: &Broker, vhost: &str, resource: Resource<'_>) -> bool {
+        match self {
+            Reader::Nobody => false,
+            Reader::Operator => true,
+            Reader::User(user) => broker.access().check(user, vhost, Permission::Read, resource).await.is_ok(),
+        }
+    }
+}
+
+/// Lists the findings, sorted by urgency and then by queue depth. A finding quotes parts of messages only if `reader`
+/// may read them.
 #[warren_env::boxed]
 pub async fn list(
     process: &dyn Process,
     scope: Scope<'_>,
     thresholds: Thresholds,
-    may_read: MayRead<'_>,
+    reader: Reader<'_>,
 ) -> Result<Listing<Finding>> {
     let broker = process.broker()?;
     let query = Query { thresholds, ..Query::all(Kind::Attention) };
@@ -221,10 +240,14 @@ pub async fn list(
     let retry_loops = retries::loops(&report);
     for queue in &targets {
         if let Some(found) = retry_loops.get(&queue.group.0) {
-            items.push(retries::finding(found, queue, may_read(&queue.vhost, Resource::Queue(&queue.name))));
+            items.push(retries::finding(
+                found,
+                queue,
+                reader.may_read(broker, &queue.vhost, Resource::Queue(&queue.name)).await,
+            ));
         }
         if let Some(found) = loops.get(&queue.group.0) {
-            items.push(found.finding(queue, may_read(&queue.vhost, Resource::Queue(&queue.name))));
+            items.push(found.finding(queue, reader.may_read(broker, &queue.vhost, Resource::Queue(&queue.name)).await));
         }
     }
 
@@ -235,7 +258,7 @@ pub async fn list(
         // In the other scopes, the nodes report only what was asked for.
         let is_hidden = matches!(scope, Scope::Vhosts(passes) if !passes(&drops.vhost));
         if exists && !is_hidden {
-            let may_read = may_read(&drops.vhost, Resource::Exchange(name));
+            let may_read = reader.may_read(broker, &drops.vhost, Resource::Exchange(name)).await;
             items.push(clients::unroutable_finding(drops, may_read));
         }
     }

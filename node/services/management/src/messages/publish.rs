@@ -41,7 +41,7 @@ pub async fn publish(broker: &Arc<Broker>, caller: &Context, publication: Public
     if !broker.metadata().await_routes(&caller.vhost).await {
         return Err(Error::new(Code::Timeout, "the message was rejected: this node's metadata is behind"));
     }
-    let (route, message) = prepare(broker, caller, publication)?;
+    let (route, message) = prepare(broker, caller, publication).await?;
     let (mut session, mut events) = open_session(broker, caller);
     session.submit(&route, message, PublishOptions { token: Some(1), mandatory: true })?;
     let outcome = tokio::time::timeout(CONFIRM_TIMEOUT, outcome(&mut session, &mut events)).await;
@@ -55,7 +55,11 @@ pub async fn publish(broker: &Arc<Broker>, caller: &Context, publication: Public
     }
 }
 
-fn prepare(broker: &Arc<Broker>, caller: &Context, publication: Publication<'_>) -> Result<(Route, QueuedMessage)> {
+async fn prepare(
+    broker: &Arc<Broker>,
+    caller: &Context,
+    publication: Publication<'_>,
+) -> Result<(Route, QueuedMessage)> {
     let Publication { exchange, routing_key, properties, payload } = publication;
     let block = properties::parse(properties)?.to_bytes();
     if block.len() > MAX_PROPERTIES {
@@ -67,7 +71,7 @@ fn prepare(broker: &Arc<Broker>, caller: &Context, publication: Publication<'_>)
         keys.extend(keys_in(properties, header).map_err(invalid)?);
     }
     let mut publisher = Publisher::new(Arc::clone(broker), caller.user.clone(), caller.vhost.clone());
-    let route = publisher.route(exchange, &keys, Some(&properties))?;
+    let route = publisher.with_backend(|publisher| publisher.route(exchange, &keys, Some(&properties))).await?;
     if let Some(claimed) = properties.user_id() {
         publisher.check_user_id(claimed)?;
     }

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The findings in all virtual hosts, or `None` if they are not known in time.
 pub async fn findings(process: &dyn Process) -> Option<Vec<Finding>> {
-    let listing = attention::list(process, Scope::Vhosts(&|_| true), Thresholds::default(), &|_, _| false);
+    let listing = attention::list(process, Scope::Vhosts(&|_| true), Thresholds::default(), attention::Reader::Nobody);
     Some(tokio::time::timeout(TIMEOUT, listing).await.ok()?.ok()?.items)
 }
 

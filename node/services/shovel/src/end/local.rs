@@ -82,7 +82,7 @@ pub struct Local {
 impl Local {
     pub fn new(worker: &Worker, user: Arc<Principal>, vhost: &str) -> Result<Self> {
         let broker = Arc::clone(&worker.broker);
-        broker.access().check_vhost_access(&user, vhost)?;
+        broker.access().recheck_vhost(&user, vhost)?;
         broker.check_not_standby(vhost)?;
         let (sender, receiver) = Sessions::channel(broker.entry_reader());
         let mut session = Session::open(broker.router(), sender.clone());
@@ -119,9 +119,9 @@ impl Local {
         let changed = self.access.poll(&self.broker, user, vhost);
         let checked = changed.map_err(Error::from).and_then(|changed| {
             if changed {
-                self.broker.access().check_vhost_access(user, vhost)?;
+                self.broker.access().recheck_vhost(user, vhost)?;
                 for (_, queue) in self.session.consumed() {
-                    self.broker.access().check(user, vhost, Permission::Read, Resource::Queue(&queue.name))?;
+                    self.broker.access().recheck(user, vhost, Permission::Read, Resource::Queue(&queue.name))?;
                 }
             }
             Ok(())
@@ -158,7 +158,11 @@ impl Local {
         }
         if self.cached.0 != message.head() || !self.publisher.may_reuse(&self.cached.1) {
             self.publisher.check_readable(message.routing_key(), &message.properties())?;
-            self.route(message)?;
+            match self.route(message) {
+                // The pump offers the message again after the next `wait`.
+                Err(_) if self.publisher.awaits_backend() => return Ok(None),
+                routed => routed?,
+            }
         }
 
         let (head, route, attributes) = &self.cached;
@@ -435,8 +439,10 @@ impl End for Local {
             if !events.is_empty() {
                 return Ok(());
             }
+            let awaits_backend = self.publisher.awaits_backend();
             tokio::select! {
                 Some(event) = self.receiver.recv() => self.handle(event),
+                () = async { self.publisher.ask_backend().await }, if awaits_backend => {}
                 () = self.gate.changed() => {}
                 () = self.routes.pass(), if self.routes.is_closed() => {}
                 () = sleep_until(self.next_tick), if self.session.needs_tick() || self.caller.user.is_revocable() => {

@@ -184,7 +184,9 @@ async fn open(worker: &Worker, protocol: Protocol, uri: &Uri) -> Result<Box<dyn 
         tracing::warn!(worker = name.as_str(), %uri, ?parameters, "ignoring query parameters of a URI without TLS");
     }
     Ok(if protocol.is_local(uri) {
-        Box::new(local::Local::new(worker, local::login(worker, uri).await?, &uri.vhost)?)
+        let user = local::login(worker, uri).await?;
+        worker.broker.access().check_vhost_access(&user, &uri.vhost).await?;
+        Box::new(local::Local::new(worker, user, &uri.vhost)?)
     } else if protocol == Protocol::Amqp10 {
         Box::new(amqp10::Remote::open(&worker.settings.amqp10_tls.apply(uri), name).await?)
     } else {

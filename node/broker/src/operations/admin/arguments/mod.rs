@@ -78,7 +78,8 @@ impl Broker {
     ) -> Result<Plan, AdminError> {
         for _ in 0..ATTEMPTS {
             self.prepare_change(actor, &[queue]).await?;
-            let mut plan = self.plan_arguments(actor, queue, patch, None)?;
+            let mut plan = self.plan_arguments(queue, patch, None)?;
+            self.authorise_plan(actor, &plan).await?;
             self.assess(vec![&mut plan.effect], &self.metadata.projections().load(), Purpose::Decision).await;
             plan.check(mode).map_err(|refusal| refusal.of(&plan.queue))?;
             if mode == Mode::DryRun {
@@ -122,7 +123,7 @@ impl Broker {
     pub(crate) async fn prepare_change(&self, actor: &Actor, queues: &[&QueueTarget]) -> Result<(), AdminError> {
         for queue in queues {
             for permission in [Permission::Configure, Permission::Read] {
-                self.topology.authorised_queue(actor, permission, &queue.vhost, &queue.name)?;
+                self.topology.authorised_queue(actor, permission, &queue.vhost, &queue.name).await?;
             }
             self.check_flags_for_arguments().map_err(BrokerError::from)?;
             self.check_not_standby(&queue.vhost)?;
@@ -136,7 +137,6 @@ impl Broker {
     /// the same step, if it gets any.
     pub(crate) fn plan_arguments(
         &self,
-        actor: &Actor,
         queue: &QueueTarget,
         patch: &FieldTable,
         policies: Option<&Policies>,
@@ -144,7 +144,7 @@ impl Broker {
         let (stored, before) = self.metadata.queue_with_policies(queue.group).ok_or_else(|| missing(queue))?;
         let after = policies.map_or_else(|| before.clone(), |policies| policies.of_queue(&stored.name, stored.kind));
         let plan = Plan::new(&stored, before, after, patch).map_err(|refusal| refusal.of(&stored))?;
-        self.check_as_declare(actor, &stored, &plan)?;
+        self.check_as_declare(&stored, &plan)?;
         Ok(plan)
     }
 
@@ -161,7 +161,7 @@ impl Broker {
     }
 
     /// Refuses what the declare of a new queue would refuse, and new values that it would only warn of.
-    fn check_as_declare(&self, actor: &Actor, stored: &Queue, plan: &Plan) -> Result<(), AdminError> {
+    fn check_as_declare(&self, stored: &Queue, plan: &Plan) -> Result<(), AdminError> {
         let named = Named { vhost: &stored.vhost, name: &stored.name };
         let wanted = table(&plan.queue.arguments);
         arguments::check(stored.kind, &wanted, named)?;
@@ -175,13 +175,21 @@ impl Broker {
         if let Some(reason) = unusable.find(|reason| !known.contains(reason)) {
             return Err(Refusal::Unusable(reason).of(stored));
         }
+        Ok(())
+    }
 
+    /// Checks that the actor may send dead letters where the plan says.
+    pub(crate) async fn authorise_plan(&self, actor: &Actor, plan: &Plan) -> Result<(), AdminError> {
+        let wanted = table(&plan.queue.arguments);
         // Another routing key sends the dead letters to other queues, just as another exchange does.
         if let Actor::User(user) = actor
             && plan.change_of("x-dead-letter-exchange").or(plan.change_of("x-dead-letter-routing-key")).is_some()
             && let Some(exchange) = wanted.get("x-dead-letter-exchange").and_then(FieldValue::as_str)
         {
-            self.topology.access.check(user, &stored.vhost, Permission::Write, Resource::Exchange(exchange))?;
+            self.topology
+                .access
+                .check(user, &plan.queue.vhost, Permission::Write, Resource::Exchange(exchange))
+                .await?;
         }
         Ok(())
     }

@@ -1,10 +1,15 @@
 //! Applies changes of the user, the virtual host and the permissions to an open connection.
 
+use std::sync::Arc;
+
+use warren_broker::BrokerError;
 use warren_broker::access::Revoked;
 use warren_proto::amqp091::{ConnectionUpdateSecret, ConnectionUpdateSecretOk, ProtocolError, ReplyCode};
 
+use super::busy::Done;
 use super::close::forced;
 use super::{End, Running, Slot};
+use crate::channel::Step;
 use crate::errors::from_broker;
 
 impl Running {
@@ -24,11 +29,27 @@ impl Running {
         self.end_batch()
     }
 
-    /// Runs `connection.update-secret`.
-    pub(super) fn update_secret(&mut self, update: &ConnectionUpdateSecret) -> Result<(), End> {
+    /// The step for a channel whose publish has to wait for an authorisation backend.
+    pub(super) fn undecided_step(&self, number: u16) -> Option<Step> {
+        let Some(Slot::Open(channel)) = self.channels.get(&number) else { return None };
+        channel.undecided_step()
+    }
+
+    /// Starts `connection.update-secret`, which may have to wait for the provider's keys.
+    pub(super) fn update_secret(&mut self, update: ConnectionUpdateSecret) -> Result<(), End> {
         self.end_batch()?;
-        let caller = &self.context.caller;
-        let updated = self.context.broker.access().update_secret(&caller.user, &update.new_secret, &caller.vhost);
+        self.updates_secret = true;
+
+        let context = Arc::clone(&self.context);
+        self.operations.push(Box::pin(async move {
+            let caller = &context.caller;
+            Done::secret(context.broker.access().update_secret(&caller.user, &update.new_secret, &caller.vhost).await)
+        }));
+        Ok(())
+    }
+
+    pub(super) fn secret_updated(&mut self, updated: Result<(), BrokerError>) -> Result<(), End> {
+        self.updates_secret = false;
         updated.map_err(|error| from_broker(error).in_method(ConnectionUpdateSecret::IDS))?;
         self.framed.send(0, &ConnectionUpdateSecretOk::default().into());
         self.check_access()

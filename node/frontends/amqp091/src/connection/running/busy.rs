@@ -11,6 +11,7 @@ use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use tokio::sync::oneshot;
 use tracing::warn;
+use warren_broker::BrokerError;
 use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::intake::SMALL_READ;
 use warren_broker::policy::settings::Setting;
@@ -44,14 +45,20 @@ enum Completion {
     Method { channel: Box<Channel>, reply: Result<MethodReply, ProtocolError> },
     /// The channel's session has ended, because the client closed the channel or because of `error`.
     Ended { error: Option<ProtocolError>, in_time: bool },
+    /// `connection.update-secret` has finished. It concerns no channel.
+    Secret(Result<(), BrokerError>),
 }
 
 impl Done {
+    pub fn secret(updated: Result<(), BrokerError>) -> Self {
+        Done { number: 0, outcome: Completion::Secret(updated) }
+    }
+
     /// The channel that a slow method gives back. `None` after a close.
     pub fn into_channel(self) -> Option<Channel> {
         match self.outcome {
             Completion::Method { channel, .. } => Some(*channel),
-            Completion::Ended { .. } => None,
+            Completion::Ended { .. } | Completion::Secret(_) => None,
         }
     }
 }
@@ -72,6 +79,8 @@ pub struct Busy {
     pub recheck: bool,
     /// The channel is closing with an error, so all frames but the client's own `channel.close` are dropped.
     failed: bool,
+    /// Bytes of the publish that waits for an authorisation backend, which count as backlog.
+    undecided_bytes: usize,
 }
 
 impl Busy {
@@ -128,7 +137,10 @@ fn size(frame: &Frame) -> usize {
 impl Running {
     /// Whether a frame, and thus all input behind it, has to wait for busy or parked channels.
     pub(super) fn must_wait(&self, frame: &Frame) -> bool {
+        let awaits_backend =
+            |number| matches!(self.channels.get(&number), Some(Slot::Busy(busy)) if busy.undecided_bytes > 0);
         match frame.channel {
+            number if self.updates_secret || awaits_backend(number) => true,
             // `connection.close` waits until all earlier methods have taken effect.
             0 => method_of(frame) == Some(ConnectionClose::IDS),
             number => {
@@ -146,7 +158,8 @@ impl Running {
 
         let Some(Slot::Open(mut channel)) = self.channels.remove(&number) else { return Ok(()) };
         let (abort, aborted) = oneshot::channel();
-        let busy = Busy { _abort: Some(abort), ..Busy::default() };
+        let busy = Busy { _abort: Some(abort), undecided_bytes: channel.undecided_bytes(), ..Busy::default() };
+        self.backlog += busy.undecided_bytes;
         self.channels.insert(number, Slot::Busy(Box::new(busy)));
 
         // Events must find the channel's slot while the operation owns the channel.
@@ -192,8 +205,14 @@ impl Running {
     /// Handles a finished operation. The events that waited for its channel follow at once, and the frames with the
     /// next [`resume`](Self::resume).
     pub(super) fn done(&mut self, Done { number, outcome }: Done) -> Result<(), End> {
+        if let Completion::Secret(updated) = outcome {
+            return self.secret_updated(updated);
+        }
+
         let Some(Slot::Busy(mut busy)) = self.channels.remove(&number) else { return Ok(()) };
+        self.backlog -= busy.undecided_bytes;
         match outcome {
+            Completion::Secret(_) => {}
             Completion::Method { channel, reply } => {
                 self.channels.insert(number, Slot::Open(channel));
                 self.active = true;
