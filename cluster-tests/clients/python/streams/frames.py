@@ -125,6 +125,15 @@ def test_access(case: Case) -> None:
     equal([client.subscribe(1), client.declare(0), client.call(DELETE, text("q"))], [16, 16, 16])
 
 
+def test_a_consumer_gets_no_chunk_that_follows_the_loss_of_its_permission(case: Case) -> None:
+    case.queue()
+    client = Client(case)
+    client.subscribe(1)
+    case.permit("guest", ".*", ".*", "^$")
+    case.channel.basic_publish("", "q", b"m")
+    client.expect(UPDATE)
+
+
 def test_a_disk_alarm_holds_publishers_only(case: Case) -> None:
     case.queue(messages=1)
     publisher, consumer = Client(case), Client(case)

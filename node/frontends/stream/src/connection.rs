@@ -168,7 +168,7 @@ impl Connection {
             tokio::select! {
                 result = self.wire.transport.exchange(admitted && self.held.is_none()) => result?,
                 Some(event) = self.events.recv() => self.event(event)?,
-                Some(notice) = self.notices.recv(), if delivers => self.notice(notice),
+                Some(notice) = self.notices.recv(), if delivers => self.notice_if_permitted(notice)?,
                 Some(response) = self.calls.join_next() => self.wire.send(response.map_err(io::Error::from)?),
                 () = self.gate.changed(blocking) => {}
                 () = tokio::time::sleep_until(tick) => {
@@ -179,9 +179,16 @@ impl Connection {
             while self.wire.transport.output.len() < DELIVERY_BACKLOG
                 && let Ok(notice) = self.notices.try_recv()
             {
-                self.notice(notice);
+                self.notice_if_permitted(notice)?;
             }
         }
+    }
+
+    /// Checks the permissions first, since a chunk may have been published after they changed.
+    fn notice_if_permitted(&mut self, notice: Notice) -> Result<(), End> {
+        self.check_access()?;
+        self.notice(notice);
+        Ok(())
     }
 
     async fn take_requests(&mut self) -> Result<(), End> {
