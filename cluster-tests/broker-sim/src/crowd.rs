@@ -10,14 +10,15 @@ use warren_broker::operations::admin::VhostChange;
 use warren_client::Uri;
 use warren_client::amqp091::Client;
 use warren_metastore::records::{MqttRetained, Permission};
-use warren_proto::amqp091::QueueDeclare;
+use warren_proto::amqp091::{QueueBind, QueueDeclare};
 use warren_proto::mqtt::{Properties, Publish, Qos, Will, kind};
+use warren_proto::table::FieldTable;
 
 use crate::clients::mqtt::Connection;
-use crate::clients::uri;
+use crate::clients::{connect_without_heartbeats, short, uri};
 use crate::faults::{Fault, Order};
 use crate::grey::scripts::{await_repair, is_sound};
-use crate::node::AMQP_PORT;
+use crate::node::{AMQP_PORT, Status};
 use crate::system::now;
 use crate::trace::note;
 use crate::world::{Attempt, World};
@@ -81,6 +82,48 @@ pub async fn lose_link_in_line(world: &World) -> Attempt {
         check_retained(world, device, "status", "online")?;
     }
     hasty.into_iter().try_for_each(|(device, _)| check_retained(world, device, "reading", "early"))
+}
+
+/// The fleet connects again while its old connections are open, and while the queue of their wills is on a paused node.
+/// The first half stays on its node, and the second half comes from another.
+pub async fn wills_for_silent_node(world: &World) -> Attempt {
+    const SILENT: usize = 2;
+    const FLEET: usize = 640;
+    // Less than one old connection waits for the queue of its will, and enough to retain all the wills.
+    const MAX_WAIT_MS: u64 = 2_500;
+
+    let mut client = connect_without_heartbeats(SILENT).await?;
+    let queue = short("presence");
+    let arguments = FieldTable::new().with("x-queue-type", "classic");
+    client.call(QueueDeclare { queue: queue.clone(), durable: true, arguments, ..Default::default() }).await?;
+    let routing_key = short("dev.#");
+    client.call(QueueBind { queue, exchange: short("amq.topic"), routing_key, ..Default::default() }).await?;
+    drop(client);
+
+    let old = all((0..FLEET).map(|device| connect_to(if device < FLEET / 2 { NODE } else { 0 }, device))).await?;
+    world.order.set(Some(Order { fault: Fault::Pause, node: SILENT, lasts_ms: 30_000 }));
+    sleep(Duration::from_secs(5)).await;
+
+    let bystander = async {
+        sleep(Duration::from_millis(100)).await;
+        let began = now();
+        Connection::open(NODE, "dashboard", false, None).await?;
+        Attempt::Ok(now() - began)
+    };
+    let began = now();
+    let (fleet, waited_ms) = tokio::try_join!(all((0..FLEET).map(connect)), bystander)?;
+    note!("the fleet is back after {} ms, and the bystander has waited {waited_ms} ms", now() - began);
+    assert!(now() - began > MAX_WAIT_MS, "the wills did not have to wait");
+    if waited_ms > MAX_WAIT_MS {
+        return Err(format!("a client without a predecessor waited {waited_ms} ms for its CONNACK").into());
+    }
+
+    drop(old);
+    all(fleet.into_iter().map(|(_, connection)| connection.disconnect())).await?;
+    while world.nodes[SILENT].borrow().status() != Status::Ready {
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
 }
 
 /// Publishes without waiting for CONNACK, and then reports from another node.

@@ -138,6 +138,8 @@ pub enum Script {
     CrowdAtStop,
     /// A connection that its device has abandoned behind a crowd does not take over from the next one
     LinkLostInLine,
+    /// Devices that return while their wills wait for a paused node keep no other client from connecting
+    WillsForSilentNode,
     /// A scrub has damage repaired while the queue hibernates
     Scrub,
     /// A deleted classic queue passes on its dead letters after a stop or crash of its node, and then leaves the store
@@ -273,6 +275,7 @@ impl Script {
             Script::AllDisksSlow => crate::grey::scripts::all_disks_slow(&world).await,
             Script::RepliesToNewQueues => crate::grey::scripts::replies_to_new_queues(&world).await,
             Script::LinkLostInLine => crate::crowd::lose_link_in_line(&world).await,
+            Script::WillsForSilentNode => crate::crowd::wills_for_silent_node(&world).await,
             Script::CrowdAtStop => crate::crowd::stop(&world).await,
             Script::Crowd => crate::crowd::run(&world).await,
             Script::BusyMetadata => crate::grey::scripts::busy_metadata(&world).await,

@@ -414,6 +414,11 @@ fn a_connection_that_was_abandoned_in_line_throws_nobody_out() {
 }
 
 #[test]
+fn wills_that_wait_for_a_silent_node_keep_no_client_out() {
+    passes("run 1 --script wills-for-silent-node");
+}
+
+#[test]
 fn a_node_that_stops_retains_the_wills_of_a_crowd() {
     passes("run 1 --script crowd-at-stop");
 }

@@ -22,7 +22,7 @@ use crate::connection::queued;
 use crate::expiry::Expiry;
 use crate::fault::{Fault, is_fenced};
 use crate::service::Mqtt;
-use crate::writes::Writes;
+use crate::writes::{Turn, Writes};
 use crate::{retained, sessions};
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -128,15 +128,15 @@ impl Mqtt {
         tokio::spawn(async move {
             tokio::time::sleep(wait).await;
             let lines = mqtt.writes_of(&vhost);
-            let _turn = lines.expiring.turn_with_majority(&mqtt).await;
-            if let Err(fault) = Box::pin(mqtt.apply_deadlines(&vhost, &client_id)).await {
+            let turn = lines.expiring.turn_with_majority(&mqtt).await;
+            if let Err(fault) = Box::pin(mqtt.apply_deadlines(&vhost, &client_id, turn)).await {
                 tracing::debug!(vhost, client_id, reason = fault.text, "MQTT session left to the next sweep");
             }
         });
     }
 
     /// Publishes a session's will if that is due, and ends the session if it has expired.
-    pub(crate) async fn apply_deadlines(&self, vhost: &str, client_id: &str) -> Result<(), Fault> {
+    pub(crate) async fn apply_deadlines(&self, vhost: &str, client_id: &str, mut turn: Turn<'_>) -> Result<(), Fault> {
         // Do nothing on a standby. The timer may have been set while this cluster was the primary.
         if self.broker.metadata().is_standby_vhost(vhost) {
             return Ok(());
@@ -155,7 +155,7 @@ impl Mqtt {
             // Make the remaining writes conditional on this being the same session. If this node stalls now, the client
             // may reconnect before the will is retained.
             guard = record.require_created(create_revision);
-            match self.publish_stored_will(vhost.into(), std::mem::take(&mut record.will), &guard).await {
+            match self.publish_stored_will(vhost.into(), std::mem::take(&mut record.will), &guard, turn.take()).await {
                 // This cluster has become a standby meanwhile, and its frozen queues accept no messages. The record has
                 // the only copy of the will, so it stays for the next primary.
                 Ok(false) if self.broker.metadata().is_standby_vhost(vhost) => return Ok(()),
@@ -176,12 +176,21 @@ impl Mqtt {
 
     /// Publishes a stored will, and returns whether its queues have replied within [`WILL_TIMEOUT`]. The will was
     /// authorised when it was stored.
-    async fn publish_stored_will(&self, vhost: Arc<str>, stored: Vec<u8>, guard: &Write) -> Result<bool, Fault> {
+    async fn publish_stored_will(
+        &self,
+        vhost: Arc<str>,
+        stored: Vec<u8>,
+        guard: &Write,
+        turn: Turn<'_>,
+    ) -> Result<bool, Fault> {
         let will = Message::parse(stored.into()).map_err(|_| Invalid { what: "MQTT will" })?;
         // Retain the will before routing it, so that a new subscriber gets either the retained or the live message.
         let will = will.with_received_at(now_ms());
         self.retain_will(&vhost, &will, guard).await?;
         self.broker.metadata().await_routes(&vhost).await;
+
+        // Other sessions need the turn, and must not wait for the queues of this will.
+        drop(turn);
         let mut publisher = Publisher::new(Arc::clone(&self.broker), Principal::system("mqtt-will"), vhost);
         let route = publisher.route(will.exchange(), &[will.routing_key()], Some(&will))?;
         let mut session = Session::open(self.broker.router(), Sessions::channel(self.broker.entry_reader()).0);

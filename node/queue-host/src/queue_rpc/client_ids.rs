@@ -46,7 +46,7 @@ const MAX_REPEAT_PAUSE: Duration = Duration::from_secs(5);
 const COUNTER_BITS: u32 = 16;
 
 /// Virtual host and client identifier.
-type Key = (Arc<str>, Arc<str>);
+pub(super) type Key = (Arc<str>, Arc<str>);
 
 /// Tells a connection that a newer one has its client identifier.
 #[derive(Debug, Clone, Copy)]
@@ -104,6 +104,11 @@ impl ClientIdGuard {
     /// Orders the connections of a client identifier: a later one has a higher epoch.
     pub fn epoch(&self) -> u64 {
         self.epoch
+    }
+
+    /// The client identifier and the epoch.
+    pub(super) fn place(&self) -> (Key, u64) {
+        (self.key.clone(), self.epoch)
     }
 
     /// Whether the connection has to end, and has yet to take that order.
@@ -249,6 +254,11 @@ impl QueueTransport {
         self.client_ids.lock().waiting.get(&epoch).is_some_and(|(awaited, _)| awaited.contains(&node))
     }
 
+    /// The nodes that have yet to grant this node's claim of `epoch`.
+    pub(super) fn awaited_nodes(&self, epoch: u64) -> Vec<NodeId> {
+        self.client_ids.lock().waiting.get(&epoch).map(|(awaited, _)| awaited.clone()).unwrap_or_default()
+    }
+
     /// The latest write of each of this node's connections that `claim` replaces.
     pub(super) fn last_writes_before(&self, claim: &MqttClaim) -> Vec<LastWrite> {
         let key: Key = (claim.vhost.as_str().into(), claim.client_id.as_str().into());
@@ -355,6 +365,6 @@ fn newest_claim(holders: &[Holder]) -> Option<&Holder> {
     holders.iter().rfind(|holder| holder.has_claimed)
 }
 
-fn claim_message((vhost, client_id): &Key, epoch: u64, cancel_will: bool) -> MqttClaim {
+pub(super) fn claim_message((vhost, client_id): &Key, epoch: u64, cancel_will: bool) -> MqttClaim {
     MqttClaim { vhost: vhost.to_string(), client_id: client_id.to_string(), epoch, cancel_will }
 }

@@ -19,7 +19,7 @@ use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest
 use crate::queue_rpc::queue_transport::QueueTransport;
 use crate::queue_rpc::registry::Sessions;
 use crate::queue_rpc::restarts::{HomeStatus, Restarts};
-use crate::queue_rpc::takeover_wait::TIME_LEFT;
+use crate::queue_rpc::takeover_wait::{IS_WRITING, TIME_LEFT};
 use crate::session::ClosedChannels;
 
 /// How long an operation waits for a queue that has no leader.
@@ -91,6 +91,7 @@ impl QueueRouter {
             Ok(())
         });
         TIME_LEFT.serve(calls, self, |router, claim| async move { Ok(router.takeover_time_left(&claim)) });
+        IS_WRITING.serve(calls, self, |router, claim| async move { Ok(router.is_takeover_writing(&claim)) });
     }
 
     /// This node.

@@ -7,13 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Method};
 use warren_proto::ids::NodeId;
 use warren_proto::peer::MqttClaim;
 
+use super::client_ids::{ClientIdGuard, claim_message};
 use super::router::QueueRouter;
 
 /// How long a new connection waits for older ones that make no progress.
@@ -21,7 +23,13 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it waits in all. An older connection may have thousands of packets left that each need a write.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pauses between two checks for an older connection's writes double from the first value to the second.
+const WRITE_POLLS: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(256)];
+/// Other nodes are asked about those writes only from this pause on. Nearly every claim is granted before.
+const FIRST_REMOTE_POLL: Duration = Duration::from_millis(32);
 
+/// Asks whether a connection that a claim replaces is waiting for a metadata write.
+pub(super) const IS_WRITING: Method<MqttClaim, bool> = Method::new("mqtt/writing", Codec::PROTOBUF, Codec::JSON);
 /// Asks for how many more milliseconds the connections that a claim replaces are worth waiting for.
 pub(super) const TIME_LEFT: Method<MqttClaim, u64> = Method::new("mqtt/takeover", Codec::PROTOBUF, Codec::BIG_ENDIAN);
 
@@ -52,6 +60,45 @@ impl Drop for Writing {
 }
 
 impl QueueRouter {
+    /// Resolves once the claim of `reservation` is not held up by the metadata writes of older connections. It may
+    /// still be held up by their queues. Await it beside the claim.
+    pub fn takeover_writes_end<'a>(&'a self, reservation: &ClientIdGuard) -> impl Future<Output = ()> + use<'a> {
+        let (key, epoch) = reservation.place();
+        async move {
+            let [mut pause, longest] = WRITE_POLLS;
+            sleep(pause).await;
+
+            let claim = claim_message(&key, epoch, false);
+            loop {
+                let may_ask = pause >= FIRST_REMOTE_POLL;
+                let nodes = self.queue_transport.awaited_nodes(epoch);
+                let writing = join_all(nodes.into_iter().map(|node| self.is_writing_on(node, &claim, may_ask))).await;
+                if !writing.contains(&true) {
+                    return;
+                }
+                pause = longest.min(pause * 2);
+                sleep(pause).await;
+            }
+        }
+    }
+
+    /// A node that is not asked is assumed to write, and a node that does not answer is assumed not to.
+    #[warren_env::boxed]
+    async fn is_writing_on(&self, node: NodeId, claim: &MqttClaim, may_ask: bool) -> bool {
+        if node == self.me {
+            return self.is_takeover_writing(claim);
+        }
+        if !may_ask || !self.flags.has(Release::V0_9) {
+            return true;
+        }
+        IS_WRITING.ask(&self.queue_transport.transport, node, claim, ASK_INTERVAL).await.unwrap_or(false)
+    }
+
+    /// This node's reply to [`IS_WRITING`].
+    pub(super) fn is_takeover_writing(&self, claim: &MqttClaim) -> bool {
+        self.queue_transport.last_writes_before(claim).iter().any(|write| matches!(write, LastWrite::Began(_)))
+    }
+
     /// Resolves when `claim` has waited long enough for `node`.
     pub(super) async fn takeover_times_out(&self, node: NodeId, claim: &MqttClaim, began: Instant) {
         let mut deadline = began + TAKEOVER_TIMEOUT;

@@ -1,5 +1,7 @@
 //! Admits new connections only as fast as the metadata takes the writes of their virtual host's earlier ones.
 
+use std::pin::pin;
+
 use tokio::time::{Instant, sleep};
 use warren_broker::queue_rpc::client_ids::ClientIdGuard;
 use warren_connection::Transport;
@@ -52,6 +54,18 @@ pub async fn wait<'a>(
         turn = mqtt.broker.metadata().within_timeout(Instant::now(), in_line) => turn.ok().flatten(),
     };
     Ok(turn)
+}
+
+/// Awaits `work`, and passes the turn on if `until` resolves first. All clients of the virtual host need a turn, so it
+/// must not be kept during a wait for a queue, a node or an authorisation backend.
+pub async fn keep_turn<T>(turn: &mut Turn<'_>, until: impl Future<Output = ()>, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    tokio::select! {
+        biased;
+        done = &mut work => return done,
+        () = until => *turn = None,
+    }
+    work.await
 }
 
 /// Whether the client has sent packets behind its CONNECT, which can take effect only in a connection of their own.

@@ -1,6 +1,7 @@
 //! From the first byte to CONNACK (sections 3.1 and 3.2).
 
 use std::collections::VecDeque;
+use std::future::ready;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,7 @@ use crate::service::Mqtt;
 use crate::settings::Settings;
 use crate::stats::MqttState;
 use crate::transport::{close, endpoint, write_or_mute};
+use crate::writes::Turn;
 
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -144,13 +146,11 @@ async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) ->
     let writes = mqtt.writes_of(&login.vhost);
     let mut reservation = reserve(mqtt, &login);
     let arrived_at = Instant::now();
-    let _turn = admission::wait(mqtt, &writes, transport, &mut reservation).await?;
+    let turn = admission::wait(mqtt, &writes, transport, &mut reservation).await?;
     let has_waited = arrived_at.elapsed() >= LONG_WAIT;
     admission::check_open(mqtt, was_drained)?;
 
-    // Keep the turn until the client's old connection has ended. That one leaves its line, perhaps on another node, so
-    // nothing else bounds how many of them write at once.
-    let admitted = Box::pin(claim(mqtt, login, transport.framing(), connect, reservation)).await?;
+    let admitted = Box::pin(claim(mqtt, login, transport.framing(), connect, reservation, turn)).await?;
     admission::check_open(mqtt, was_drained)?;
 
     // A client that gave up in line never had this connection, so it gets neither a will nor a clean start from it.
@@ -178,6 +178,7 @@ async fn claim(
     framing: Framing,
     connect: &Connect<'_>,
     reservation: ClientIdGuard,
+    mut turn: Turn<'_>,
 ) -> Result<Admitted, Fault> {
     let broker = &mqtt.broker;
     let admission = mqtt.admit(&login, framing).await?;
@@ -185,8 +186,13 @@ async fn claim(
         check_limits(&mqtt.settings, connect.version, will.topic, will.qos, will.retain)?;
     }
     let order = Takeover { cancel_will: !connect.clean_start && will_delay(connect) > 0 };
-    mqtt.check_takeover(&login.user, &login.vhost, &login.client_id, connect.clean_start).await?;
-    let mut claim = broker.router().claim_client_id(reservation, order).await;
+    let checking = mqtt.check_takeover(&login.user, &login.vhost, &login.client_id, connect.clean_start);
+    admission::keep_turn(&mut turn, ready(()), checking).await?;
+
+    // Keep the turn while the client's old connection writes. That one leaves its line, perhaps on another node, so
+    // nothing else bounds how many of them write at once.
+    let written = broker.router().takeover_writes_end(&reservation);
+    let mut claim = admission::keep_turn(&mut turn, written, broker.router().claim_client_id(reservation, order)).await;
 
     // Record no takeover for a server-assigned identifier, which has had no other connection. Record none before
     // `warren_0.3.0` is enabled either, since older nodes would never delete the records.

@@ -151,11 +151,11 @@ impl Connection {
         let client_id = &self.client_id;
         let metadata = mqtt.broker.metadata();
         let apply_deadlines = async {
-            if mqtt.apply_deadlines(vhost, client_id).await.is_ok() {
+            if mqtt.apply_deadlines(vhost, client_id, None).await.is_ok() {
                 return Ok(());
             }
             // Retry once: the write may have conflicted with a timer that applied the same deadlines.
-            mqtt.apply_deadlines(vhost, client_id).await
+            mqtt.apply_deadlines(vhost, client_id, None).await
         };
         if !clean_start || self.expiry > 0 {
             metadata.fence(mqtt.broker.config().metadata.limits.timeout).await?;
