@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -21,6 +22,9 @@ use crate::{Archive, CreateOptions, Error, Link, Node, Progress, Reply, Request,
 const MAX_TRANSFERS: usize = 8;
 /// How many of the [`MAX_TRANSFERS`] are reserved for administrators.
 const RESERVED_TRANSFERS: usize = 2;
+/// The longest wait for one of those places. The HTTP API gives up on a request after five minutes, and an import must
+/// not begin once its client has been told so.
+const TRANSFER_WAIT: Duration = Duration::from_secs(240);
 /// Ended jobs that are remembered.
 const MAX_JOBS: usize = 100;
 const MAX_NAME: usize = 100;
@@ -63,11 +67,17 @@ struct Jobs {
     /// The latest job of each backup, oldest first.
     latest: Mutex<Vec<Arc<Job>>>,
     transfers: Arc<Semaphore>,
+    /// Users who are not administrators need one of these places too.
+    ordinary_transfers: Arc<Semaphore>,
 }
 
 impl Default for Jobs {
     fn default() -> Self {
-        Jobs { latest: Mutex::default(), transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)) }
+        Jobs {
+            latest: Mutex::default(),
+            transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)),
+            ordinary_transfers: Arc::new(Semaphore::new(MAX_TRANSFERS - RESERVED_TRANSFERS)),
+        }
     }
 }
 
@@ -115,21 +125,28 @@ impl Link for Local {
 }
 
 impl Node {
-    /// Runs an export, import or salvage on a thread of its own.
-    pub fn transfer(
+    /// Waits for a place, and starts an export, import or salvage on a thread of its own.
+    pub async fn transfer(
         self,
         work: impl FnOnce(&dyn Link) -> Result<()> + Send + 'static,
     ) -> Result<impl Future<Output = Result<()>> + Send + 'static> {
-        let transfers = Arc::clone(&self.broker.service::<Jobs>().transfers);
-        if transfers.available_permits() <= RESERVED_TRANSFERS && self.actor.require_administrator().is_err() {
-            return Err(Error::Busy);
-        }
-        let permit = transfers.try_acquire_owned().map_err(|_| Error::Busy)?;
+        let jobs = self.broker.service::<Jobs>();
+        let ordinary = self.actor.require_administrator().is_err().then(|| Arc::clone(&jobs.ordinary_transfers));
+        let transfers = Arc::clone(&jobs.transfers);
+        let places = async {
+            let ordinary = match ordinary {
+                Some(ordinary) => Some(ordinary.acquire_owned().await),
+                None => None,
+            };
+            (ordinary, transfers.acquire_owned().await)
+        };
+        let places = tokio::time::timeout(TRANSFER_WAIT, places).await.map_err(|_| Error::Busy)?;
+
         let link = Local::new(self, None);
         let (done, outcome) = oneshot::channel();
         let run = move || {
             let outcome = work(&link);
-            drop(permit);
+            drop(places);
             let _ = done.send(outcome);
         };
         warren_env::blocking::thread("messages", run).map_err(NodeError::internal)?;

@@ -140,10 +140,12 @@ async fn import(call: Call) -> Result {
     };
     let watched = Arc::new(Progress::default());
     let progress = Arc::clone(&watched);
-    let importing = node(&call).transfer(move |link| {
-        warren_backup::check_lines(&mut &lines[..], &progress)?;
-        warren_backup::import(link, &queue, &mut &lines[..], &options, &progress)
-    })?;
+    let importing = node(&call)
+        .transfer(move |link| {
+            warren_backup::check_lines(&mut &lines[..], &progress)?;
+            warren_backup::import(link, &queue, &mut &lines[..], &options, &progress)
+        })
+        .await?;
     importing.await?;
     let status = watched.status();
     ok(json!({
@@ -175,7 +177,7 @@ async fn download(
 ) -> Result {
     let (pieces, mut receiver) = mpsc::channel(2);
     let out = Download { pieces, runtime: Handle::current() };
-    let outcome = node(call).transfer(move |link| write(link, &mut BufWriter::with_capacity(PIECE_BYTES, out)))?;
+    let outcome = node(call).transfer(move |link| write(link, &mut BufWriter::with_capacity(PIECE_BYTES, out))).await?;
     let end = stream::once(async { outcome.await.map(|()| Bytes::new()) });
     let mut pieces = stream::poll_fn(move |cx| receiver.poll_recv(cx)).map(Ok).chain(end).boxed();
     let first = pieces.next().await.transpose()?;

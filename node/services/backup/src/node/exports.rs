@@ -9,17 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Mutex, OwnedMutexGuard};
-use warren_broker::meter::Meter;
+use warren_broker::meter::{Charge, Meter};
 use warren_management::Result;
 use warren_proto::ids::NodeId;
 
 use super::Node;
-use crate::protocol::Cursor;
+use crate::format::page::PAGE_BYTES;
 use crate::protocol::answers::QueuePart;
+use crate::protocol::{Cursor, Operation};
 use crate::{Error, Reply, Request};
 
-/// The longest wait for permission to read a page. It is longer than a stalled download keeps its page, and shorter
-/// than an idle scan stays open.
+/// The longest wait for permission to open a scan or to read a page. It is longer than a stalled download keeps its
+/// page, and shorter than an idle scan stays open or a peer waits for its reply.
 const TURN_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -30,6 +31,8 @@ struct ExportLocks {
     reading: parking_lot::Mutex<BTreeMap<NodeId, Arc<Mutex<()>>>>,
     /// Held by the export that is first in line for room in the budget. The lock is fair.
     waiting: Mutex<()>,
+    /// The same for the budget for scans.
+    opening: Mutex<()>,
 }
 
 impl ExportLocks {
@@ -46,11 +49,35 @@ impl ExportLocks {
 }
 
 impl Node {
-    /// Reads the next page of an export from `node`, once there is room for it.
-    pub(super) async fn export_page(&self, node: NodeId, request: Request) -> Result<Reply> {
+    /// Waits until the budget for scans has room for another export, and charges it. Backups do not wait, so that
+    /// ordinary users cannot hold one up by exporting.
+    pub(super) async fn admit_export(&self) -> Result<Charge> {
+        let locks = self.broker.service::<ExportLocks>();
+        let scans = &self.broker.sessions().budget().scans;
+        let admitted = async {
+            let _first = locks.opening.lock().await;
+            while scans.is_spent() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            scans.charge(PAGE_BYTES)
+        };
+        Ok(tokio::time::timeout(TURN_TIMEOUT, admitted).await.map_err(|_| Error::Busy)?)
+    }
+
+    /// Opens an export on `node`, or reads its next page once there is room for that.
+    pub(super) async fn export_page(&self, node: NodeId, mut request: Request) -> Result<Reply> {
         let locks = self.broker.service::<ExportLocks>();
         let pages = &self.broker.sessions().budget().exports;
-        let _turn = tokio::time::timeout(TURN_TIMEOUT, locks.take(node, pages)).await.map_err(|_| Error::Busy)?;
+        let _turn = match &mut request.operation {
+            // Opening waits for the queue and for other exports to end, so it must not have the turn that they need.
+            // It reads no page instead.
+            Operation::Scan { only_open, defer_stream, .. } => {
+                *only_open = true;
+                *defer_stream = true;
+                None
+            }
+            _ => Some(tokio::time::timeout(TURN_TIMEOUT, locks.take(node, pages)).await.map_err(|_| Error::Busy)?),
+        };
 
         let reply = self.carry_out_on(node, request).await?;
         let part: QueuePart = reply.answer()?;

@@ -90,7 +90,7 @@ impl Node {
     pub(super) async fn open_catalog(&self, scope: catalog::Scope) -> Result<Reply> {
         // Without a majority, read this node's metadata anyway and mark it as stale: nothing better can be saved.
         let is_current = self.broker.metadata().has_majority() && self.fence().await.is_ok();
-        let charge = self.admit(Purpose::Backup)?;
+        let charge = self.admit(Purpose::Backup).await?;
         let parts = catalog::read(Arc::clone(&self.broker), scope)?;
         self.advance_catalog(parts, charge, !is_current).await
     }
@@ -103,7 +103,7 @@ impl Node {
         defer_stream: bool,
     ) -> Result<Reply> {
         let target = self.target(queue).await?;
-        let mut charge = self.admit(purpose)?;
+        let mut charge = self.admit(purpose).await?;
         let mut found = None;
         let source = match target.kind {
             QueueKind::MqttQos0 => return Ok(Reply::new(QueuePart::default())),
@@ -190,17 +190,14 @@ impl Node {
         Ok(Source::Stream(Reader::new(router.streams(), target.group, first), Box::new(status)))
     }
 
-    /// Charges a new scan to the memory budget. Only exports are refused when the budget for scans is spent, so that
-    /// ordinary users cannot block a backup by exporting.
-    fn admit(&self, purpose: Purpose) -> Result<Charge> {
+    /// Charges a new scan to the memory budget.
+    async fn admit(&self, purpose: Purpose) -> Result<Charge> {
         let budget = self.broker.sessions().budget();
         budget.check_room("a copy of a queue")?;
-        let memory = &budget.scans;
         match purpose {
             // Charge nothing: a backup keeps all queues open, but reads only a few pages at a time.
-            Purpose::Backup => Ok(memory.charge(0)),
-            Purpose::Export if memory.is_spent() => Err(Error::Busy.into()),
-            Purpose::Export => Ok(memory.charge(PAGE_BYTES)),
+            Purpose::Backup => Ok(budget.scans.charge(0)),
+            Purpose::Export => self.admit_export().await,
         }
     }
 
