@@ -18,6 +18,7 @@ const RELEASE_0_4: &str = "789ff0d";
 const RELEASE_0_5: &str = "6bc8ec8";
 const RELEASE_0_6: &str = "b83c586";
 const RELEASE_0_7: &str = "7eb3187";
+const RELEASE_0_8: &str = "ec2f264";
 
 fn fixture(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/warren-{release}")).join(file)
@@ -111,12 +112,14 @@ fn check_contents(release: &str, source: &str, cluster: &Cluster) {
         RELEASE_0_4 => "shop,depot,yard",
         RELEASE_0_5 => "shop,depot,yard,job_queues",
         RELEASE_0_6 => "shop,depot,yard,job_queues,moved",
-        _ => "shop,depot,yard,job_queues,moved,results",
+        RELEASE_0_7 => "shop,depot,yard,job_queues,moved,results",
+        _ => "shop,depot,yard,job_queues,moved,results,changed",
     };
     Pytest::new("released", modules)
         .arg("--ports", cluster.ports())
         .arg("--nodes", crate::management::http_api::describe(cluster))
         .arg("--source", source)
+        .arg("--release", release)
         .pass();
 }
 
@@ -197,6 +200,16 @@ fn data_of_0_7_is_whole_after_all_feature_flags_are_enabled() {
     isolated(|| check_data(RELEASE_0_7, enable_all_and_restart));
 }
 
+#[test]
+fn data_of_0_8_is_whole() {
+    isolated(|| check_data(RELEASE_0_8, |_| {}));
+}
+
+#[test]
+fn data_of_0_8_is_whole_after_all_feature_flags_are_enabled() {
+    isolated(|| check_data(RELEASE_0_8, enable_all_and_restart));
+}
+
 fn check_backup(release: &str, status: i32, line: &str) {
     let mut cluster = setup().lay_out(3);
     start_on_default_ports(&mut cluster);
@@ -234,6 +247,11 @@ fn a_backup_of_0_6_is_restored_whole() {
 #[test]
 fn a_backup_of_0_7_is_restored_whole() {
     isolated(|| check_backup(RELEASE_0_7, 1, "13 dead letters had not reached their targets"));
+}
+
+#[test]
+fn a_backup_of_0_8_is_restored_whole() {
+    isolated(|| check_backup(RELEASE_0_8, 1, "13 dead letters had not reached their targets"));
 }
 
 /// Starts one of the standby fixture's two clusters, whose ports are the default ones plus `offset`.
@@ -310,4 +328,14 @@ fn a_standby_of_0_7_is_promoted_alone() {
 #[test]
 fn a_standby_of_0_7_goes_on_following() {
     isolated(|| check_standby_follows(RELEASE_0_7));
+}
+
+#[test]
+fn a_standby_of_0_8_is_promoted_alone() {
+    isolated(|| check_standby_alone(RELEASE_0_8));
+}
+
+#[test]
+fn a_standby_of_0_8_goes_on_following() {
+    isolated(|| check_standby_follows(RELEASE_0_8));
 }

@@ -5,6 +5,7 @@ import pytest
 
 def pytest_addoption(parser):
     parser.addoption("--source", choices=["data", "backup"], help="whether the nodes opened data or restored a backup")
+    parser.addoption("--release", help="the commit that wrote the fixture")
 
 
 @pytest.fixture

@@ -14,7 +14,8 @@ def test_waiting_results_arrive_in_order_once_their_target_has_room(scenario: Sc
     node = json.loads(scenario.options.nodes)[0]
     run_ctl(node["warren"], "ctl", "-q", "-n", node["name"], "clear_policy", "-p", "yard", "slot")
 
-    results = list(range(1, 20, 2)) if from_data else [1, 3]
+    # A backup has the waiting results since 0.8.0.
+    results = list(range(1, 20, 2)) if from_data or scenario.options.release != "7eb3187" else [1, 3]
     with scenario.connect(**APP | {"virtual_host": "yard"}, heartbeat=0) as connection:
         channel = connection.channel()
         assert numbers(channel, "slot", len(results)) == results
