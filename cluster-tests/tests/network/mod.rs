@@ -2,6 +2,7 @@
 
 mod auth_backends;
 mod client_tls;
+mod crowds;
 mod https;
 mod ldap;
 mod listeners;
