@@ -8,6 +8,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
 use warren_raft::transport::{CallError, CallReplies, CallTarget, Replies, Transport};
 
@@ -15,6 +16,8 @@ use super::{Callers, Codec, Malformed, PeerCalls};
 
 /// The code of the [`CallError::Failed`] that a caller gets if it cannot decode a reply.
 pub const UNREADABLE: &str = "unreadable";
+/// The pause before a call is repeated that its node had no room for.
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A call between nodes. Nodes of different releases call each other, so a released name and its encodings stay.
 pub struct Method<Request, Reply> {
@@ -128,7 +131,8 @@ impl<Request: 'static, Reply: Send + Sync + 'static> Method<Request, Reply> {
         replies.into_iter().flatten().collect()
     }
 
-    /// Starts a call that has any number of replies. `timeout` covers all of them together.
+    /// Starts a call that has any number of replies. `timeout` covers all of them together, and the wait for a node
+    /// that serves too many calls at once.
     pub async fn ask_stream(
         &self,
         transport: &Transport,
@@ -138,8 +142,28 @@ impl<Request: 'static, Reply: Send + Sync + 'static> Method<Request, Reply> {
     ) -> Result<ReplyStream<Reply>, CallError> {
         let payload =
             (self.request.encode)(request).map_err(|error| CallError::failed("internal", error.to_string()))?;
-        let replies = transport.call(target.into(), self.name, payload, timeout).await?;
+        let replies = call_when_admitted(transport, target.into(), self.name, payload, timeout).await?;
         Ok(ReplyStream { replies, decode: self.reply.decode })
+    }
+}
+
+/// A busy node has not begun the call, so repeating it is safe. The caller waits, which costs that node no memory.
+async fn call_when_admitted(
+    transport: &Transport,
+    target: CallTarget,
+    name: &str,
+    payload: Bytes,
+    timeout: Duration,
+) -> Result<CallReplies, CallError> {
+    let began = Instant::now();
+    let mut left = timeout;
+    loop {
+        match transport.call(target.clone(), name, payload.clone(), left).await {
+            Err(error) if error.is_busy() && began.elapsed() + BUSY_PAUSE < timeout => {}
+            outcome => return outcome,
+        }
+        tokio::time::sleep(BUSY_PAUSE).await;
+        left = timeout.saturating_sub(began.elapsed());
     }
 }
 
