@@ -101,6 +101,11 @@ impl Socket {
         self.tls_info()?.peer_certificate
     }
 
+    /// Lets the kernel take no more output while it has about `bytes` that it has not sent.
+    pub fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
+        crate::tcp::limit_unsent(&self.tcp, bytes)
+    }
+
     /// Waits until a read may make progress. Cancel safe.
     pub async fn readable(&self) -> io::Result<()> {
         match &self.tls {

@@ -95,6 +95,14 @@ pub fn attach(detached: Detached) -> io::Result<TcpStream> {
     }))
 }
 
+/// See [`os::limit_unsent`]. A simulated socket has no buffer beyond its window.
+pub(crate) fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
+    match &stream.0 {
+        Either::Os(stream) => os::limit_unsent(stream, bytes),
+        Either::Simulated(_) => Ok(()),
+    }
+}
+
 /// Applies a listener's options to a connection that it accepted.
 pub(crate) fn configure(stream: &TcpStream, options: &TcpOptions) -> io::Result<()> {
     match &stream.0 {

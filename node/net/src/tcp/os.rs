@@ -57,6 +57,11 @@ pub fn attach(detached: Detached) -> io::Result<TcpStream> {
     TcpStream::from_std(detached.0)
 }
 
+/// Lets the kernel take no more output while it has about `bytes` that it has not sent.
+pub(crate) fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
+    SockRef::from(stream).set_tcp_notsent_lowat(bytes)
+}
+
 /// Applies a listener's options to a connection that it accepted.
 pub(crate) fn configure(stream: &TcpStream, options: &TcpOptions) -> io::Result<()> {
     stream.set_nodelay(options.nodelay)?;

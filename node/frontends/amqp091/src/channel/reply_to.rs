@@ -38,7 +38,7 @@ impl Channel {
     }
 
     /// What `reply-to` is rewritten to, if there is a consumer.
-    pub(super) fn reply_address(&self) -> Option<&str> {
+    pub fn reply_address(&self) -> Option<&str> {
         self.replies.as_ref().map(|replies| replies.name.as_str())
     }
 

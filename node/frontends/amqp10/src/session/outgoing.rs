@@ -138,8 +138,12 @@ impl Session {
                 self.queues.grant(&consumer_tag(handle), CreditGrant { credit: link.credit, drain, echo })
             }
             Origin::Management => self.response_flow(handle, drain, echo, io),
-            Origin::Replies(_) if drain || echo => self.windows.send_flow(link.report(0, drain, None), io),
-            Origin::Replies(_) => {}
+            Origin::Replies(_) => {
+                io.transport.watch_reading();
+                if drain || echo {
+                    self.windows.send_flow(link.report(0, drain, None), io);
+                }
+            }
         }
     }
 }

@@ -34,6 +34,8 @@ const READ_SIZE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Bytes of unsent replies at which a handshake waits for the client to read. Anyone can send requests before login,
 /// and a reply can be many times the size of its request.
 const MAX_UNSENT_BEFORE_LOGIN: usize = 16 << 10;
+/// The output that the kernel keeps unsent after [`Transport::watch_reading`].
+const WATCHED_UNSENT_BYTES: u32 = 128 << 10;
 /// The input up to which [`Transport::read_rest`] reads, whatever the intake says.
 const MAX_REST: usize = 1 << 20;
 
@@ -399,6 +401,15 @@ impl Transport {
         let result = edit(&mut held);
         self.output.buffer().put(left_over.chain(held));
         result
+    }
+
+    /// Makes a slow reader's progress visible, for a connection that is judged by it. The kernel otherwise takes
+    /// megabytes of output, and no more until the client has read a third of them.
+    pub fn watch_reading(&self) {
+        // A stream of HTTP/2 has a small window of its own. A socket that has failed says so at the next write.
+        if let Carrier::Socket(socket) = &self.carrier {
+            let _ = socket.limit_unsent(WATCHED_UNSENT_BYTES);
+        }
     }
 
     /// When the socket last took bytes.
