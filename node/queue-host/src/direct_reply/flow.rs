@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde::{Deserialize, Serialize};
@@ -134,11 +135,8 @@ impl Sessions {
             return self.count_dropped_reply();
         }
 
-        if let QueueEvent::Deliver { messages, .. } = &mut to.event {
-            for message in messages {
-                let Body::Here(reply) = &mut message.body else { continue };
-                *reply = requester.charge(std::mem::take(reply), account, &self.reply_flow.waiters);
-            }
+        for reply in containers(&mut to) {
+            *reply = requester.charge(std::mem::take(reply), account, &self.reply_flow.waiters);
         }
         if !sender.send(SessionEvent::Queue(to)) {
             self.count_dropped_reply();
@@ -211,7 +209,13 @@ impl QueueTransport {
     }
 
     /// Takes a reply from a server on `peer`, and holds that peer's servers if the requester is full now.
-    pub(crate) fn reply_arrived(&self, peer: NodeId, to: ToSession) {
+    pub(crate) fn reply_arrived(&self, peer: NodeId, mut to: ToSession) {
+        // Any slice of the peer's frame would keep the whole frame in memory, outside the account.
+        if let QueueEvent::Deliver { tag, .. } = &mut to.event {
+            *tag = Bytes::copy_from_slice(tag);
+        }
+        containers(&mut to).for_each(|reply| *reply = Bytes::copy_from_slice(reply));
+
         let session = to.session.id;
         let can_hold = self.has(Release::V0_9);
         self.sessions.deliver_reply(to, can_hold);
@@ -228,6 +232,14 @@ impl QueueTransport {
             hold.changed.notify_one();
         }
     }
+}
+
+/// The stored messages of a direct reply.
+fn containers(to: &mut ToSession) -> impl Iterator<Item = &mut Bytes> {
+    let messages = if let QueueEvent::Deliver { messages, .. } = &mut to.event { &mut messages[..] } else { &mut [] };
+    messages
+        .iter_mut()
+        .filter_map(|message| if let Body::Here(stored) = &mut message.body { Some(stored) } else { None })
 }
 
 /// Keeps a peer's hold current until it is empty. One task makes all calls to a peer, so they arrive in order.

@@ -114,8 +114,6 @@ impl Requester {
     /// Counts a reply until the last slice of the returned bytes is dropped. That covers every place in which a
     /// frontend may keep the reply, up to the socket.
     pub fn charge(self: &Arc<Self>, reply: Bytes, account: &Meter, waiters: &Arc<Waiters>) -> Bytes {
-        // A slice of a peer's frame would keep the whole frame in memory.
-        let reply = if reply.is_unique() { reply } else { Bytes::copy_from_slice(&reply) };
         let charge = account.charge(reply.len() + REPLY_OVERHEAD);
 
         let mut state = self.0.lock();
