@@ -95,7 +95,8 @@ impl End for Remote {
                     let described = map.key(OFFSET_FILTER);
                     described.extend_from_slice(&[0]);
                     OFFSET_FILTER.encode(described);
-                    offset.encode(described);
+                    // Name the trait: the inherent method `encode` writes AMQP 0-9-1.
+                    Encode::encode(offset, described);
                 }
             });
             let properties = Encoded::map(|map| {
