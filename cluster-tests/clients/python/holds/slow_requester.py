@@ -1,0 +1,49 @@
+"""A requester that reads 200 kB a second holds up its server, and gets all its direct replies.
+
+This needs real sockets: the kernel's buffers can hide for many seconds that the requester reads.
+"""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pika
+from scenario import Scenario, collect, get_within, run
+
+REPLY_TO = "amq.rabbitmq.reply-to"
+# More than the node's account, the window between the nodes and all sockets take.
+REPLIES = 6_000
+REPLY_BYTES = 10_000
+# At 50 ms each, these take longer than a node waits for a requester that has stopped reading.
+SLOW_REPLIES = 160
+
+
+def body(s: Scenario) -> None:
+    server = s.connect(1, heartbeat=0).channel()
+    server.queue_declare("reports", durable=True)
+    requester = s.connect(0, heartbeat=0)
+    channel = requester.channel()
+    numbers: list[int] = []
+
+    def on_reply(_channel: object, _method: object, _properties: object, reply: bytes) -> None:
+        numbers.append(int(reply))
+        if len(numbers) < SLOW_REPLIES:
+            time.sleep(0.05)
+
+    channel.basic_consume(REPLY_TO, on_reply, auto_ack=True)
+    channel.basic_publish("", "reports", b"", pika.BasicProperties(reply_to=REPLY_TO))
+    address = get_within(server, "reports", 60, auto_ack=True)[1].reply_to
+
+    def serve() -> None:
+        for number in range(REPLIES):
+            server.basic_publish("", address, str(number).encode().ljust(REPLY_BYTES))
+
+    with ThreadPoolExecutor() as pool:
+        serving = pool.submit(serve)
+        collect(requester, numbers, SLOW_REPLIES, 60)
+        s.check("the server waits", not serving.done())
+        collect(requester, numbers, REPLIES, 60)
+        serving.result()
+    s.check("all replies arrive in order", numbers == list(range(REPLIES)), f"{len(numbers)} arrived")
+
+
+run("holds/slow_requester.py", body)
