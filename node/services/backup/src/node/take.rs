@@ -208,9 +208,8 @@ impl Node {
     }
 
     async fn begin_take(&self, target: &Arc<QueueTarget>) -> Result<Box<Taking>> {
-        if self.broker.sessions().budget().scans.is_spent() {
-            return Err(Error::Busy.into());
-        }
+        let _room = self.admit_export().await?;
+
         // Open the cursor before the scan, so that if the queue is converted in between, the cursor refuses the scan's
         // ids.
         let cursor = self.broker.cursor(Arc::clone(target)).await.map_err(Error::from)?;
