@@ -142,9 +142,16 @@ def test_an_imported_limit_waits_for_its_dead_letter_route_and_is_reported(case:
         bindings=[{"source": "dead", "destination": "dead", "destination_type": "queue"}],
     )
     equal(ctl(case, *words, "--update-arguments", "--dry-run").count("Would dead-letter 3 of its messages to exchange 'dead'."), 2)
-    done = run_ctl(command(case, *words))
+    done = run_ctl(command(case, *words, "--update-arguments"))
     equal(done.stderr.count("Dead-lettered 3 of its messages"), 2)
     becomes(lambda: case.depth("dead"), 6)
+
+
+def test_a_plain_import_has_no_notices_about_backlogs(case: Case, tmp_path: Path) -> None:
+    filled(case, 5)
+    words = importing(case, tmp_path, policies=[policy("cap", {"max-length": 2})])
+    equal(json.loads(ctl(case, *words, "--formatter", "json"))["notices"], [])
+    becomes(lambda: [case.depth(queue) for queue in KINDS], [2, 2])
 
 
 def test_a_refused_import_of_arguments_changes_nothing(case: Case, tmp_path: Path) -> None:

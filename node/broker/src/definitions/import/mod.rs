@@ -69,11 +69,10 @@ impl Count {
 /// How an import treats what it costs existing queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Costs {
-    /// No queue is asked, as while a node boots.
+    /// No queue is asked, so that the import waits for no queue's node.
     Ignored,
-    /// The notices name the queues that lose messages to the document's policies.
-    Reported,
-    /// Existing queues also get the document's arguments, as far as this mode allows.
+    /// Existing queues also get the document's arguments, as far as this mode allows. The notices name the other queues
+    /// that lose messages to the document's policies.
     WithArguments(Mode),
 }
 
@@ -155,7 +154,7 @@ impl Broker {
         let patches = match costs {
             Costs::WithArguments(_) => queue_arguments::differences(&document, &self.metadata)
                 .map_err(|error| Failure::from(Rejection::from(error)).of("a queue's arguments".to_owned()))?,
-            Costs::Ignored | Costs::Reported => Patches::new(),
+            Costs::Ignored => Patches::new(),
         };
 
         let target = self.config.target_cluster_size;

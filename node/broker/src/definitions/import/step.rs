@@ -238,11 +238,7 @@ impl Run<'_> {
     }
 
     async fn check(&self, step: &mut Step) -> Result<Vec<Plan>, AdminError> {
-        let (node, mode) = match (self.target.node, self.costs) {
-            (None, _) | (_, Costs::Ignored) => return Ok(Vec::new()),
-            (Some(node), Costs::Reported) => (node, Mode::Safe),
-            (Some(node), Costs::WithArguments(mode)) => (node, mode),
-        };
+        let (Some(node), Costs::WithArguments(mode)) = (self.target.node, self.costs) else { return Ok(Vec::new()) };
         let view = node.metadata.projections().load();
         node.check_step(self.actor, (&step.patches, &mut step.affected), (&step.policies, &view), mode).await
     }

@@ -84,7 +84,7 @@ pub async fn import(
     if is_unchanged(broker, hash.as_deref()) {
         return Ok(ImportSummary { unchanged: true, ..ImportSummary::default() });
     }
-    Ok(run(broker, actor, (document, hash), Costs::Reported, progress).await?.0)
+    Ok(run(broker, actor, (document, hash), Costs::Ignored, progress).await?.0)
 }
 
 /// Imports a document, and gives existing queues its arguments. The whole import is checked first, so one that is refused
