@@ -84,6 +84,20 @@ def test_dead_letters_are_promised_only_as_far_as_a_target_takes_them(case: Case
     becomes(lambda: case.depth("classic-dead"), 11)
 
 
+def test_queues_that_change_together_share_the_room_of_their_target(case: Case, tmp_path: Path) -> None:
+    case.queue("jobs", queue_type="classic")
+    declare(case, "classic-dead", {"x-max-length": 6})
+    for queue in KINDS:
+        declare(case, queue, RETRY)
+        fill(case, queue, range(4))
+
+    queues = [{"name": queue, "arguments": {**RETRY, "x-dead-letter-routing-key": "classic-dead"}} for queue in KINDS]
+    words = [*importing(case, tmp_path, queues=queues), "--update-arguments"]
+    ctl(case, *words, fails="would have been dead-lettered, so it needs --force")
+    change(case, "classic-dead", {"x-max-length": 8})
+    ctl(case, *words)
+
+
 def test_a_change_says_when_at_least_once_is_not_in_force(case: Case) -> None:
     declare(case, "quorum", {"x-dead-letter-exchange": "amq.fanout"})
     assert "has no effect without" in change(case, "quorum", {"x-dead-letter-strategy": "at-least-once"})

@@ -101,15 +101,29 @@ impl Broker {
             Some(_) => backlogs.get(&group).copied(),
             None => Some(Backlog::default()),
         };
+        let mut filled: HashMap<GroupId, Backlog> =
+            targets.keys().filter_map(|group| Some((*group, backlog_of(*group)?))).collect();
+
         for (at, old_reach, reach) in routes {
             let change = &mut *changes[at];
             let backlog = backlogs.get(&change.queue.group).copied();
             let size = backlog.map_or(1, |backlog| backlog.average_size());
-            let route = reach.route(|target| targets.get(&target).map_or(0, |of| of.room(backlog_of(target), size)));
+            let room =
+                |target: GroupId| targets.get(&target).map_or(0, |of| of.room(filled.get(&target).copied(), size));
+            let route = reach.route(room);
 
             // The old targets count as having room, because they may have it by the time that a message dies.
             let old_route: DeadLetterRoute = old_reach.route(|_| u64::MAX);
             change.cost = Cost::of_change((&change.old, old_route), (&change.new, route), backlog);
+
+            // Queues that share a target share its room, so the next one gets only what this one leaves.
+            let coming = change.cost.coming_dead_letters();
+            for target in reach.queues() {
+                if let Some(held) = filled.get_mut(&target.group) {
+                    held.messages += coming;
+                    held.bytes += coming * size;
+                }
+            }
         }
     }
 }

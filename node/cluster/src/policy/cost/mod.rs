@@ -131,6 +131,13 @@ impl Cost {
         risks.into_iter().find_map(|(applies, risk)| applies.then_some(risk))
     }
 
+    /// How many of the queue's messages are bound for its dead-letter targets, at once or when they expire.
+    pub fn coming_dead_letters(&self) -> u64 {
+        let Some(backlog) = self.backlog else { return 0 };
+        let leaving = self.loss.count().unwrap_or(0) + backlog.expiring;
+        leaving.min(backlog.messages + backlog.unacked) + backlog.dead_letters
+    }
+
     /// Whether the change leaves all messages as safe as they were.
     pub fn is_free(&self) -> bool {
         self.loss == Loss::Nothing && self.risk().is_none()
