@@ -149,7 +149,8 @@ impl Cursor {
                 return Err(self.note_miss());
             }
             self.misses = 0;
-            if self.started(now_ms()).is_copied && expected == Some(mark) {
+            // An ordinary queue may ignore the offset. Its next message is a new one, also if it looks like the anchor.
+            if self.started(now_ms()).is_copied && self.is_certain && expected == Some(mark) {
                 return Ok(Verdict::Skip);
             }
             self.set_anchor(mark, false);
@@ -259,6 +260,14 @@ mod tests {
     fn a_first_message_without_a_confirm_is_forwarded_again() {
         let mut cursor = with_deliveries(2);
         assert_eq!(cursor.begin(true, None), Some(FieldValue::I64(100)));
+        assert_eq!(deliver(&mut cursor, 0, 100).unwrap(), Verdict::Forward);
+    }
+
+    #[test]
+    fn a_source_that_may_be_a_queue_has_no_message_skipped() {
+        let mut cursor = with_deliveries(1);
+        cursor.confirm(0);
+        assert_eq!(cursor.begin(false, None), Some(FieldValue::I64(100)));
         assert_eq!(deliver(&mut cursor, 0, 100).unwrap(), Verdict::Forward);
     }
 
