@@ -82,6 +82,26 @@ def test_a_queue_at_a_lost_upstream_is_a_finding_until_it_is_forgotten(home: Sit
     home.links(1)
 
 
+def test_a_former_queue_is_drained_with_the_present_credentials(home: Site, peer: Site) -> None:
+    user = f"users/{peer.v}"
+    peer.api("PUT", user, {"password": "old", "tags": ""})
+    peer.api("PUT", f"permissions/{peer.v}/{peer.v}", {"configure": ".*", "write": ".*", "read": ".*"})
+    subscribe(home, "#")
+    home.policy("^x$")
+    home.upstream(peer.uri.replace("guest:guest", f"{peer.v}:old"))
+    home.links(1)
+    [former] = peer.api("GET", f"queues/{peer.v}")
+
+    peer.api("DELETE", user)
+    home.links(1, "error")
+    peer.publish("k", range(20), "x")
+    peer.await_depth(former["name"], 20)
+
+    home.upstream(peer.uri, exchange="y")
+    home.expect("q", range(20))
+    until(lambda: former["name"] not in [queue["name"] for queue in peer.api("GET", f"queues/{peer.v}")])
+
+
 def test_the_upstream_exchange_checks_hops(home: Site) -> None:
     arguments = {"x-max-hops": 2, "x-downstream-name": "c", "x-downstream-vhost": "v"}
     home.channel.exchange_declare("x", "x-federation-upstream", durable=True, arguments=arguments)

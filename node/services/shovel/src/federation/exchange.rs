@@ -63,7 +63,9 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
     let predecessors = former::predecessors(worker, &queue);
     if !predecessors.is_empty() {
         report_started();
-        if link.serve(former::retire_first(worker, &predecessors, &mut pumps.second)).await? == Served::Renamed {
+        if link.serve(former::retire_first(worker, upstream, &predecessors, &mut pumps.second)).await?
+            == Served::Renamed
+        {
             return Ok(());
         }
     }
@@ -76,7 +78,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
             is_remembered =
                 remembered::is_enabled(worker) && remembered::remember(worker, upstream, &uri, &queue).await.is_ok();
         }
-        former::retire_all(worker, &mut pumps.second).await;
+        former::retire_all(worker, upstream, &mut pumps.second).await;
         std::future::pending::<()>().await;
     };
     link.serve(upkeep).await.map(drop)

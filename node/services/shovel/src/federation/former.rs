@@ -61,10 +61,15 @@ pub fn predecessors(worker: &Worker, queue: &str) -> Vec<Stored<UpstreamQueue>> 
 
 /// Tries once to retire each of these [`predecessors`].
 #[warren_env::boxed]
-pub async fn retire_first(worker: &Worker, records: &[Stored<UpstreamQueue>], slot: &mut Option<Pump>) {
+pub async fn retire_first(
+    worker: &Worker,
+    present: &Upstream,
+    records: &[Stored<UpstreamQueue>],
+    slot: &mut Option<Pump>,
+) {
     for record in records {
         // A failure is left to the next attempt, which gives a slow upstream more time before it reports one.
-        if let Ok(Outcome::Retired) = retire(worker, record, Turn::First, slot).await {
+        if let Ok(Outcome::Retired) = retire(worker, present, record, Turn::First, slot).await {
             forget(worker, record).await;
         }
     }
@@ -72,7 +77,7 @@ pub async fn retire_first(worker: &Worker, records: &[Stored<UpstreamQueue>], sl
 
 /// Returns once the link has no former queue left. The link has to consume from its new queue meanwhile.
 #[warren_env::boxed]
-pub async fn retire_all(worker: &Worker, slot: &mut Option<Pump>) {
+pub async fn retire_all(worker: &Worker, present: &Upstream, slot: &mut Option<Pump>) {
     // Another new link may reach a former queue under another address. Give it the time to subscribe.
     if !former_queues(worker).is_empty() && !remembered::other_links(worker).is_empty() {
         sleep(RETRY_DELAY).await;
@@ -81,7 +86,7 @@ pub async fn retire_all(worker: &Worker, slot: &mut Option<Pump>) {
     let mut in_use_since = BTreeMap::new();
     loop {
         for record in former_queues(worker) {
-            let outcome = retire(worker, &record, Turn::Alongside, slot).await;
+            let outcome = retire(worker, present, &record, Turn::Alongside, slot).await;
             let since = in_use_since.remove(&record.id).unwrap_or_else(Instant::now);
             match outcome {
                 Ok(Outcome::Retired) => forget(worker, &record).await,
@@ -103,8 +108,14 @@ pub async fn retire_all(worker: &Worker, slot: &mut Option<Pump>) {
     }
 }
 
-async fn retire(worker: &Worker, record: &UpstreamQueue, turn: Turn, slot: &mut Option<Pump>) -> Result<Outcome> {
-    let upstream = remembered::upstream_of(worker, record)?;
+async fn retire(
+    worker: &Worker,
+    present: &Upstream,
+    record: &UpstreamQueue,
+    turn: Turn,
+    slot: &mut Option<Pump>,
+) -> Result<Outcome> {
+    let upstream = remembered::access_to(worker, record, present)?;
     if remembered::is_used_by(worker, &remembered::other_links(worker), &record.queue, &upstream.uris) {
         return Ok(Outcome::Retired);
     }

@@ -44,6 +44,17 @@ pub fn upstream_of(worker: &Worker, record: &UpstreamQueue) -> Result<Upstream> 
     Ok(upstream)
 }
 
+/// Like [`upstream_of`], with the `present` upstream's URIs for the same addresses too. The recorded password may have
+/// been changed since, while another user may lack the permissions for the queue, so either URI may be needed.
+pub fn access_to(worker: &Worker, record: &UpstreamQueue, present: &Upstream) -> Result<Upstream> {
+    let mut upstream = upstream_of(worker, record)?;
+    if upstream.definition != present.definition {
+        let newer = Vec::from_iter(present.uris.iter().filter(|uri| has_address(&upstream.uris, uri)).cloned());
+        upstream.uris.extend(newer);
+    }
+    Ok(upstream)
+}
+
 fn definition_of(worker: &Worker, record: &UpstreamQueue) -> Value {
     worker.broker.parameters().uri_cipher().decrypt(serde_json::from_str(&record.definition).unwrap_or_default())
 }

@@ -42,7 +42,7 @@ pub async fn clean_up(worker: &Worker, upstream: &Upstream, why: Stop) -> Result
 
 /// Deletes a recorded queue, unless it is the one that the link has with its `present` upstream.
 async fn delete_recorded(worker: &Worker, present: &Upstream, others: &[Arc<Job>], record: &UpstreamQueue) -> Result {
-    let upstream = remembered::upstream_of(worker, record)?;
+    let upstream = remembered::access_to(worker, record, present)?;
     let has_present_name = |uri: &Uri| queue_name(&worker.key, &worker.cluster_name(), uri) == record.queue;
     if upstream.definition == present.definition && upstream.uris.iter().any(has_present_name) {
         return Ok(());
