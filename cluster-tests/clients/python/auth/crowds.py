@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 import json
+import select
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -25,6 +26,7 @@ DEVICES = 300
 HTTP_LOGINS = 32
 HTTP_CHECKS = 224
 LDAP_POOL = 4
+BEYOND_TAKEOVER_TIMEOUT = 6
 EXPORTS = 10
 EXPORTED = 40
 
@@ -130,6 +132,26 @@ def crowd(s: Scenario, gate: Gate, user: str, logins: int, checks: int) -> None:
     s.equal(f"{user}: all arrive", observer.queue_declare(user, True).method.message_count, DEVICES + len(others))
 
 
+def takeover(s: Scenario, gate: Gate) -> None:
+    """A device returns while the check of its old connection's will waits for the backend."""
+    observer = s.connect(heartbeat=0).channel()
+    observer.queue_declare("wills", durable=True)
+    observer.queue_bind("wills", "amq.topic", "will.*")
+    old, new = Raw(s.options.mqtt, 4), Raw(s.options.mqtt, 4)
+    old.send(old.connect_packet("meter", "web", will={}))
+    s.equal("the device connects", old.connack(), 0)
+
+    with gate.shut():
+        new.send(new.connect_packet("meter", "guest", will={}))
+        becomes(lambda: gate.held, 1)
+        answered, _, _ = select.select([new.socket], [], [], BEYOND_TAKEOVER_TIMEOUT)
+        s.equal("the new connection waits for the old one's will", answered, [])
+    s.equal("the device connects again", new.connack(), 0)
+    becomes(lambda: observer.queue_declare("wills", True).method.message_count, 1)
+    new.disconnect()
+    old.close()
+
+
 def exports(s: Scenario) -> None:
     channel = confirming(s.connect(heartbeat=0))
     channel.queue_declare("archive", durable=True)
@@ -163,6 +185,7 @@ def body(s: Scenario) -> None:
     message = {"routing_key": "web.http", "properties": {}, "payload": "", "payload_encoding": "string"}
     reply = expect(s.options.http, "POST", "exchanges/%2F/amq.topic/publish", message, login=f"web:{PASSWORD}")
     s.equal("the HTTP API waits for the backend too", reply.json(), {"routed": True})
+    takeover(s, gate)
 
     with slapd(s):
         crowd(s, gate, "bob", LDAP_POOL // 2, LDAP_POOL)

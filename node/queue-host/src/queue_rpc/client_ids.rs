@@ -118,7 +118,12 @@ impl ClientIdGuard {
 
     /// To be held during a metadata write. A successor then waits for as long as the metadata makes progress.
     pub fn writing(&self) -> Writing {
-        Writing::begin(&self.last_write)
+        Writing::begin(&self.last_write, LastWrite::Began(Instant::now()))
+    }
+
+    /// To be held during a permission check. A successor then waits for it, but keeps no other client waiting.
+    pub fn asking(&self) -> Writing {
+        Writing::begin(&self.last_write, LastWrite::Asking)
     }
 }
 

@@ -1,8 +1,8 @@
 //! How long a new MQTT connection waits for older ones with its client identifier.
 //!
 //! When it gives up, the older connection loses its last publishes and its will. That is right for one that is stuck,
-//! but not for one whose writes are slow because of a crowd. So the timeout counts from that connection's last
-//! progress, about which its node is asked.
+//! but not for one whose writes or permission checks are slow because of a crowd. So the timeout counts from that
+//! connection's last progress, about which its node is asked.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,22 +33,23 @@ pub(super) const IS_WRITING: Method<MqttClaim, bool> = Method::new("mqtt/writing
 /// Asks for how many more milliseconds the connections that a claim replaces are worth waiting for.
 pub(super) const TIME_LEFT: Method<MqttClaim, u64> = Method::new("mqtt/takeover", Codec::PROTOBUF, Codec::BIG_ENDIAN);
 
-/// A connection's latest metadata write.
+/// A connection's latest metadata write, or wait for an authorisation backend.
 #[derive(Clone, Copy, Default)]
 pub(super) enum LastWrite {
     #[default]
     None,
     Began(Instant),
+    Asking,
     Ended(Instant),
 }
 
-/// Marks a connection as waiting for the metadata until it is dropped.
+/// Marks a connection as waiting for the metadata or an authorisation backend until it is dropped.
 #[must_use]
 pub struct Writing(Arc<Mutex<LastWrite>>);
 
 impl Writing {
-    pub(super) fn begin(last: &Arc<Mutex<LastWrite>>) -> Self {
-        *last.lock() = LastWrite::Began(Instant::now());
+    pub(super) fn begin(last: &Arc<Mutex<LastWrite>>, wait: LastWrite) -> Self {
+        *last.lock() = wait;
         Writing(Arc::clone(last))
     }
 }
@@ -131,6 +132,8 @@ impl QueueRouter {
             LastWrite::None => None,
             // A write that waits behind others advances whenever one of those completes.
             LastWrite::Began(since) => Some(self.metadata.last_progress(since)),
+            // That wait ends by itself if the backend makes no progress.
+            LastWrite::Asking => Some(Instant::now()),
             LastWrite::Ended(at) => Some(at),
         });
         progress.max().map_or(0, |at| TAKEOVER_TIMEOUT.saturating_sub(at.elapsed()).as_millis() as u64)

@@ -46,7 +46,9 @@ impl Connection {
     pub(super) async fn ensure_holding_queue(&mut self) -> Result<(), Fault> {
         let broker = &self.mqtt.broker;
         let name = &self.mqtt.settings.exchange;
+        let asking = self.claim.asking();
         let may_publish = self.publisher.with_backend(|publisher| publisher.route(name, &[], None)).await.is_ok();
+        drop(asking);
         if let Some(exchange) = broker.metadata().exchange(&self.caller.vhost, name).filter(|_| may_publish) {
             broker.topology().ensure_holding_queue(&exchange, Hold::Delay).await?;
         }

@@ -259,6 +259,7 @@ impl Connection {
                 Err(_) if self.publisher.awaits_backend() => {}
                 outcome => return outcome,
             }
+            let _asking = self.claim.asking();
             self.publisher.ask_backend().await;
         }
     }

@@ -58,7 +58,13 @@ impl Connection {
         permission: Permission,
         name: &'a str,
     ) -> impl Future<Output = Result<(), BrokerError>> + 'a {
-        self.mqtt.broker.access().check(&self.caller.user, &self.caller.vhost, permission, Resource::Queue(name))
+        let asking = self.claim.asking();
+        let (access, caller) = (self.mqtt.broker.access(), &self.caller);
+        let checking = access.check(&caller.user, &caller.vhost, permission, Resource::Queue(name));
+        async move {
+            let _asking = asking;
+            checking.await
+        }
     }
 
     /// Checks that the client may have one of its own queues, and returns the record to write.

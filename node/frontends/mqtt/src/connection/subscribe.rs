@@ -237,6 +237,7 @@ impl Connection {
         };
         let exchange =
             broker.metadata().exchange(vhost, &spec.source).ok_or_else(|| no_exchange(vhost, &spec.source))?;
+        let _asking = self.claim.asking();
         broker.topology().check_binding(&self.caller, &spec).await?;
         Ok(Binding {
             vhost: Arc::clone(vhost),

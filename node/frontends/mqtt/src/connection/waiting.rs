@@ -59,6 +59,7 @@ impl Connection {
 
     /// Waits for the backend's answers about the latest publish.
     pub(super) async fn await_backend(&mut self) {
+        let _asking = self.claim.asking();
         let Connection { transport, read_ahead, pacing, is_greeted, publisher, .. } = self;
         let mut client = HeldClient { transport, read_ahead, pacing, gate: None, is_greeted: *is_greeted };
         client.serve_during(publisher.ask_backend(), Instant::now(), OnHangup::Keep).await;
