@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use warren_broker::clock::now_ms;
 use warren_broker::feature_flags::Release;
 use warren_broker::operations::Context;
@@ -181,7 +181,8 @@ async fn claim(
     mut turn: Turn<'_>,
 ) -> Result<Admitted, Fault> {
     let broker = &mqtt.broker;
-    let admission = mqtt.admit(&login, framing).await?;
+    // With a limit on connections, the other nodes are asked for their counts, and one of them may be silent.
+    let admission = admission::keep_turn(&mut turn, sleep(LONG_WAIT), mqtt.admit(&login, framing)).await?;
     if let Some(will) = &connect.will {
         check_limits(&mqtt.settings, connect.version, will.topic, will.qos, will.retain)?;
     }
