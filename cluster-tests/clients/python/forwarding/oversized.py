@@ -3,7 +3,6 @@
 from collections import Counter
 
 import pika
-import pytest
 from harness.wait import until
 
 from .site import Site
@@ -17,12 +16,7 @@ def fill_around_a_large_message(site: Site, size: int) -> None:
     site.await_depth("q", 21)
 
 
-@pytest.mark.parametrize(
-    ("destination", "most_copies"),
-    [({"dest_queue": "q"}, 2), ({"dest_protocol": "amqp10", "dest_address": "/queues/q"}, 3)],
-    ids=["amqp091", "amqp10"],
-)
-def test_a_shovel_waits_at_the_message(home: Site, peer: Site, destination: dict, most_copies: int) -> None:
+def check_that_a_shovel_waits(home: Site, peer: Site, most_copies: int, **destination: str) -> None:
     size = home.node["max_message_size"] + 1
     fill_around_a_large_message(peer, size)
     home.queue("q")
@@ -32,6 +26,15 @@ def test_a_shovel_waits_at_the_message(home: Site, peer: Site, destination: dict
 
     copies = Counter(int(body) for _, _, body in home.take("q", home.depth("q")))
     assert set(copies) >= set(range(10)) and max(copies.values()) <= most_copies, copies
+
+
+# Two tests and not two parameters: a virtual host has its test's name, and the first shovel could reach the second one.
+def test_a_shovel_waits_at_the_message(home: Site, peer: Site) -> None:
+    check_that_a_shovel_waits(home, peer, 2, dest_queue="q")
+
+
+def test_an_amqp10_shovel_waits_at_the_message(home: Site, peer: Site) -> None:
+    check_that_a_shovel_waits(home, peer, 3, dest_protocol="amqp10", dest_address="/queues/q")
 
 
 def test_a_queue_link_goes_on_past_the_message(home: Site, peer: Site) -> None:
