@@ -365,7 +365,7 @@ fn stored_shovels_wait_for_the_feature_flag() {
     assert!(stored_metadata(node).contains("amqp://"), "release 0.1 can read it");
     node.ctl_ok(&["enable_feature_flag", "warren_0.2.0"]);
     await_status(node, "state", "running");
-    assert!(!stored_metadata(node).contains("amqp://"));
+    wait_for("the URIs to be encrypted", TIMEOUT, || (!stored_metadata(node).contains("amqp://")).then_some(()));
     await_status(node, "termination_reason", "invalid definition");
 }
 
