@@ -30,6 +30,17 @@ pub(super) struct Gate {
     pub side: Mutex<Side>,
 }
 
+impl Gate {
+    /// Has the legacy store run a round now, instead of at its next probe.
+    pub fn request_round(&self) {
+        // A write that is waiting starts a round anyway.
+        if let Some(queue) = self.legacy.get().filter(|queue| queue.capacity() == queue.max_capacity()) {
+            let (reply, _) = oneshot::channel();
+            let _ = queue.try_send(LegacyWrite { command: None, reply });
+        }
+    }
+}
+
 /// A write for the legacy store.
 pub(crate) struct LegacyWrite {
     /// `None` only waits until this node has all earlier writes.

@@ -27,6 +27,10 @@ pub(crate) struct OwnRound {
 }
 
 impl Side {
+    fn has_round_after(&self, time: Instant) -> bool {
+        self.own_round.as_ref().is_some_and(|round| round.began > time)
+    }
+
     fn counts_for(&self, replicas: &[NodeId], cluster_size: usize, since: Option<Instant>) -> bool {
         let Some(round) = &self.own_round else { return false };
         let has_majority = |side: &[NodeId]| {
@@ -42,7 +46,7 @@ impl Side {
 
 impl Metadata {
     /// Whether this node's metadata may decide the settings of a queue, and the routes of what it passes on. With
-    /// `since`, the other nodes must have confirmed that after this time, which takes up to a second.
+    /// `since`, the other nodes must have confirmed that after this time, and are asked at once if they have not.
     ///
     /// It is always so on the Raft store, and for a queue that is unreplicated or deleted.
     pub fn counts_for_queue(&self, group: GroupId, since: Option<Instant>) -> bool {
@@ -53,7 +57,12 @@ impl Metadata {
 
         let replicas: Vec<NodeId> = queue.members.iter().map(|member| member.node).collect();
         let cluster_size = self.projections().peek().nodes().count();
-        self.shared.gate.side.lock().counts_for(&replicas, cluster_size, since)
+        let side = self.shared.gate.side.lock();
+        // Until that round ends, the queue keeps a limit even if it is lifted, so do not wait for the next probe.
+        if since.is_some_and(|since| !side.has_round_after(since)) {
+            self.shared.gate.request_round();
+        }
+        side.counts_for(&replicas, cluster_size, since)
     }
 
     pub(crate) fn set_legacy_side(&self, nodes: Vec<NodeId>) {

@@ -343,6 +343,26 @@ async fn a_new_leader_changes_no_setting_before_it_has_the_metadata_that_it_had_
 }
 
 #[tokio::test]
+async fn the_first_request_after_a_wait_for_the_metadata_meets_the_new_settings() {
+    let mut f = Fixture::new(Role::Follower).await;
+    let config = Config { max_length: Some(9), ..Config::default() };
+    f.publish(5, 1);
+    *f.metadata.config.lock() = Some(config.clone());
+    *f.metadata.missing.lock() = vec![Reference(7)];
+    f.set_role(Role::Leader);
+    assert_eq!(f.told(), []);
+
+    f.metadata.missing.lock().clear();
+    let (cx, session) = (f.cx(), f.session);
+    let purge = QueueItem::Command { correlation: 1, request: QueueRequest::Purge };
+    let asked = f.appended(|member, out| {
+        let to = ToQueue::new(GROUP, session, vec![purge]);
+        member.prepare(GroupRequest::Session(to), out, &cx);
+    });
+    assert_eq!(asked.first(), Some(&Command::UpdateConfig(config)));
+}
+
+#[tokio::test]
 async fn a_leader_appends_the_configuration_that_the_metadata_says_until_the_queue_has_it() {
     let mut f = Fixture::new(Role::Leader).await;
     let limit = |limit| Config { delivery_limit: Some(limit), ..Config::default() };

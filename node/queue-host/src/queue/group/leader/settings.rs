@@ -69,6 +69,12 @@ impl SettingsSync {
         self.due_at == 0
     }
 
+    /// Whether the wait for the metadata has ended since the last check. A request must not meet a limit that was lifted
+    /// during that wait.
+    pub fn poll_wait(&mut self, replica: &Replica, cx: &GroupCx<'_>) -> bool {
+        self.metadata_wait.is_waiting() && self.metadata_wait.is_over(&replica.context, cx)
+    }
+
     /// Whether the last comparison lacked the policies, since this node had not caught up with the metadata.
     pub fn is_unknown(&self) -> bool {
         self.is_unknown
