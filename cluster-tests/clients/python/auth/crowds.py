@@ -152,6 +152,31 @@ def takeover(s: Scenario, gate: Gate) -> None:
     old.close()
 
 
+def drain(s: Scenario, gate: Gate) -> None:
+    """A client publishes without confirms and closes in order, and its node is drained while the check waits."""
+    ctl = json.loads(s.options.ctl)
+    channel = s.connect(heartbeat=0).channel()
+    channel.queue_declare("reports", durable=True)
+    channel.queue_bind("reports", "amq.topic", "reports")
+    idle = Raw(s.options.mqtt, 4)
+    idle.send(idle.connect_packet("idle", "guest"))
+    idle.connack()
+
+    publisher = login(s, PASSWORD, "web")
+    with ThreadPoolExecutor() as pool:
+        with gate.shut():
+            publisher.channel().basic_publish("amq.topic", "reports", b"")
+            pool.submit(publisher.close)
+            becomes(lambda: gate.held, 1)
+            draining = pool.submit(run_ctl, ctl, "drain", tool="upgrade")
+            idle.closed()
+        draining.result()
+
+    run_ctl(ctl, "revive", tool="upgrade")
+    observer = s.connect(heartbeat=0).channel()
+    becomes(lambda: observer.queue_declare("reports", True).method.message_count, 1)
+
+
 def exports(s: Scenario) -> None:
     channel = confirming(s.connect(heartbeat=0))
     channel.queue_declare("archive", durable=True)
@@ -190,6 +215,7 @@ def body(s: Scenario) -> None:
     with slapd(s):
         crowd(s, gate, "bob", LDAP_POOL // 2, LDAP_POOL)
     exports(s)
+    drain(s, gate)
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:

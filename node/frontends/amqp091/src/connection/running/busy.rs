@@ -117,6 +117,13 @@ impl Busy {
     }
 }
 
+impl Slot {
+    /// Whether the channel has a publish that waits for an authorisation backend.
+    pub(super) fn awaits_backend(&self) -> bool {
+        matches!(self, Slot::Busy(busy) if busy.undecided_bytes > 0)
+    }
+}
+
 /// Frames that came for a channel while it was busy or parked.
 pub struct Late {
     pub number: u16,
@@ -137,8 +144,7 @@ fn size(frame: &Frame) -> usize {
 impl Running {
     /// Whether a frame, and thus all input behind it, has to wait for busy or parked channels.
     pub(super) fn must_wait(&self, frame: &Frame) -> bool {
-        let awaits_backend =
-            |number| matches!(self.channels.get(&number), Some(Slot::Busy(busy)) if busy.undecided_bytes > 0);
+        let awaits_backend = |number| self.channels.get(&number).is_some_and(Slot::awaits_backend);
         match frame.channel {
             number if self.updates_secret || awaits_backend(number) => true,
             // `connection.close` waits until all earlier methods have taken effect.

@@ -71,12 +71,14 @@ impl Running {
         }
     }
 
-    /// Ends the connection if a drain or a stop has asked for that, and no commit is worth waiting for.
+    /// Ends the connection if a drain or a stop has asked for that, and no commit or publish is worth waiting for.
     pub(super) fn check_deferred_close(&self) -> Result<(), End> {
         let Some(close) = &self.deferred_close else { return Ok(()) };
         let is_committing =
             |number| matches!(self.channels.get(number), Some(Slot::Open(channel)) if channel.is_committing());
-        if close.is_due(self.parked.keys().any(is_committing)) { Err(forced(&close.reason).into()) } else { Ok(()) }
+        // The client may have closed in order behind a publish that waits for its permission check.
+        let is_unfinished = self.parked.keys().any(is_committing) || self.channels.values().any(Slot::awaits_backend);
+        if close.is_due(is_unfinished) { Err(forced(&close.reason).into()) } else { Ok(()) }
     }
 
     fn close_timeout(&self) -> Duration {
