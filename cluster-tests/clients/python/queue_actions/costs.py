@@ -98,6 +98,20 @@ def test_queues_that_change_together_share_the_room_of_their_target(case: Case, 
     ctl(case, *words)
 
 
+def test_room_that_a_target_gets_in_the_same_import_is_not_promised(case: Case, tmp_path: Path) -> None:
+    """The source may apply its limit before the target has applied its own."""
+    route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "classic-dead"}
+    declare(case, "classic-dead", {"x-max-length": 3})
+    declare(case, "quorum", route)
+    fill(case, "quorum", range(9))
+
+    queues = [{"name": "quorum", "arguments": {**route, "x-max-length": 1}}, {"name": "classic-dead", "arguments": {"x-max-length": 8}}]
+    words = [*importing(case, tmp_path, queues=queues), "--update-arguments", "--dry-run", "--force"]
+    assert "drop 5 of its messages and dead-letter 3" in ctl(case, *words)
+    change(case, "classic-dead", {"x-max-length": 8})
+    assert "dead-letter 8 of its messages" in ctl(case, *words)
+
+
 def test_a_change_says_when_at_least_once_is_not_in_force(case: Case) -> None:
     declare(case, "quorum", {"x-dead-letter-exchange": "amq.fanout"})
     assert "has no effect without" in change(case, "quorum", {"x-dead-letter-strategy": "at-least-once"})

@@ -73,23 +73,24 @@ impl Broker {
 
         // Only a change that can cost something needs its queue's backlog, and those of its bounded targets.
         let mut routes = Vec::new();
-        let mut targets: HashMap<GroupId, EffectiveSettings> = HashMap::new();
+        let mut targets: HashMap<GroupId, Vec<EffectiveSettings>> = HashMap::new();
         warren_env::blocking::in_place(|| {
-            let changed: HashMap<GroupId, &EffectiveSettings> =
-                changes.iter().map(|change| (change.queue.group, &change.new)).collect();
+            let changed: HashMap<GroupId, &Change> =
+                changes.iter().map(|change| (change.queue.group, &**change)).collect();
             for (at, change) in changes.iter().enumerate().filter(|(_, change)| !change.cost.is_free()) {
                 let reach = Reach::of(after, me, &change.queue, &change.new);
                 for target in reach.queues() {
+                    // Each queue applies its change on its own, so dead letters can meet either settings of a target.
                     targets.entry(target.group).or_insert_with(|| match changed.get(&target.group) {
-                        Some(settings) => (*settings).clone(),
-                        None => settings_in(after, target),
+                        Some(change) => vec![change.old.clone(), change.new.clone()],
+                        None => vec![settings_in(after, target)],
                     });
                 }
                 routes.push((at, Reach::of(&now, me, &change.queue, &change.old), reach));
             }
         });
 
-        let bounded = targets.iter().filter(|(_, settings)| settings.is_bounded()).map(|(group, _)| *group);
+        let bounded = targets.keys().copied().filter(|group| targets[group].iter().any(EffectiveSettings::is_bounded));
         let mut groups: Vec<GroupId> = routes.iter().map(|(at, ..)| changes[*at].queue.group).chain(bounded).collect();
         groups.sort_unstable();
         groups.dedup();
@@ -108,8 +109,10 @@ impl Broker {
             let change = &mut *changes[at];
             let backlog = backlogs.get(&change.queue.group).copied();
             let size = backlog.map_or(1, |backlog| backlog.average_size());
-            let room =
-                |target: GroupId| targets.get(&target).map_or(0, |of| of.room(filled.get(&target).copied(), size));
+            let room = |target: GroupId| {
+                let settings = targets.get(&target).into_iter().flatten();
+                settings.map(|of| of.room(filled.get(&target).copied(), size)).min().unwrap_or(0)
+            };
             let route = reach.route(room);
 
             // The old targets count as having room, because they may have it by the time that a message dies.
