@@ -87,8 +87,9 @@ impl Quota {
         let first = *costs.peek()? as usize;
         let each = self.pools.each;
 
-        // If a wait for the pool has ended, use the acquired memory for the one message that it was meant for.
-        if let Some(permit) = self.granted.take().filter(|permit| permit.num_permits() >= first.min(each)) {
+        // If a wait for the pool has ended, use the acquired memory for the one message that it was meant for. Keep it
+        // if another target asks first for a larger one. The wait would otherwise start and end again without pause.
+        if let Some(permit) = self.granted.take_if(|permit| permit.num_permits() >= first.min(each)) {
             return Some(Grant { count: 1, permit: Some(permit) });
         }
 
@@ -116,6 +117,8 @@ impl Quota {
             Err(_) if is_busy => None,
             Err(_) if bytes <= RESERVE => Some(Grant { count, permit: None }),
             Err(_) => {
+                // Hold nothing while waiting, since the message may need the whole pool.
+                self.granted = None;
                 self.waiting = Some(Box::pin(acquire(Arc::clone(pool), first.min(each) as u32)));
                 None
             }
@@ -179,6 +182,19 @@ mod tests {
             drop((queues, tiny));
             assert_eq!(pools.used(), 0);
         }
+    }
+
+    #[test]
+    fn memory_that_was_awaited_for_one_target_outlasts_the_request_of_another() {
+        let pools = Pools::new(LIMIT);
+        let take = |bytes: usize| Arc::clone(&pools.small).try_acquire_many_owned(bytes as u32).unwrap();
+        let mut quota = Quota::new(pools.clone());
+        quota.granted = Some(take(20_000 + OVERHEAD as usize));
+        let _others = take(pools.small.available_permits());
+
+        assert!(quota.grant(repeat(21_000), true).is_none());
+        assert_eq!(pools.small.available_permits(), 0);
+        assert_eq!(quota.grant(repeat(20_000), false).map(|grant| grant.count), Some(1));
     }
 
     #[test]
