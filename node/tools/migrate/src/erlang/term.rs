@@ -64,7 +64,7 @@ impl Term {
         }
     }
 
-    /// The form that `--typed` writes, described in docs/guides/migration.md.
+    /// The form that `--typed` writes, described in docs/internals/transfer-protocol.md.
     pub fn to_typed_json(&self) -> Value {
         let all = |items: &[Term]| items.iter().map(Term::to_typed_json).collect::<Value>();
         let external = || json!({"$ext": STANDARD.encode(super::encode(self))});
