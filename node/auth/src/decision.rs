@@ -1,11 +1,11 @@
-//! The outcome of a permission check that does not wait, and the request to a server that completes it.
+//! The immediate outcome of a permission check, and the request to send if a server has to decide it.
 
 use crate::cache::Key;
 use crate::{http, ldap};
 
 /// What is known about a [`Question`](crate::Question) without asking a server.
 pub enum Decision {
-    /// Whether it is allowed.
+    /// True if the action is allowed.
     Known(bool),
     /// A server has to decide.
     Open(Inquiry),
@@ -24,7 +24,7 @@ pub(crate) enum Request {
 pub struct InquiryId(Key);
 
 impl Decision {
-    /// Whether it is allowed. Waits only if the decision is open.
+    /// Whether the action is allowed. Waits for the server only if the decision is open.
     #[inline]
     pub async fn resolve(self) -> bool {
         match self {
@@ -35,7 +35,7 @@ impl Decision {
 }
 
 impl Inquiry {
-    /// Lets a caller that repeats its checks find the answer again.
+    /// The key under which a caller that repeats its checks can keep this inquiry's answer.
     pub fn id(&self) -> InquiryId {
         InquiryId(match &self.0 {
             Request::Http(check) => check.key,
@@ -43,7 +43,7 @@ impl Inquiry {
         })
     }
 
-    /// Waits for a turn at the server and for its answer. A server that gives none denies.
+    /// Waits for a turn at the server, and then for its answer. A missing answer counts as a refusal.
     #[warren_env::boxed]
     pub async fn ask(self) -> bool {
         match self.0 {

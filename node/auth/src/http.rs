@@ -17,8 +17,8 @@ use crate::{AuthError, Client, Decision, Inquiry, Question, SettingError, permis
 
 /// Bytes of a reply: a word, and tags or a reason.
 const MAX_RESPONSE_BYTES: usize = 4096;
-/// Permission checks that the server works on at a time. Each takes a thread meanwhile. With the logins, that is half
-/// of the runtime's blocking pool, so that disk work always finds a thread.
+/// The limit on concurrent permission checks. Each check occupies a thread. Checks and logins together take at most
+/// half of the runtime's blocking pool, so that disk work always finds a thread.
 const CONCURRENT_CHECKS: usize = 224;
 
 #[derive(Clone, Copy, Default)]
@@ -164,7 +164,7 @@ impl HttpSession {
         HttpSession { backend, user: user.to_owned(), tags: tags.join(" "), allowed }
     }
 
-    /// Decides from the caches if it can.
+    /// Answers from the caches if possible, and otherwise returns the inquiry to send to the server.
     pub fn decide(self: &Arc<Self>, client: &Client, vhost: &str, question: Question<'_>) -> Decision {
         let (path, form) = self.request(client, vhost, question);
         let key = cache::key(path, &form);
@@ -179,7 +179,7 @@ impl HttpSession {
         Decision::Open(Inquiry(Request::Http(Box::new(check))))
     }
 
-    /// Returns whether `reply` allows, and remembers it if so.
+    /// Returns whether `reply` grants the permission, and caches a grant.
     fn accept(&self, key: Key, reply: &str) -> bool {
         let allowed = starts_with_word(reply, "allow");
         if allowed {
@@ -226,7 +226,7 @@ impl Check {
     pub async fn ask(self) -> bool {
         let Check { session, vhost, path, form, key } = self;
         let backend = Arc::clone(&session.backend);
-        // Look into the cache again, since another connection may have asked the same while this one waited.
+        // Check the cache again: another connection may have asked the same question while this one waited.
         let request = move || backend.cache.get(&key).map_or_else(|| backend.ask(path, &form), Ok);
 
         let reply = session.backend.lines.checks.run(&vhost, request).await;

@@ -2,8 +2,8 @@
 //!
 //! [`ChainSettings`] reads the configuration and builds a [`Chain`], which tries its backends in order. The resulting
 //! [`Login`] names the [`Authority`] that decides each later [`Question`]: the internal database, which belongs to the
-//! broker, a [`Token`], an HTTP server or an LDAP directory. The last two return an open [`Decision`] for what they
-//! have not cached, which the caller awaits. A backend that cannot be reached denies.
+//! broker, a [`Token`], an HTTP server or an LDAP directory. If the HTTP or LDAP backend has not cached an answer, it
+//! returns an open [`Decision`], which the caller awaits. A backend that cannot be reached denies.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 

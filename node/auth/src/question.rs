@@ -29,7 +29,8 @@ impl Client {
         Client::new(socket.peer_addr().ip(), socket.is_loopback())
     }
 
-    /// The virtual host in whose line its login waits. Protocols that name it only later share one line.
+    /// The virtual host in whose line this client's login waits. Clients that name their virtual host only after the
+    /// login share one line.
     pub(crate) fn login_line(&self) -> &str {
         self.vhost.as_deref().unwrap_or_default()
     }

@@ -11,10 +11,10 @@ use warren_env::time::Instant;
 
 use crate::AuthError;
 
-/// Logins that the HTTP backend, or the OAuth 2 backend, works on at a time.
+/// The limit on concurrent logins. The HTTP backend and the OAuth 2 backend each have this many.
 pub const CONCURRENT_LOGINS: usize = 32;
 
-/// Lets the next request go ahead when it is dropped.
+/// Permission to send one request. Dropping it lets the next request go ahead.
 pub type Turn = OwnedSemaphorePermit;
 
 /// Hands out turns for one server.
@@ -23,8 +23,8 @@ pub struct Turns {
     /// How long a request waits while the server answers nobody.
     timeout: Duration,
     answered_at: Mutex<Instant>,
-    /// For each virtual host with waiting requests, a lock that its oldest one holds. Only that one asks for a turn, so
-    /// the virtual hosts alternate, and one's burst does not lengthen another's wait.
+    /// A lock for each virtual host that has waiting requests. The oldest request holds the lock, and only the holder
+    /// asks for a turn. So virtual hosts alternate, and a burst in one of them does not lengthen the wait in another.
     heads: Mutex<HashMap<Box<str>, Weak<tokio::sync::Mutex<()>>>>,
 }
 
@@ -38,8 +38,8 @@ impl Turns {
         }
     }
 
-    /// Waits for a turn for as long as the server makes progress. If it is silent, all who wait fail after one timeout,
-    /// instead of timing out one after another.
+    /// Waits for a turn for as long as the server makes progress. If the server is silent, all waiting requests fail
+    /// after one timeout, instead of timing out one after another.
     pub async fn take(&self, vhost: &str) -> Result<Turn, Silent> {
         if let Ok(turn) = Arc::clone(&self.free).try_acquire_owned() {
             return Ok(turn);
@@ -75,7 +75,7 @@ impl Turns {
     ) -> Result<T, AuthError> {
         let turn = self.take(vhost).await?;
         let turns = Arc::clone(self);
-        // The thread keeps the turn, since it goes on if the client leaves.
+        // The thread holds the turn, because the request keeps running even if the client disconnects.
         let task = warren_env::blocking::spawn(move || {
             let _turn = turn;
             let outcome = request();
@@ -114,8 +114,8 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Sends one request for each of `vhosts` to a server that takes one at a time, for `delay`. Returns the indexes of
-    /// those that got a turn, in their order.
+    /// Sends one request for each of `vhosts` to a server that handles one request at a time, and takes `delay` for
+    /// each. Returns the indexes of the requests that got a turn, in the order of their turns.
     async fn serve(vhosts: Vec<&'static str>, delay: Duration, answers: bool) -> Vec<usize> {
         let turns = Arc::new(Turns::new(1, TIMEOUT));
         let mut requests = JoinSet::new();

@@ -136,7 +136,7 @@ impl Publisher {
                 for key in keys {
                     match self.inquiries.decide(self.user.may_use_topic(vhost, record, Permission::Write, key)) {
                         Some(true) => {}
-                        // Go on, so that one wait answers for all keys.
+                        // Check the remaining keys too, so that one wait for the backend gets the answers for all keys.
                         None => refused = Some(key),
                         Some(false) => {
                             refused = Some(key);

@@ -68,7 +68,7 @@ struct Idle {
 
 impl Pool {
     pub fn new(config: PoolConfig) -> Self {
-        // A request that is ahead may try its open connection, and then each server.
+        // An earlier request may time out on its open connection, and then once on each server.
         let longest_request = config.timeout.saturating_mul(config.servers.len() as u32 + 1);
         Pool {
             leases: Turns::new(config.size, longest_request),
@@ -262,8 +262,8 @@ impl Lease<'_> {
 
 impl Drop for Lease<'_> {
     fn drop(&mut self) {
-        // Only a lease whose last request was answered has its link. So a server that takes binds, and leaves searches
-        // unanswered, does not count as making progress.
+        // A lease still has its link only if its last request was answered. So a server that accepts binds but leaves
+        // searches unanswered does not count as making progress.
         if self.link.is_some() {
             self.pool.leases.note_answer();
             self.pool.logins.note_answer();

@@ -37,7 +37,7 @@ impl LdapSession {
         LdapSession { backend, user: user.to_owned(), dn, reader, allowed, rejected: OnceLock::new() }
     }
 
-    /// Decides from the caches if it can.
+    /// Answers from the caches if possible, and otherwise returns the inquiry to send to the directory.
     pub fn decide(self: &Arc<Self>, client: &Client, vhost: &str, question: Question<'_>) -> Decision {
         let (kind, select): (_, Selector) = match question {
             Question::Vhost => ("vhost", |queries| &queries.vhost),
@@ -129,7 +129,7 @@ impl Check {
         Ok(allowed)
     }
 
-    /// Logs the decision, remembers it if it allows, and returns it.
+    /// Logs the decision, caches it if it is a grant, and returns it.
     fn conclude(&self, allowed: bool) -> bool {
         if let Some(question) = &self.logged_as {
             let vhost = self.variables.vhost();

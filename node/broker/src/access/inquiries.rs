@@ -1,6 +1,7 @@
 //! Lets code that cannot wait, such as the routing of a message, have its checks answered by a server.
 //!
-//! The code runs once, and its checks note what is open. Its caller waits for the answers, and runs it again.
+//! Each run of that code is an *attempt*. Its checks record the questions that a server still has to answer. The caller
+//! waits for the answers, and then makes another attempt.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -10,22 +11,24 @@ use warren_auth::{Decision, Inquiry, InquiryId};
 
 type Answers = HashMap<InquiryId, bool>;
 
-/// The questions of one operation. It allocates nothing for a user whose rights the node decides itself.
+/// The permission questions of one operation. Nothing is allocated if the node decides the user's rights itself.
 #[derive(Default)]
 pub(crate) struct Inquiries(Option<Box<State>>);
 
 #[derive(Default)]
 struct State {
-    /// What the latest attempt could not decide.
+    /// The questions from the latest attempt that a server has to answer.
     open: Vec<Inquiry>,
-    /// At most one task. It outlasts a cancelled wait, so that the operation keeps its place in the server's line.
+    /// The task that asks the server, if one is running. It survives a cancelled wait, so that the operation keeps its
+    /// place in the server's line.
     asking: JoinSet<Answers>,
-    /// Kept until the operation ends. The login's cache has no refusals, and may have no room for all the grants.
+    /// The server's answers, kept until the operation ends. The login's cache cannot replace them: it stores no
+    /// refusals, and may lack room for all the grants.
     answers: Answers,
 }
 
 impl Inquiries {
-    /// Whether it is allowed, or `None` if that is open.
+    /// Whether the action is allowed. Returns `None` and records the question if a server has yet to answer it.
     #[inline]
     pub fn decide(&mut self, decision: Decision) -> Option<bool> {
         match decision {
@@ -48,14 +51,14 @@ impl Inquiries {
             }
         };
 
-        // One refusal ends the operation, whatever else is open.
+        // One refusal ends the operation, even if other questions are still open.
         if !allowed {
             self.0 = None;
         }
         Some(allowed)
     }
 
-    /// Begins an attempt, which notes its open questions anew.
+    /// Begins an attempt, and forgets the open questions of the previous one.
     #[inline]
     pub fn begin(&mut self) {
         if let Some(state) = &mut self.0 {
@@ -63,7 +66,7 @@ impl Inquiries {
         }
     }
 
-    /// Ends an attempt. Unless it left a question open, that ends the operation.
+    /// Ends an attempt. If no question is open, the operation is over and its answers are dropped.
     #[inline]
     pub fn end(&mut self) {
         self.0.take_if(|state| state.open.is_empty());

@@ -91,8 +91,8 @@ impl Access {
         if decision.resolve().await { Ok(()) } else { Err(topic_refused(user, vhost, exchange, Permission::Read, key)) }
     }
 
-    /// Checks a permission that is in use, after a [`Watch`] has reported a change. It never waits: if a server has to
-    /// be asked, the permission stands until that refuses, and the watch then reports another change.
+    /// Checks a permission that is in use, after a [`Watch`] has reported a change. This never waits. If a server has
+    /// to be asked, the permission stands until the server refuses it, and the watch then reports another change.
     pub fn recheck(
         &self,
         user: &Arc<Principal>,

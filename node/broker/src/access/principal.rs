@@ -29,7 +29,7 @@ pub struct Principal {
     refreshes: AtomicU64,
     client: Client,
     verdicts: Verdicts,
-    /// What a server has been asked again since the token was replaced, and whether that is still allowed.
+    /// The rights that were rechecked with a server since the token was replaced, and whether each is still allowed.
     rechecks: Mutex<HashMap<InquiryId, bool>>,
 }
 
@@ -100,7 +100,7 @@ impl Principal {
         matches!(self.authority, Authority::Http(_) | Authority::Ldap(_))
     }
 
-    /// Grows whenever the token is replaced, and when a server withdraws a right that was in use then.
+    /// A counter that grows when the token is replaced, and when a server then refuses a right that is in use.
     #[inline]
     pub fn revision(&self) -> u64 {
         self.refreshes.load(Ordering::Acquire)
@@ -161,7 +161,7 @@ impl Principal {
         })
     }
 
-    /// Whether it may use a routing key or a binding key on a topic exchange.
+    /// Whether the user may use a routing key or a binding key on a topic exchange.
     pub(crate) fn may_use_topic(
         &self,
         vhost: &VhostView,

@@ -16,7 +16,8 @@ use crate::turns::Turns;
 
 /// RabbitMQ's redirect, which providers have registered already.
 const CALLBACK: &str = "js/oidc-oauth/login-callback.html";
-/// Steps of each kind that one provider works on at a time. Some need no login, so they must leave threads for the backends.
+/// The limit on concurrent sign-in steps of each kind, for one provider. A client can start some steps without logging
+/// in, so the limit has to leave threads for the authentication backends.
 const CONCURRENT_STEPS: usize = 32;
 /// Characters of a provider's error that are shown and logged.
 const MAX_ERROR: usize = 500;
