@@ -19,7 +19,7 @@ use crate::Broker;
 const BACKLOGS: Method<Request, Vec<(u64, Backlog)>> = Method::json("queues/backlogs");
 /// How many queues one call names.
 const BATCH: usize = 2_000;
-/// How long the queues of a batch have to answer. It outlasts an election.
+/// How long the queues of a batch have to answer. This is longer than a leader election.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long one node has to reply, before all nodes are asked again.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,8 +36,8 @@ struct Request {
 }
 
 impl Broker {
-    /// The backlog of each of these queues that answers. A confirmed backlog covers all that the queue had accepted when
-    /// this call began.
+    /// Returns the backlog of each queue in `groups` that answers. With `is_confirmed`, a backlog includes every
+    /// message that its queue had accepted when this call began.
     pub(super) async fn backlogs(&self, groups: &[GroupId], is_confirmed: bool) -> Backlogs {
         let mut found = Backlogs::new();
         for batch in groups.chunks(BATCH) {
@@ -106,7 +106,8 @@ impl Broker {
         backlogs.into_iter().map(|(group, backlog)| (group.0, backlog)).collect()
     }
 
-    /// Nodes of 0.8 lack the call. So this node's members answer, leaders or not, and other queues send their stats.
+    /// Collects backlogs without the peer call, which nodes of 0.8 lack. The replicas on this node answer even if they
+    /// are followers, and the backlogs of other queues are estimated from their stats.
     async fn ask_without_flag(&self, groups: &[GroupId], is_confirmed: bool, found: &mut Backlogs) {
         found.extend(self.hosts.backlogs(groups, Members::All, is_confirmed).await);
 

@@ -16,7 +16,7 @@ pub struct Impact {
     pub changes: Vec<SettingChange>,
     /// The waiting messages that are dropped or dead-lettered at once; `None` if their number is not known.
     pub dropped: Option<u64>,
-    /// The messages that may be dropped later, for want of a dead-letter route.
+    /// The number of messages that may be dropped later because they have no dead-letter route.
     pub endangered: u64,
     /// Says which messages are at risk, if any are.
     pub warning: Option<String>,
@@ -88,7 +88,7 @@ fn describe_loss(change: &Change, tense: Tense) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// Promises dead letters only as far as a target would take them.
+/// Describes the removal of `count` messages. It calls them dropped if no dead-letter target would take them.
 fn describe_removal(change: &Change, about: &str, count: u64, tense: Tense) -> String {
     let dropped = format!("{} {about}{count} of its messages", tense.pick("Would drop", "Dropped"));
     let Some(exchange) = change.new.dead_letter_exchange() else { return format!("{dropped}.") };
@@ -113,7 +113,7 @@ fn describe_removal(change: &Change, about: &str, count: u64, tense: Tense) -> S
 }
 
 fn describe_lost_route(cost: &Cost, will: &str) -> Option<String> {
-    // The dead letters that already wait have a sentence of their own.
+    // Another sentence of the warning covers the dead letters that are already waiting.
     let only_letters = cost.endangers_dead_letters && cost.backlog.is_some_and(|of| of.dead_letters == cost.endangered);
     if !cost.loses_route || only_letters {
         return None;

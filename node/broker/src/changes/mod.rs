@@ -19,10 +19,10 @@ use crate::Broker;
 pub use impact::{Impact, Tense};
 use routes::Reach;
 
-/// A report on more queues than this confirms no backlog, since that would wake every idle queue among them.
+/// A report on more queues than this uses unconfirmed backlogs, because confirming them would wake every idle queue.
 const MAX_CONFIRMED_FOR_REPORT: usize = 256;
 
-/// One queue's way from its old settings to its new ones.
+/// The change of one queue's settings.
 #[derive(Debug, Clone)]
 pub struct Change {
     /// The record before the change.
@@ -42,9 +42,9 @@ pub struct Change {
 /// What an assessment is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// It allows or refuses a change, so no backlog may be outdated.
+    /// The assessment decides whether a change is allowed, so every backlog must be current.
     Decision,
-    /// It is only shown.
+    /// The assessment is only shown to an operator.
     Report,
 }
 
@@ -56,7 +56,8 @@ impl Change {
         Change { cost: Cost::at_worst(&old, &new), queue, before, after, old, new }
     }
 
-    /// What a change of its virtual host's policies means for a queue. `None` if the same ones apply to it.
+    /// How a change of the virtual host's policies affects `queue`. Returns `None` if the queue keeps the same
+    /// policies.
     pub fn of_policies(queue: &QueueTarget, before: &Policies, after: &Policies) -> Option<Self> {
         let [before, after] = [before, after].map(|policies| policies.of_queue(&queue.name, queue.kind));
         let record = queue.record();
@@ -65,13 +66,15 @@ impl Change {
 }
 
 impl Broker {
-    /// Works out the cost of changes that take effect together. `after` has the exchanges and bindings of that time.
+    /// Computes the cost of changes that take effect together. `after` has the exchanges and bindings that will exist
+    /// when they do.
     #[warren_env::boxed]
     pub async fn assess(&self, mut changes: Vec<&mut Change>, after: &View, purpose: Purpose) {
         let now = self.metadata.projections().load();
         let me = self.me();
 
-        // Only a change that can cost something needs its queue's backlog, and those of its bounded targets.
+        // Fetch backlogs only for changes that can lose messages: the backlog of the queue itself, and the backlogs of
+        // its dead-letter targets that have a length limit.
         let mut routes = Vec::new();
         let mut targets: HashMap<GroupId, Vec<EffectiveSettings>> = HashMap::new();
         warren_env::blocking::in_place(|| {
@@ -80,7 +83,8 @@ impl Broker {
             for (at, change) in changes.iter().enumerate().filter(|(_, change)| !change.cost.is_free()) {
                 let reach = Reach::of(after, me, &change.queue, &change.new);
                 for target in reach.queues() {
-                    // Each queue applies its change on its own, so dead letters can meet either settings of a target.
+                    // Queues apply their changes independently, so a dead letter may meet its target's old or new
+                    // settings.
                     targets.entry(target.group).or_insert_with(|| match changed.get(&target.group) {
                         Some(change) => vec![change.old.clone(), change.new.clone()],
                         None => vec![settings_in(after, target)],
@@ -115,11 +119,12 @@ impl Broker {
             };
             let route = reach.route(room);
 
-            // The old targets count as having room, because they may have it by the time that a message dies.
+            // Assume that the old targets have room, because they may have it by the time a message is dead-lettered.
             let old_route: DeadLetterRoute = old_reach.route(|_| u64::MAX);
             change.cost = Cost::of_change((&change.old, old_route), (&change.new, route), backlog);
 
-            // Queues that share a target share its room, so the next one gets only what this one leaves.
+            // Queues that share a target share its room. Count this queue's dead letters before assessing the next
+            // queue.
             let coming = change.cost.coming_dead_letters();
             for target in reach.queues() {
                 if let Some(held) = filled.get_mut(&target.group) {

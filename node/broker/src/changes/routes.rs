@@ -7,14 +7,14 @@ use warren_metastore::projections::{Destination, Hop, QueueTarget, View};
 use warren_metastore::records::{Binding, ExchangeKind, Queue};
 use warren_proto::ids::{GroupId, NodeId};
 
-/// Two keys that differ in their words and in their number of words. Bindings that route both, such as those of a fanout
-/// exchange or `#`, are taken to route every key.
+/// Two routing keys that differ in their words and in their number of words. Bindings that route both keys, such as `#`
+/// or those of a fanout exchange, are assumed to route every key.
 const PROBES: [&[u8]; 2] = [b"\0", b"\x01.\x02.\x03"];
 
 /// The queues that a queue's dead letters reach.
 pub(super) enum Reach {
     Nowhere,
-    /// It depends on each message's routing keys or headers.
+    /// The targets depend on each message's routing keys or headers.
     Uncertain,
     Queues(Vec<Arc<QueueTarget>>),
 }
@@ -32,7 +32,8 @@ impl Reach {
                 Hop::Binding(Destination::Queue(queue)) | Hop::Held(queue) => queues.push(queue),
                 _ => passes_other_exchanges = true,
             });
-            // A message that a limit or its deadline sends back to its own queue is dropped as a cycle.
+            // The source is no target: a message that overflows or expires back into its own queue is dropped as a
+            // cycle.
             queues.retain(|queue| queue.group != source.group);
             queues
         };

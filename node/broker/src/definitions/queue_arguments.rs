@@ -37,7 +37,7 @@ pub fn with_former_sets(queue: Queue, sets: &Value, flags: &FeatureFlags) -> Res
     Ok(queue.with_former_arguments(sets.iter().map(encode).collect::<Result<_, _>>()?))
 }
 
-/// A queue, with the arguments to set. Those that are void are to be removed.
+/// A queue, with the arguments to set. An argument with a void value is to be removed.
 pub(super) type Patch = (Arc<QueueTarget>, FieldTable);
 /// Patches by virtual host.
 pub(super) type Patches = BTreeMap<Arc<str>, Vec<Patch>>;
@@ -51,7 +51,7 @@ pub(super) fn differences(document: &Document, metadata: &Metadata) -> Result<Pa
     for of in document.queues.iter().filter(|queue| !queue.name.starts_with("amq.")) {
         let Some(queue) = metadata.queue_target(of.vhost.as_deref().unwrap_or_default(), &of.name) else { continue };
         let patch = difference(of, &queue.record())?;
-        // A queue that the document has twice counts as it comes first, as it does for a new queue.
+        // If the document lists a queue twice, the first entry wins, as it does for a new queue.
         if seen.insert(queue.group) && !patch.is_empty() {
             found.entry(Arc::clone(&queue.vhost)).or_default().push((queue, patch));
         }

@@ -80,7 +80,8 @@ impl Actor {
         if user.may_enter(metadata, vhost).resolve().await { Ok(()) } else { Err(Denied::Vhost(vhost.to_owned())) }
     }
 
-    /// The user, if it may set policies only in its own virtual hosts. Fails if it may set none.
+    /// Returns the user if the actor may set policies only in that user's virtual hosts, and `None` if the actor may
+    /// set them anywhere. Fails if the actor may not set policies at all.
     fn confined_policymaker(&self) -> Result<Option<&Principal>, Denied> {
         match self {
             Actor::Operator | Actor::Internal => Ok(None),

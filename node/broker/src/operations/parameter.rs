@@ -30,7 +30,7 @@ impl Parameters {
         Some(self.extension()?.validate(&author, vhost, component, value))
     }
 
-    /// The same for any actor.
+    /// The problems with a parameter's value if `actor` sets it. Returns `None` while the node boots.
     async fn problems_for(&self, actor: &Actor, vhost: &str, component: &str, value: &Value) -> Option<Vec<String>> {
         let extension = self.extension()?;
         let is_administrator = actor.require_administrator().is_ok();

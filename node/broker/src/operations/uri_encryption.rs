@@ -48,8 +48,8 @@ impl Parameters {
 
     /// Encrypts a value, unless a node of release 0.1 may have to read it.
     fn encrypt_like(&self, stored: Option<Value>, value: Value) -> Result<Value, EncryptError> {
-        // Keep the stored bytes of an equal value. A new nonce would make the write a change, which has an event and
-        // restarts a shovel that runs on a node of release 0.8.
+        // If the value is unchanged, keep its stored bytes. With a new nonce the write would count as a change, which
+        // emits an event and restarts a shovel that runs on a node of release 0.8.
         let value = stored.filter(|stored| self.uri_cipher.decrypt(stored.clone()) == value).unwrap_or(value);
         if self.flags.has(Release::V0_2) { self.uri_cipher.encrypt(value) } else { Ok(self.uri_cipher.decrypt(value)) }
     }

@@ -1,4 +1,4 @@
-//! Asks the planner for the voters of the metadata. Its zones are those of `quorum_queue.member_placement_tag`.
+//! Asks the planner which nodes vote in the metadata store. Zones come from `quorum_queue.member_placement_tag`.
 
 use std::collections::HashMap;
 
@@ -16,8 +16,8 @@ impl Placer {
         self.zones_by(&FieldTable::new(), &Definition::new())
     }
 
-    /// Why the metadata would stop with one zone. It passes while a vote is moving or a voter is about to leave, and on
-    /// the legacy store, which has no voters.
+    /// Why the loss of one zone would stop the metadata store. Returns `None` while a vote is moving or a voter is
+    /// about to leave, and on the legacy store, which has no voters.
     pub fn metadata_weakness(&self) -> Option<Weakness> {
         let status = self.metadata.host()?.status(GroupId::METADATA).filter(|_| !self.metadata.is_legacy())?;
         let voters: Vec<NodeId> = status.membership.voters().map(|voter| voter.node).collect();
@@ -28,8 +28,8 @@ impl Placer {
         in_zones(&self.metadata_zones(), &voters, &self.nodes_without(&leaving))
     }
 
-    /// Whether the cluster is in several zones, and no choice of voters would outlast each of them once the `leaving`
-    /// nodes are gone.
+    /// Whether the loss of some zone would stop the metadata store once the `leaving` nodes are gone, however the
+    /// voters are chosen. Always false for a cluster that has only one zone now.
     pub(crate) fn metadata_needs_a_zone_without(&self, leaving: &[NodeId]) -> bool {
         let zones = self.metadata_zones();
         let best = zones.choose(&self.nodes_without(leaving), VOTERS, |_| true);

@@ -7,7 +7,7 @@ use super::model::hosts;
 use super::planner::Zones;
 use super::{Placer, REDUNDANT};
 
-/// Why a queue or the metadata stops with one node or zone.
+/// Why the loss of one node or zone would stop a queue or the metadata store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Weakness {
     /// It has one replica, although it asks for three or more and the cluster has the nodes.
@@ -47,7 +47,7 @@ impl Placer {
     }
 }
 
-/// Why a group with these `members` stops with one zone, in a cluster of `nodes`.
+/// Why the loss of one zone would stop a group with these `members`, in a cluster of `nodes`.
 pub(super) fn in_zones(zones: &Zones, members: &[NodeId], nodes: &[NodeId]) -> Option<Weakness> {
     match zones.count(nodes) {
         0 | 1 => None,

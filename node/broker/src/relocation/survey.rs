@@ -31,7 +31,8 @@ pub(super) struct Report {
     /// Its memory is nearly exhausted.
     #[serde(default)]
     pub lacks_memory: bool,
-    /// Its client connections, and the backlogs of closed channels that it is sending. Its removal waits for both.
+    /// The number of the node's client connections, plus the backlogs of closed channels that it is sending. The node's
+    /// removal waits for both.
     pub connections: usize,
     /// Its running replicas and classic queues, by group.
     replicas: BTreeMap<u64, Replica>,

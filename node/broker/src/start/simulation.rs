@@ -1,5 +1,5 @@
-//! Lets a simulation shrink segments, caches, log tails and buffers, so that a run of seconds meets what otherwise takes
-//! gigabytes.
+//! Lets a simulation shrink segments, caches, log tails and buffers, so that a run of seconds reaches limits that
+//! otherwise take gigabytes of traffic.
 
 use warren_env::simulation::Host;
 pub use warren_queue_host::queue::group::CheckpointConfig;

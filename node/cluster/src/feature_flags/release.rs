@@ -2,8 +2,8 @@
 
 use super::catalogue;
 
-/// A release that added stored formats or peer messages, which the release before it cannot read. Its feature flag
-/// says that every node can.
+/// A release that added stored formats or peer messages which the previous release cannot read. Once the release's
+/// feature flag is enabled, every node can read them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "the variants are version numbers")]
 pub enum Release {

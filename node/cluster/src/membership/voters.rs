@@ -22,7 +22,7 @@ pub const VOTERS: usize = 5;
 /// The interval between checks of the membership.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A member's node, as the leader sees it. The healthiest comes first.
+/// The health of a member's node as the leader sees it, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
     /// It sends heartbeats.
@@ -35,7 +35,7 @@ enum Health {
 
 /// Chooses among nodes by their zones. Without zones, all nodes are alike.
 pub trait VoterPlacement: Send + Sync {
-    /// The candidate that is to vote beside `voters`. The first of equally good ones is chosen.
+    /// Chooses the candidate to add to `voters`. Among equally good candidates, the first one wins.
     fn next_voter(&self, voters: &[NodeId], candidates: &[NodeId]) -> Option<NodeId>;
 
     /// How many of `voters` are in the zone of `node`.
@@ -58,7 +58,7 @@ pub(crate) fn joining_role(membership: &Membership, old: impl Fn(&Member) -> boo
     if membership.members.iter().filter(stays).count() < VOTERS { votes } else { MemberRole::NonVoter }
 }
 
-/// The next change towards five voters whose nodes are there, and are spread over the zones.
+/// The next membership change towards five voters that are available and spread over the zones.
 fn next_change(
     membership: &Membership,
     me: MemberUid,
@@ -69,8 +69,8 @@ fn next_change(
         return None;
     }
 
-    // A replacement is promoted first, so there is one voter too many until the least healthy one is demoted, or
-    // else one of the fullest zone.
+    // A replacement is promoted first, which leaves one voter too many. Demote the least healthy voter or, among
+    // equally healthy ones, a voter of the fullest zone.
     let voters: Vec<&Member> = membership.voters().collect();
     if voters.len() > VOTERS {
         let nodes: Vec<NodeId> = voters.iter().map(|m| m.node).collect();
@@ -88,7 +88,7 @@ fn next_change(
     let follows = |m: &&Member| m.role == MemberRole::NonVoter && health(m.node) == Health::Up;
     let candidates: Vec<NodeId> = membership.members.iter().filter(follows).map(|m| m.node).collect();
 
-    // A vote moves for its zone's sake only while all voters are up, and no other member is being promoted.
+    // Move a vote to balance the zones only while all voters are up and no other member is being promoted.
     let is_settled = counted.len() == voters.len() && voters.iter().all(|m| health(m.node) == Health::Up);
     let chosen = if counted.len() < VOTERS {
         placement.next_voter(&counted, &candidates)?

@@ -46,7 +46,7 @@ impl Followed {
         }
     }
 
-    /// Keeps the changes from now on, as if somebody had just polled. `applied` supplies the current revision.
+    /// Starts or continues to record changes, as if a watcher had just polled. `applied` supplies the current revision.
     pub fn keep(&self, applied: impl Fn() -> Reference) -> MappedMutexGuard<'_, History> {
         MutexGuard::map(self.kept.lock(), |kept| {
             let (asked, history) = kept.get_or_insert_with(|| (Instant::now(), History::after(applied())));

@@ -31,7 +31,7 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    /// Has the legacy store run a round now, instead of at its next probe.
+    /// Makes the legacy store run a commit round now, instead of at its next probe.
     pub fn request_round(&self) {
         // A write that is waiting starts a round anyway.
         if let Some(queue) = self.legacy.get().filter(|queue| queue.capacity() == queue.max_capacity()) {

@@ -67,13 +67,13 @@ impl Metadata {
         view.vhost(vhost).map(|vhost| vhost.policies().of_queue(name, kind)).unwrap_or_default()
     }
 
-    /// A queue's record and its policies as of one revision. An import changes both in one command, and the arguments
-    /// of one side with the policies of the other could drop messages that neither side drops.
+    /// A queue's record and its policies at the same revision. An import changes both in one command. Old arguments
+    /// with new policies, or the reverse, could drop messages that both the old and the new settings keep.
     pub fn queue_with_policies(&self, group: GroupId) -> Option<(Arc<Stored<Queue>>, Applied)> {
         let view = self.projections().peek();
         let mut queue = view.queue_of_group(group)?.record();
 
-        // A target has the newest record, whereas the view's tree has the one that belongs to its policies.
+        // The target's record may be newer than this view. The view's tree has the record that matches its policies.
         if queue.mod_revision > view.applied()
             && let Ok(Some(earlier)) = Queue::get(view.tree(), &queue.vhost, &queue.name)
         {

@@ -1,9 +1,9 @@
 //! Decides whether a node may act on a replicated queue by its own legacy tables.
 //!
-//! A node's *side* is the nodes that share the history of its tables. The legacy store needs no majority, so a node can
-//! have a queue's whole log, lead it, and still have a limit that another side has lifted. Its tables count for a queue
-//! only while its side has a majority of that queue's replicas. Any two such sides share a node, so each leader that
-//! changes the queue's settings has all that the earlier ones knew.
+//! A node's *side* is the set of nodes that share the history of its tables. The legacy store needs no majority. So a
+//! node can have a queue's whole log, lead that queue, and still have a limit that another side has lifted. A node's
+//! tables therefore *count* for a queue only while its side has a majority of that queue's replicas. Any two such sides
+//! share a node, so a leader that changes the queue's settings knows all that earlier leaders knew.
 
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
@@ -12,8 +12,8 @@ use super::Metadata;
 
 #[derive(Default)]
 pub(super) struct Side {
-    /// The nodes of the latest commit, whoever coordinated it. They are known before its changes show, so a leader need
-    /// not wait to apply a new policy.
+    /// The nodes that took part in the latest commit, whichever node coordinated it. This is set before the commit's
+    /// changes become visible, so a leader need not wait to apply a new policy.
     nodes: Vec<NodeId>,
     own_round: Option<OwnRound>,
 }
@@ -35,7 +35,8 @@ impl Side {
         let Some(round) = &self.own_round else { return false };
         let has_majority = |side: &[NodeId]| {
             let held = replicas.iter().filter(|node| side.contains(node)).count();
-            // Diverged tables may also lack replicas that the other side has added, so only the larger side's count.
+            // Diverged tables may also lack replicas that the other side has added. So after a divergence, a side must
+            // have a majority of the cluster's nodes too.
             2 * held > replicas.len() && (!round.has_diverged || 2 * side.len() > cluster_size)
         };
 
@@ -45,10 +46,11 @@ impl Side {
 }
 
 impl Metadata {
-    /// Whether this node's metadata may decide the settings of a queue, and the routes of what it passes on. With
-    /// `since`, the other nodes must have confirmed that after this time, and are asked at once if they have not.
+    /// Whether this node's metadata may decide a queue's settings, and the routes of the messages that the queue passes
+    /// on. With `since`, a commit round that began after that time must have confirmed the node's side. If no such
+    /// round has run, one is requested.
     ///
-    /// It is always so on the Raft store, and for a queue that is unreplicated or deleted.
+    /// Always true on the Raft store, and for a queue that is unreplicated or deleted.
     pub fn counts_for_queue(&self, group: GroupId, since: Option<Instant>) -> bool {
         if !self.is_legacy() {
             return true;
@@ -58,7 +60,8 @@ impl Metadata {
         let replicas: Vec<NodeId> = queue.members.iter().map(|member| member.node).collect();
         let cluster_size = self.projections().peek().nodes().count();
         let side = self.shared.gate.side.lock();
-        // Until that round ends, the queue keeps a limit even if it is lifted, so do not wait for the next probe.
+        // Request a round now instead of waiting for the next probe: until a round ends, the queue keeps enforcing a
+        // limit even if an operator lifts it.
         if since.is_some_and(|since| !side.has_round_after(since)) {
             self.shared.gate.request_round();
         }

@@ -16,7 +16,7 @@ use super::{Callers, Codec, Malformed, PeerCalls};
 
 /// The code of the [`CallError::Failed`] that a caller gets if it cannot decode a reply.
 pub const UNREADABLE: &str = "unreadable";
-/// The pause before a call is repeated that its node had no room for.
+/// The pause before retrying a call that a busy node has refused.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A call between nodes. Nodes of different releases call each other, so a released name and its encodings stay.
@@ -147,7 +147,8 @@ impl<Request: 'static, Reply: Send + Sync + 'static> Method<Request, Reply> {
     }
 }
 
-/// A busy node has not begun the call, so repeating it is safe. The caller waits, which costs that node no memory.
+/// Retries a call for as long as its node is busy. A busy node has not begun the call, so a retry is safe. The waiting
+/// happens at the caller, and so costs the busy node no memory.
 async fn call_when_admitted(
     transport: &Transport,
     target: CallTarget,

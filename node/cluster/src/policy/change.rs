@@ -23,7 +23,7 @@ pub struct EffectiveSettings {
     /// By policy key, or by argument for a setting that has no key. Defaults are absent.
     values: BTreeMap<&'static str, Value>,
     pub(super) limits: Limits,
-    /// The length limits in messages and in bytes, whatever the overflow.
+    /// The length limits in messages and in bytes, regardless of the `overflow` setting.
     pub(super) capacity: (Option<u64>, Option<u64>),
     is_at_least_once: bool,
 }

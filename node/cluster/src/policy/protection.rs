@@ -14,7 +14,7 @@ pub(super) fn protects(policies: &Definition) -> bool {
     policies.get(PROTECTION_KEY) == Some(&Value::Bool(true))
 }
 
-/// The name of the one among a queue's policies that protects it from deletion, if one does.
+/// The name of the policy that protects a queue from deletion, if there is one.
 pub fn protector(applied: &Applied) -> Option<String> {
     let mut policies = applied.operator_policy.iter().chain(&applied.policy);
     let decisive = policies.find(|policy| policy.definition.contains_key(PROTECTION_KEY))?;

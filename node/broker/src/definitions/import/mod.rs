@@ -66,7 +66,7 @@ impl Count {
     }
 }
 
-/// How an import treats what it costs existing queues.
+/// Whether an import assesses what its changes cost existing queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Costs {
     /// No queue is asked, so that the import waits for no queue's node.

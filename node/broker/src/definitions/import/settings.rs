@@ -157,7 +157,7 @@ impl Run<'_> {
         Ok(Some(self.target.parameters.with_current_overflow(policy)))
     }
 
-    /// The same for an operator policy, which a document has among its parameters.
+    /// Like [`policy`](Self::policy), for an operator policy. A document lists those among its parameters.
     pub(super) fn operator_policy(&self, of: &document::Parameter) -> Result<Option<records::Policy>, Rejection> {
         name(&of.name)?;
         let mut value = of.value.clone();

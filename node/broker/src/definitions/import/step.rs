@@ -31,7 +31,7 @@ use crate::operations::rules::ATTEMPTS;
 struct Staged {
     kind: Kind,
     policy: Policy,
-    /// Its name in an error.
+    /// How error messages name the policy.
     what: String,
 }
 
@@ -104,8 +104,9 @@ pub(super) fn affected_queues(vhost: &VhostView, policies: &Policies, patches: &
 }
 
 impl Broker {
-    /// Plans the `patches` under the `policies` that come with them, assesses those plans together with the `affected`
-    /// queues, and refuses what `mode` does not allow. `after` has the exchanges and bindings of that time.
+    /// Plans the `patches` under the new `policies`, assesses the plans together with the `affected` queues, and
+    /// refuses any change that `mode` does not allow. `after` has the exchanges and bindings that will exist at the
+    /// step.
     pub(super) async fn check_step(
         &self,
         actor: &Actor,
@@ -169,7 +170,7 @@ impl Run<'_> {
         Ok(warren_env::blocking::in_place(|| by_vhost.into_iter().filter_map(step).collect()))
     }
 
-    /// The policies to store. Of two with one name, the later counts.
+    /// Returns the policies to store. If two have the same name, the later one wins.
     fn stage(
         &self,
         policies: &[document::Policy],
@@ -193,7 +194,7 @@ impl Run<'_> {
         Ok(staged.into_values().collect())
     }
 
-    /// Takes a step, and reports what it has cost the queues whose arguments stay.
+    /// Applies a step, and reports what it has cost the queues whose arguments do not change.
     pub(super) async fn take(&self, mut step: Step) -> Result<(), ImportError> {
         let what = format!("queue settings in virtual host '{}'", step.vhost);
         self.write_step(&mut step).await.map_err(|why| why.of(what))?;
@@ -213,7 +214,8 @@ impl Run<'_> {
             let mut plans = self.check(step).await?;
             self.check_actor()?;
 
-            // The queues whose policies change too come first, because only they have to share a command with those.
+            // Put the queues whose policies also change first: only their records must be written in the same command
+            // as the policies.
             let has_other_policies = |plan: &Plan| plan.effect.before != plan.effect.after;
             plans.sort_by_key(|plan| !has_other_policies(plan));
             let coupled = step.staged.len() + plans.iter().filter(|plan| has_other_policies(plan)).count();
@@ -243,8 +245,8 @@ impl Run<'_> {
         node.check_step(self.actor, (&step.patches, &mut step.affected), (&step.policies, &view), mode).await
     }
 
-    /// Applies `writes` as one command, and counts them in `written`. Thousands of them can be too large for that. They
-    /// are then split, and a notice says so if that separates the first `coupled` ones.
+    /// Applies `writes` as one command, and counts the applied ones in `written`. A command that is too large is split.
+    /// The first `coupled` writes belong together, so a notice reports a split that separates them.
     async fn write_in_order(
         &self,
         vhost: &str,

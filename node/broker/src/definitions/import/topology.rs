@@ -103,7 +103,8 @@ impl Run<'_> {
         Ok(Some((write, 3 * bytes + queue.arguments.len() + 50 * queue.members.len())))
     }
 
-    /// `coming` are the policies that the queue's virtual host gets after its queues and bindings, if it gets any then.
+    /// Prepares the import of a queue. `coming` has the policies of its virtual host, if the import stores them only
+    /// after the queues and bindings.
     pub(super) fn queue(&self, of: &document::Queue, coming: Option<&Policies>) -> Prepared {
         let vhost = vhost_of(&of.vhost);
         if of.name.starts_with("amq.") {

@@ -32,8 +32,8 @@ impl Topology {
         self.place_queue((self.choose_home(kind, spec, &policies), &policies), vhost, user, kind, spec, owner)
     }
 
-    /// [`new_queue`](Self::new_queue) for an import, whose `policies` are not stored yet. A classic queue gets its mirrors
-    /// only once they are.
+    /// Like [`new_queue`](Self::new_queue), for an import whose `policies` are not stored yet. A classic queue gets its
+    /// mirrors only once those policies are stored.
     pub(crate) fn new_queue_under(
         &self,
         policies: &Policies,

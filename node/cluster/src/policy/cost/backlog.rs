@@ -1,16 +1,16 @@
-//! The counts of a queue from which the cost of a change follows.
+//! The message counts of a queue, from which the cost of a change is computed.
 
 use serde::{Deserialize, Serialize};
 use warren_queues::{classic, quorum};
 
-/// The messages in a queue. Nodes send it to each other as JSON.
+/// Counts of the messages in a queue. Nodes send these counts to each other as JSON.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
-    /// The number of those that count towards its length limits: the ready and the delayed ones.
+    /// The number of ready and delayed messages. These count towards the queue's length limits.
     pub messages: u64,
     /// The size of their bodies.
     pub bytes: u64,
-    /// The number of those that consumers hold. They count once they are requeued.
+    /// The number of unacknowledged messages. These count towards the length limits once they are requeued.
     pub unacked: u64,
     /// The size of their bodies.
     pub unacked_bytes: u64,
@@ -18,7 +18,7 @@ pub struct Backlog {
     pub dead_letters: u64,
     /// The number of waiting and unacknowledged messages that have an expiry time.
     pub expiring: u64,
-    /// The most failed deliveries of one message.
+    /// The highest number of failed deliveries that any one message has.
     pub most_failures: u32,
 }
 

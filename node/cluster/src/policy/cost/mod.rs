@@ -16,7 +16,7 @@ use super::change::{EffectiveSettings, Limits};
 pub enum DeadLetterRoute {
     /// The queue has no dead-letter exchange, or that exchange leads to no other queue.
     Nowhere,
-    /// It depends on each message's routing keys or headers, or it was not looked up.
+    /// The route depends on each message's routing keys or headers, or was not looked up.
     Uncertain,
     /// Each dead letter reaches another queue.
     Open {
@@ -30,9 +30,9 @@ pub enum DeadLetterRoute {
 pub enum Loss {
     /// All messages would stay.
     Nothing,
-    /// This many messages exceed the length limit.
+    /// The number of messages by which the queue exceeds the length limit.
     Exactly(u64),
-    /// This many messages of average size exceed the limit in bytes.
+    /// The number of messages by which the queue exceeds the limit in bytes, estimated from their average size.
     About(u64),
     /// A stricter limit has room for the waiting messages, but not for the unacknowledged ones as well.
     IfRequeued,
@@ -72,20 +72,21 @@ pub struct Cost {
     /// At-least-once dead-lettering ends while dead letters may be waiting. The queue then drops those that have no
     /// route or whose target is full.
     pub endangers_dead_letters: bool,
-    /// Messages are bound to become dead letters, such as those that have an expiry time, and the new route may drop
-    /// them where the old one might not have.
+    /// Some messages are going to be dead-lettered, for example because they expire, and the new route may drop them
+    /// although the old route might have kept them.
     pub loses_route: bool,
     /// Messages may have failed more often than a stricter delivery limit allows. They leave at their next requeue.
     pub passes_delivery_limit: bool,
-    /// The messages on which all this is based. `None` if the queue did not answer.
+    /// The counts from which this cost was computed. `None` if the queue did not answer.
     pub backlog: Option<Backlog>,
-    /// How many messages the lost route or the end of at-least-once dead-lettering concerns, as far as that is known.
+    /// The number of messages at risk from `loses_route` or `endangers_dead_letters`. It is 0 if the backlog is
+    /// unknown.
     pub endangered: u64,
 }
 
 impl Cost {
-    /// What going from the `old` settings to the `new` ones costs a queue. Each comes with the route that it gives to
-    /// dead letters. An unknown backlog counts as one that has every kind of message.
+    /// Computes what a change from the `old` to the `new` settings costs a queue. Each set of settings is paired with
+    /// its dead-letter route. An unknown backlog is assumed to contain every kind of message.
     pub fn of_change(
         (old, old_route): (&EffectiveSettings, DeadLetterRoute),
         (new, route): (&EffectiveSettings, DeadLetterRoute),
@@ -120,7 +121,7 @@ impl Cost {
         Cost::of_change((old, DeadLetterRoute::Uncertain), (new, DeadLetterRoute::Uncertain), None)
     }
 
-    /// Why the change may remove messages that the old settings would have kept or dead-lettered, if it may.
+    /// Why the change may remove messages that the old settings would have kept or dead-lettered. `None` if it cannot.
     pub fn risk(&self) -> Option<Risk> {
         let risks = [
             (!matches!(self.loss, Loss::Nothing | Loss::QueueIfUnused), Risk::Eviction),
@@ -218,8 +219,8 @@ impl Limits {
         self.deliveries.is_some_and(|limit| u64::from(backlog.most_failures) > limit)
     }
 
-    /// How many messages are dead letters, or may become ones later although no consumer fails or rejects them. The
-    /// messages that these limits remove at once are not among them.
+    /// The number of waiting dead letters, plus the messages that may be dead-lettered later even if no consumer fails
+    /// or rejects them. It excludes the messages that these limits remove at once.
     fn dying(&self, backlog: Backlog) -> u64 {
         let excess = |backlog| self.excess(backlog).and_then(Loss::count).unwrap_or(0);
         let if_requeued = excess(backlog.requeued()).saturating_sub(excess(backlog));

@@ -1,5 +1,6 @@
-//! Holds the cost of a change against the queues' machines. Two twins get the same backlog under the old settings, and
-//! only one gets the new settings. Then their consumers leave and all deadlines pass.
+//! Checks the predicted cost of a change against the queues' state machines. Two identical queues, the *twins*, get the
+//! same backlog under the old settings, and only one gets the new settings. Then their consumers leave and all
+//! deadlines pass.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +33,7 @@ enum Step {
         size: u32,
         expires: bool,
     },
-    /// A consumer takes a message and fails it this often. It then holds the next one.
+    /// A consumer takes a message and fails it `failures` times. The consumer then holds its next delivery.
     Take {
         failures: u8,
     },
@@ -51,7 +52,7 @@ trait Twin: Default {
     fn configure(&mut self, settings: &Settings);
     fn step(&mut self, step: Step);
     fn backlog(&self) -> Backlog;
-    /// The dead letters that the queue no longer answers for.
+    /// The dead letters for which the queue is no longer responsible.
     fn passed_on(&mut self) -> BTreeSet<u64>;
     /// Requeues what consumers hold, and lets all deadlines pass.
     fn finish(self) -> Messages;

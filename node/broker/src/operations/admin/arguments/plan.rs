@@ -112,7 +112,7 @@ impl Plan {
         Ok(Plan { queue, changes, effect })
     }
 
-    /// Why the change has to be forced, if it has to be.
+    /// The risk for which the change has to be forced, or `None` if the change is safe.
     pub fn risk(&self) -> Option<Risk> {
         // Judge the expiry by the argument: it outlasts a policy that hides it, and endangers an empty queue too.
         let expires_sooner = self.change_of("x-expires").is_some_and(|ArgumentChange { from, to, .. }| {
