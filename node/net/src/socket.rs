@@ -101,7 +101,7 @@ impl Socket {
         self.tls_info()?.peer_certificate
     }
 
-    /// Lets the kernel take no more output while it has about `bytes` that it has not sent.
+    /// Makes the kernel stop accepting output while about `bytes` are still unsent.
     pub fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
         crate::tcp::limit_unsent(&self.tcp, bytes)
     }

@@ -137,7 +137,7 @@ impl<'a> Listing<'a> {
         self.respond_with(Value::Null, items)
     }
 
-    /// The same, where a page also has the fields of `totals`.
+    /// Responds with `items`. A paged response also includes the fields of `totals`.
     pub fn respond_with(&self, totals: Value, items: &mut dyn Iterator<Item = Value>) -> Result {
         let items: Vec<String> = blocking::in_place(|| items.map(|item| self.project(item).to_string()).collect());
         let mut body = format!("[{}]", items.join(","));

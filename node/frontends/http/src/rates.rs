@@ -167,8 +167,8 @@ fn invalid(reason: String) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, "invalid_range_parameters", reason)
 }
 
-/// The rate of one of the row's readings, and those of its samples in `range` that are known. The incomplete ones are
-/// only listed: the averages leave them out.
+/// The rate of one of the row's readings, and its known samples in `range`. With `with_incomplete`, incomplete samples
+/// are listed too, but the averages leave them out.
 fn details(row: &Row, metric: Metric, reading: &Reading, range: Option<Range>, with_incomplete: bool) -> Value {
     let Some(range) = range else { return json!({"rate": reading.rate}) };
     let sample_at = |(at, time): (usize, u64)| (time, reading.samples.get(at).copied().unwrap_or(0));

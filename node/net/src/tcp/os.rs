@@ -57,7 +57,7 @@ pub fn attach(detached: Detached) -> io::Result<TcpStream> {
     TcpStream::from_std(detached.0)
 }
 
-/// Lets the kernel take no more output while it has about `bytes` that it has not sent.
+/// Makes the kernel stop accepting output while about `bytes` are still unsent.
 pub(crate) fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
     SockRef::from(stream).set_tcp_notsent_lowat(bytes)
 }

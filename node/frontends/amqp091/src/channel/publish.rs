@@ -97,8 +97,9 @@ impl Channel {
         self.publish_uncached(content, repeats, arena)
     }
 
-    /// Keeps the message if a backend has to be asked first. The error then tells the connection to look for it with
-    /// [`undecided_step`](Self::undecided_step), which costs other publishes nothing.
+    /// Publishes a message. If an authorisation backend has to be asked first, this keeps the message and returns an
+    /// error. The connection calls [`undecided_step`](Self::undecided_step) only after an error, so other publishes pay
+    /// nothing for the check.
     fn publish_or_keep(
         &mut self,
         content: WholePublish<'_>,
@@ -115,7 +116,7 @@ impl Channel {
         published
     }
 
-    /// The step that goes on with a publish which has failed only because a backend has yet to be asked.
+    /// The step that resumes a publish which is waiting for an authorisation backend, if there is such a publish.
     pub fn undecided_step(&self) -> Option<Step> {
         self.undecided.as_ref().map(|_| Step::Slow(BasicPublish::default().into()))
     }

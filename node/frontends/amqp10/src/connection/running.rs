@@ -166,8 +166,8 @@ impl Running {
         }
     }
 
-    /// Waits until the backend has decided on a channel's latest transfer, and handles that. Only heartbeats are sent
-    /// meanwhile.
+    /// Waits until the authorisation backend has decided on a channel's latest transfer, and then handles the transfer.
+    /// Only heartbeats are sent meanwhile.
     pub(super) async fn await_backend(&mut self, channel: u16) {
         loop {
             // Errors are left to the event loop, so that the frames which were read still take effect.
@@ -186,7 +186,7 @@ impl Running {
                 Err(_) if beat.is_some() => self.io.transport.output.buffer().extend_from_slice(&EMPTY_FRAME),
                 Err(_) => {}
             }
-            // The client's frames cannot be seen meanwhile, so the wait does not count as its silence.
+            // The client's frames are not read during the wait, so the wait must not count towards its idle timeout.
             self.io.transport.last_read = Instant::now();
         }
     }

@@ -63,7 +63,8 @@ impl Session {
             .or_else(|fault| self.fail(handle, fault, io))
     }
 
-    /// A direct reply without link credit is dropped, as in RabbitMQ. It waits for a closed window like a delivery.
+    /// Delivers direct replies. A reply without link credit is dropped, as in RabbitMQ. If the session's window is
+    /// closed, a reply waits like any other delivery.
     pub(super) fn deliver_replies(&mut self, handle: u32, event: QueueEvent, io: &mut Io) -> Result<(), Fault> {
         let QueueEvent::Deliver { tag, messages, .. } = event else { return Ok(()) };
         for message in messages {

@@ -204,7 +204,7 @@ impl Session {
         self.publisher.ask_backend().await;
     }
 
-    /// Handles the message that has waited for the backend. That may have to wait again, for another question.
+    /// Handles the message that has waited for the backend. The message may have to wait again for another check.
     pub fn publish_undecided(&mut self, io: &mut Io) -> Result<(), Fault> {
         let Some(kept) = self.undecided.take() else { return Ok(()) };
         let Undecided { handle, delivery, mut payload } = *kept;

@@ -19,7 +19,7 @@ use crate::fault::Fault;
 const INITIAL_WINDOW: u32 = 400;
 /// Bytes of waiting output from which deliveries are left with their queues.
 const BACKLOG_BYTES: usize = 4 << 20;
-/// Waiting `flow` frames at which the session ends. Only requests for echoes can get this far.
+/// The session ends once this many `flow` frames wait. Only a client that keeps requesting echoes can reach the limit.
 const MAX_PENDING: usize = 1 << 17;
 
 /// The link's part of a `flow`.

@@ -34,7 +34,7 @@ const READ_SIZE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Bytes of unsent replies at which a handshake waits for the client to read. Anyone can send requests before login,
 /// and a reply can be many times the size of its request.
 const MAX_UNSENT_BEFORE_LOGIN: usize = 16 << 10;
-/// The output that the kernel keeps unsent after [`Transport::watch_reading`].
+/// The limit on unsent bytes in the kernel's socket buffer after [`Transport::watch_reading`].
 const WATCHED_UNSENT_BYTES: u32 = 128 << 10;
 /// The input up to which [`Transport::read_rest`] reads, whatever the intake says.
 const MAX_REST: usize = 1 << 20;
@@ -403,10 +403,11 @@ impl Transport {
         result
     }
 
-    /// Makes a slow reader's progress visible, for a connection that is judged by it. The kernel otherwise takes
-    /// megabytes of output, and no more until the client has read a third of them.
+    /// Limits the kernel's unsent output, so that writes show whether a slow client is still reading. By default the
+    /// kernel accepts megabytes of output, and then nothing until the client has read a third of it.
     pub fn watch_reading(&self) {
-        // A stream of HTTP/2 has a small window of its own. A socket that has failed says so at the next write.
+        // An HTTP/2 stream needs no limit, since its own window is small. Ignore an error: the next write reports a
+        // failed socket.
         if let Carrier::Socket(socket) = &self.carrier {
             let _ = socket.limit_unsent(WATCHED_UNSENT_BYTES);
         }

@@ -56,8 +56,8 @@ pub async fn wait<'a>(
     Ok(turn)
 }
 
-/// Awaits `work`, and passes the turn on if `until` resolves first. All clients of the virtual host need a turn, so it
-/// must not be kept during a wait for a queue, a node or an authorisation backend.
+/// Awaits `work`, and releases the turn early if `until` resolves first. Every client of the virtual host needs a turn
+/// to connect, so a turn must not be held during a wait for a queue, a node or an authorisation backend.
 pub async fn keep_turn<T>(turn: &mut Turn<'_>, until: impl Future<Output = ()>, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     tokio::select! {

@@ -190,8 +190,8 @@ async fn claim(
     let checking = mqtt.check_takeover(&login.user, &login.vhost, &login.client_id, connect.clean_start);
     admission::keep_turn(&mut turn, ready(()), checking).await?;
 
-    // Keep the turn while the client's old connection writes. That one leaves its line, perhaps on another node, so
-    // nothing else bounds how many of them write at once.
+    // Keep the turn while the client's old connection writes metadata. The old connection, which may be on another
+    // node, writes without a turn, so nothing else limits how many such connections write at once.
     let written = broker.router().takeover_writes_end(&reservation);
     let mut claim = admission::keep_turn(&mut turn, written, broker.router().claim_client_id(reservation, order)).await;
 

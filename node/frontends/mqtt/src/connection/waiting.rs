@@ -71,8 +71,8 @@ impl Connection {
     }
 }
 
-/// A connection whose client is back leaves its line: its last packets and its will must precede what the new one
-/// publishes, and that one keeps its turn to connect while this one writes.
+/// Waits for `turn`, but goes on without one if the client has reconnected. This connection's last packets and its will
+/// must precede what the new connection publishes, and the new connection holds its own turn while this one writes.
 pub async fn unless_taken_over<'a>(claim: &mut ClientIdGuard, turn: impl Future<Output = Turn<'a>>) -> Turn<'a> {
     if claim.takeover.is_terminated() {
         return None;

@@ -79,7 +79,8 @@ impl Connection {
         }
     }
 
-    /// Waits for the backend's decision on a SEND. Deliveries and receipts go first, as before a declare.
+    /// Waits for the backend's decision on a SEND. Pending deliveries and receipts are sent first, as they are before a
+    /// declare.
     async fn ask_backend(&mut self) -> Result<(), Fault> {
         self.catch_up(None)?;
         self.flush()?;

@@ -85,7 +85,7 @@ const edit = (kind, policy) => {
       const resource = path`${kind.collection}/${values.vhost}/${values.name}`;
       const body = policyBody(values, editor.value());
       const draft = JSON.stringify([resource, body]);
-      // Ask anew, since Enter can come before the preview.
+      // Request the preview again, because the user may press Enter before the first one has arrived.
       const warning = draft !== warnedOf && (await warningOf(loadChanges(resource, body), NOT_SAVED));
       if (!warning) return (policy ? put : create)(resource, body);
       warnedOf = draft;
@@ -122,7 +122,7 @@ const confirmDeletion = (kind, { vhost, name }) => {
     danger: true,
     fields: () => [html`<p>The next matching policy, if any, applies at once.</p>`, changes.element],
     submit: async () => {
-      // Ask anew, since Enter can come before the preview.
+      // Request the preview again, because the user may press Enter before the first one has arrived.
       const warning = !isWarned && (await warningOf(loadDeletion(resource), NOT_DELETED));
       if (!warning) return remove(resource);
       isWarned = true;

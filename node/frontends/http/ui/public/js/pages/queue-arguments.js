@@ -41,7 +41,7 @@ export function changeArguments({ vhost, name, type, arguments: declared }) {
       checkbox("force", "Force a change that removes messages, hastens expiry or ends atomic commits"),
     ],
     submit: async ({ dryRun, force }, form) => {
-      // Each change has to be forced by itself, so that a tick does not carry over to the next edit.
+      // Clear the checkbox, so that forcing one change does not also force the next edit.
       const forceBox = /** @type {HTMLInputElement} */ (form.elements.namedItem("force"));
       forceBox.checked = false;
 
