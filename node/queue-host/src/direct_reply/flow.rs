@@ -1,4 +1,4 @@
-//! Slows the servers whose direct replies have no room.
+//! Applies back-pressure to *servers*, the clients that publish direct replies, when their requesters have no room.
 //!
 //! A server's session asks [`QueueTransport::must_wait_for`] after each batch of replies. For a requester on the same
 //! node, that is the requester's [`Room`]. For a requester on a peer, two things can make the server wait:
@@ -28,9 +28,9 @@ use crate::queue_rpc::protocol::{Body, QueueEvent, ToSession};
 use crate::queue_rpc::queue_transport::QueueTransport;
 use crate::queue_rpc::registry::{SessionEvent, Sessions};
 
-/// The window on a local network. A peer sends a receipt for each MiB.
+/// The size of the window on a local network. A peer sends a receipt for each MiB.
 const WINDOW_BYTES: usize = 4 << 20;
-/// The call by which a requesters' node replaces its hold at a servers' node. It needs `warren_0.9.0`.
+/// The requesters' node makes this call to replace its hold on the servers' node. The call needs `warren_0.9.0`.
 pub(crate) const HOLD: Method<Hold, ()> = Method::json("replies/hold");
 const HOLD_INTERVAL: Duration = Duration::from_millis(250);
 const HOLD_LEASE: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ pub(crate) struct Hold {
     sessions: FxHashSet<u64>,
 }
 
-/// The sessions that wait for room, by their ids. A session that misses its wake-up looks again at its next tick.
+/// The sessions that wait for room, by their ids. A session that misses its wake-up checks again at its next tick.
 #[derive(Default)]
 pub(crate) struct Waiters(Mutex<FxHashMap<u64, Box<dyn Fn() + Send>>>);
 
@@ -58,18 +58,20 @@ impl Waiters {
     }
 }
 
-/// A node's state of the flow of direct replies, in both directions.
+/// A node's flow control state for the direct replies that it sends and receives.
 #[derive(Default)]
 pub(crate) struct ReplyFlow {
     pub waiters: Arc<Waiters>,
     /// The peers that this node's servers have replied to.
     outbound: Mutex<FxHashMap<NodeId, Outbound>>,
-    /// For each peer that has a task which sends it holds, the full requesters that its servers have replied to.
+    /// For each peer, the full requesters on this node that the peer's servers have replied to. While a peer has an
+    /// entry, a `send_holds` task sends it this list.
     holds: Mutex<FxHashMap<NodeId, SentHold>>,
 }
 
 struct Outbound {
-    /// The replies without a receipt. The limit is that of the node's account.
+    /// The bytes of the replies for which the peer has sent no receipt. The limit equals that of this node's account
+    /// for direct replies.
     in_transit: Meter,
     hold: Option<(Hold, Instant)>,
     /// Whether the latest reply was dropped.
@@ -100,7 +102,7 @@ impl Drop for InTransit {
 }
 
 impl ReplyFlow {
-    /// Takes a peer's new hold.
+    /// Replaces a peer's hold with the one that it has just sent.
     pub fn set_hold(&self, hold: Hold) {
         if let Some(peer) = self.outbound.lock().get_mut(&NodeId(hold.node)) {
             peer.hold = Some((hold, Instant::now()));
@@ -110,7 +112,8 @@ impl ReplyFlow {
 }
 
 impl Sessions {
-    /// The room of a session of this node. A session that has ended holds up nobody.
+    /// Whether a session on this node has room for a reply. An ended session counts as having room, so no server waits
+    /// for it.
     fn room_of(&self, session: u64) -> Room {
         self.sender_of(session).map_or(Room::Available, |sender| sender.requester().room(&self.budget().direct_replies))
     }
@@ -157,8 +160,9 @@ impl QueueTransport {
         }
     }
 
-    /// `None` if the reply has to be dropped. The window lets each server send one batch, so only a crowd of servers
-    /// can reach the bound for a suspected peer.
+    /// Counts a reply in its peer's window. Returns `None` if the reply has to be dropped, because the peer is gone, or
+    /// is suspected and has reached the limit of `in_transit`. A server sends at most one batch beyond the window, so
+    /// it takes many servers to reach that limit.
     fn begin_transit(&self, node: NodeId, bytes: usize) -> Option<InTransit> {
         if self.is_gone(node) {
             return None;
@@ -208,9 +212,9 @@ impl QueueTransport {
             .is_some_and(|peer| peer.in_transit.used() >= window || peer.hold.as_ref().is_some_and(is_held))
     }
 
-    /// Takes a reply from a server on `peer`, and holds that peer's servers if the requester is full now.
+    /// Delivers a reply from a server on `peer`. If the requester is now full, it is added to the hold for that peer.
     pub(crate) fn reply_arrived(&self, peer: NodeId, mut to: ToSession) {
-        // Any slice of the peer's frame would keep the whole frame in memory, outside the account.
+        // Copy the data: a slice would keep the peer's whole frame in memory without charging it to the account.
         if let QueueEvent::Deliver { tag, .. } = &mut to.event {
             *tag = Bytes::copy_from_slice(tag);
         }
@@ -242,7 +246,8 @@ fn containers(to: &mut ToSession) -> impl Iterator<Item = &mut Bytes> {
         .filter_map(|message| if let Body::Here(stored) = &mut message.body { Some(stored) } else { None })
 }
 
-/// Keeps a peer's hold current until it is empty. One task makes all calls to a peer, so they arrive in order.
+/// Sends a peer its hold whenever the hold changes or is due for renewal, until it is empty. One task makes all these
+/// calls to a peer, so they arrive in order.
 async fn send_holds(sessions: Arc<Sessions>, transport: Transport, peer: NodeId) {
     let flow = &sessions.reply_flow;
     let Some(changed) = flow.holds.lock().get(&peer).map(|hold| Arc::clone(&hold.changed)) else { return };
@@ -250,7 +255,7 @@ async fn send_holds(sessions: Arc<Sessions>, transport: Transport, peer: NodeId)
     let mut renew_at = Instant::now();
 
     loop {
-        // The task waits like a server of this node, under an id that no session has.
+        // Register for a wake-up as a local server's session does, under an id that no session has.
         let woken = Arc::clone(&changed);
         flow.waiters.add(peer.0 | (1 << 63), move || woken.notify_one());
 
@@ -268,7 +273,8 @@ async fn send_holds(sessions: Arc<Sessions>, transport: Transport, peer: NodeId)
         if full != sent || Instant::now() >= renew_at {
             renew_at = Instant::now() + HOLD_INTERVAL;
             let hold = Hold { node: sessions.node().0, incarnation: sessions.incarnation(), sessions: full };
-            // The next renewal makes up for a failed call, and the lease for a failed last one.
+            // Ignore a failure: the next renewal repeats the hold. If the last call fails, the peer lets its hold
+            // expire.
             let _ = HOLD.ask(&transport, peer, &hold, HOLD_LEASE).await;
             sent = hold.sessions;
         }

@@ -10,13 +10,13 @@ use warren_raft::meter::{Charge, Meter};
 
 use super::flow::Waiters;
 
-/// A requester has stopped reading once it has taken nothing for this long. Its servers wait no longer than this. A
-/// shorter time would drop the replies of programs that read a socket buffer at once and then work through it.
+/// A requester counts as stopped once it has read nothing for this long, so its servers wait no longer than this. A
+/// shorter time would drop replies for programs that read a whole socket buffer at once and then work through it.
 pub const STOPPED_AFTER: Duration = Duration::from_secs(5);
-/// After so long without a look at a requester, this process may have been paused. The connection then gets as long
-/// again to find out whether its client has read meanwhile.
+/// A gap of this length between two checks of a requester may mean that this process was paused. The connection then
+/// gets at least this much more time to find out whether its client has read meanwhile.
 const RECHECK: Duration = Duration::from_secs(1);
-/// What a connection may have waiting although others have filled the account.
+/// The bytes of replies that may wait for a connection even if other connections have filled the account.
 const RESERVE_BYTES: usize = 256 << 10;
 /// The memory of a waiting reply besides its content.
 pub(super) const REPLY_OVERHEAD: usize = 256;
@@ -76,8 +76,8 @@ impl Client {
 }
 
 impl State {
-    /// A requester may hold twice as much as is left of the account. A lone requester thus gets two thirds, and those
-    /// that have stopped reading always leave room for the next.
+    /// A requester may hold twice as many bytes as are free in the account. A lone requester thus gets two thirds, and
+    /// requesters that have stopped reading always leave room for another one.
     fn room(&mut self, account: &Meter) -> Room {
         let has_stopped = self.client.has_stopped();
         let free = account.limit().saturating_sub(account.used());
@@ -92,7 +92,8 @@ impl State {
 }
 
 impl Requester {
-    /// The connection's room. After [`Room::Full`], the reply whose end makes room wakes the waiting servers.
+    /// Whether the connection has room for another reply. After [`Room::Full`], the waiting servers are woken as soon
+    /// as the release of a reply makes room.
     pub fn room(&self, account: &Meter) -> Room {
         let mut state = self.0.lock();
         let room = state.room(account);
@@ -106,7 +107,7 @@ impl Requester {
         self.0.lock().client = has_backlog.then(Instant::now).map_or(Client::UpToDate, behind);
     }
 
-    /// Notes that a reply is dropped. Returns whether it is the first since one was taken.
+    /// Notes that a reply is dropped. Returns true for the first drop since a reply was last accepted.
     pub fn begin_dropping(&self) -> bool {
         !std::mem::replace(&mut self.0.lock().is_dropping, true)
     }
@@ -191,7 +192,7 @@ mod tests {
         assert_eq!(woken.load(Ordering::Relaxed), 1);
     }
 
-    /// Looks at the requester at each tick of a waiting server, and returns the time until it has stopped.
+    /// Polls the requester as often as a waiting server does, and returns how long it takes to count as stopped.
     async fn time_until_stopped(requester: &Requester, account: &Meter) -> Duration {
         let began = Instant::now();
         while requester.room(account) == Room::Full && began.elapsed() < 2 * STOPPED_AFTER {

@@ -91,7 +91,7 @@ impl Intake {
         self.usage.sum()
     }
 
-    /// Bytes that spools have moved to disk for want of room.
+    /// The bytes that spools have moved to disk because they did not fit in memory.
     pub fn on_disk(&self) -> u64 {
         let accounts: Vec<Arc<Account>> = self.accounts.lock().values().filter_map(Weak::upgrade).collect();
         accounts.iter().map(|account| account.disk.bytes()).sum()

@@ -34,7 +34,7 @@ impl Fence {
         matches!(self, Fence::Failed { retry_at } if Instant::now() < *retry_at)
     }
 
-    /// Waits for the metadata if need be, and returns whether it is current for the letters of `source`.
+    /// Waits for the metadata if necessary, and returns whether it is current enough to route the messages of `source`.
     pub async fn pass(&mut self, metadata: &Metadata, source: GroupId) -> bool {
         if *self != Fence::Passed && !self.is_backing_off() {
             let is_current = metadata.has_majority()

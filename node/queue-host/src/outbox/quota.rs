@@ -87,8 +87,9 @@ impl Quota {
         let first = *costs.peek()? as usize;
         let each = self.pools.each;
 
-        // If a wait for the pool has ended, use the acquired memory for the one message that it was meant for. Keep it
-        // if another target asks first for a larger one. The wait would otherwise start and end again without pause.
+        // If a wait for the pool has ended, use the acquired memory for the one message that it was meant for. If
+        // another target first asks for a larger message, keep the memory. Otherwise the wait would start and end again
+        // in a busy loop.
         if let Some(permit) = self.granted.take_if(|permit| permit.num_permits() >= first.min(each)) {
             return Some(Grant { count: 1, permit: Some(permit) });
         }

@@ -1,4 +1,4 @@
-//! Reads the backlogs of this node's queues, from which the cost of a change of their settings follows.
+//! Reads the backlogs of this node's queues, which determine what a change of their settings costs.
 
 use std::time::Duration;
 
@@ -17,15 +17,16 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Which members of replicated queues answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Members {
-    /// Only those that lead, or still believe so.
+    /// Only the members that believe they are the leader.
     Leaders,
     /// Followers too.
     All,
 }
 
 impl QueueHosts {
-    /// The backlogs of those among `groups` that run here. With `is_confirmed`, a member answers only after a read
-    /// index, which wakes its group: a leader that was paused does not know yet what its successor has accepted.
+    /// The backlogs of the queues in `groups` that run on this node. With `is_confirmed`, a member first obtains a read
+    /// index, because a leader that was paused does not yet know what its successor has accepted. A read index wakes an
+    /// idle group.
     #[warren_env::boxed]
     pub async fn backlogs(&self, groups: &[GroupId], members: Members, is_confirmed: bool) -> Vec<(GroupId, Backlog)> {
         let answers = |role| members == Members::All || role == Role::Leader;
@@ -50,8 +51,8 @@ impl QueueHosts {
     }
 }
 
-/// The backlog as far as a queue's stats tell it. They lack deadlines and failures, so each message may have a deadline,
-/// and each message that may have been delivered may have failed any number of times.
+/// Estimates the worst-case backlog from a queue's stats, which count neither expiry times nor failed deliveries. So
+/// any message may expire, and any message that may have been delivered may have failed any number of times.
 pub fn upper_bound(stats: &QueueStats) -> Backlog {
     let messages = stats.ready + stats.delayed;
     let may_have_failed = stats.unacknowledged + stats.returned + stats.delayed + stats.gates.blocked > 0;

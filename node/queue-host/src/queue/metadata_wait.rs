@@ -9,11 +9,12 @@ use warren_raft::machine::GroupCx;
 
 use super::group::GroupContext;
 
-/// A leader's wait for the metadata that its node had heard of when the term began, and for legacy tables that count.
+/// A leader's wait until its node has applied the metadata that it had heard of when the term began. On the legacy
+/// store, the leader also waits until the node's tables may decide the queue's settings.
 pub(super) struct MetadataWait {
     /// It never rises, because a slow node among constant declarations is always behind. `None` ends the wait.
     awaited: Option<Reference>,
-    /// When the leader first asked, which is after its election.
+    /// The time of the leader's first check, which is after its election.
     since: Option<Instant>,
     is_waiting: bool,
 }

@@ -121,7 +121,8 @@ impl ClientIdGuard {
         Writing::begin(&self.last_write, LastWrite::Began(Instant::now()))
     }
 
-    /// To be held during a permission check. A successor then waits for it, but keeps no other client waiting.
+    /// Returns a guard to hold during a permission check. A newer connection with this client identifier then waits for
+    /// the check, without making other clients wait.
     pub fn asking(&self) -> Writing {
         Writing::begin(&self.last_write, LastWrite::Asking)
     }

@@ -132,7 +132,7 @@ impl Parcel {
 }
 
 impl Outgoing {
-    /// Whether it holds MQTT QoS 0 messages.
+    /// Whether this is a batch of MQTT QoS 0 messages.
     pub fn is_mail(&self) -> bool {
         matches!(self, Outgoing::Node(kind) if matches!(**kind, peer::broker_message::Kind::Mail(_)))
     }
@@ -270,7 +270,7 @@ struct Outlet {
 }
 
 impl Outlet {
-    /// Sends the frame so far, unless a message of this sort may join it.
+    /// Sends the current frame first if the next message cannot join it, because `is_retained` or `start` differs.
     async fn prepare(&mut self, is_retained: bool, start: Option<u64>) {
         if is_retained != self.is_retained || start != self.start {
             self.flush().await;

@@ -221,7 +221,7 @@ pub struct EventReceiver {
     /// The size of the unsent output that was last reported to the inbox.
     output: usize,
     requester: Arc<Requester>,
-    /// All output that waited for the client at the last report. The client reads as long as this shrinks.
+    /// The bytes of output that waited for the client at the last report. A decrease shows that the client is reading.
     backlog: usize,
     /// See [`set_windowed_output`](Self::set_windowed_output).
     windowed: usize,
@@ -245,8 +245,8 @@ impl EventReceiver {
         }
     }
 
-    /// Sets the bytes of output that wait for a window of the protocol, for the next
-    /// [`pause_for_output`](Self::pause_for_output). A client that keeps its window shut does not read either.
+    /// Sets the bytes of output that wait for the protocol's flow control window, for the next
+    /// [`pause_for_output`](Self::pause_for_output). A client that keeps its window closed counts as not reading.
     pub fn set_windowed_output(&mut self, bytes: usize) {
         self.windowed = bytes;
     }

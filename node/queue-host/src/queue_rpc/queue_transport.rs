@@ -35,7 +35,7 @@ use crate::queue_rpc::registry::Sessions;
 const CROWDED: usize = 16 << 20;
 /// Senders of QoS 0 messages to a reachable peer are held up once its forwarder retains this many bytes of them.
 const CONGESTED_FORWARDER: usize = 8 << 20;
-/// Bytes of QoS 0 messages in the forwarder of a suspected peer beyond which new ones are dropped.
+/// New QoS 0 messages for a suspected peer are dropped once its forwarder retains this many bytes of them.
 const MAX_RETAINED: usize = 16 << 20;
 
 /// Where requests for queues of this node go.
@@ -340,14 +340,15 @@ impl QueueTransport {
         }
     }
 
-    /// Sends a direct reply that has its place in the window of its requester's node.
+    /// Sends a direct reply that `transit` already counts in the window for its requester's node.
     pub(crate) fn forward_reply(&self, to: ToSession, transit: InTransit) {
         self.enqueue(to.session.node, Parcel::Reply(to, transit));
     }
 
     /// Sends a message to a peer.
     fn forward(&self, node: NodeId, outgoing: Outgoing) {
-        // A reachable peer's congestion holds the publishers of QoS 0 messages, so only absence drops those messages.
+        // Congestion at a reachable peer slows the publishers of QoS 0 messages, so those messages are dropped only for
+        // a peer that is not reachable.
         if !self.is_up(node) {
             if !outgoing.is_mail() {
                 return;

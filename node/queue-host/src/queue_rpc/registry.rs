@@ -106,7 +106,8 @@ impl Sessions {
         &self.queue_drops
     }
 
-    /// Direct replies dropped so far: their requester or its node was gone, or took none of too many.
+    /// The number of direct replies dropped so far, because the requester or its node was gone, or because too many
+    /// replies were waiting unread.
     pub fn dropped_replies(&self) -> u64 {
         self.dropped_replies.load(Ordering::Relaxed)
     }

@@ -151,7 +151,7 @@ impl QueueRouter {
         self.is_absent(target) && !self.has_lost_majority(target)
     }
 
-    /// Whether a queue is replicated, and so many of its nodes are gone and not expected back that it has no majority.
+    /// Whether a replicated queue has lost its majority. A node counts as lost if it is gone and not expected back.
     pub(crate) fn has_lost_majority(&self, target: &QueueTarget) -> bool {
         let members = target.members();
         let may_return = |node| self.is_expected_back(node) || !self.queue_transport.is_gone(node);

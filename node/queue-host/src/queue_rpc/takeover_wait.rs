@@ -1,8 +1,8 @@
 //! How long a new MQTT connection waits for older ones with its client identifier.
 //!
-//! When it gives up, the older connection loses its last publishes and its will. That is right for one that is stuck,
-//! but not for one whose writes or permission checks are slow because of a crowd. So the timeout counts from that
-//! connection's last progress, about which its node is asked.
+//! When the new connection stops waiting, the older one loses its last publishes and its will. That is right if the
+//! older connection is stuck, but not if its writes or permission checks are only slow under load. So the timeout
+//! counts from the older connection's last progress, which its node reports on request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,8 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pauses between two checks for an older connection's writes double from the first value to the second.
 const WRITE_POLLS: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(256)];
-/// Other nodes are asked about those writes only from this pause on. Nearly every claim is granted before.
+/// Other nodes are asked about those writes only once the pause has grown to this length. Nearly every claim is granted
+/// sooner.
 const FIRST_REMOTE_POLL: Duration = Duration::from_millis(32);
 
 /// Asks whether a connection that a claim replaces is waiting for a metadata write.
@@ -83,7 +84,8 @@ impl QueueRouter {
         }
     }
 
-    /// A node that is not asked is assumed to write, and a node that does not answer is assumed not to.
+    /// Whether an older connection on `node` is writing metadata. Assumes that it is if the node cannot be asked yet,
+    /// and that it is not if the node does not answer.
     #[warren_env::boxed]
     async fn is_writing_on(&self, node: NodeId, claim: &MqttClaim, may_ask: bool) -> bool {
         if node == self.me {
@@ -132,7 +134,7 @@ impl QueueRouter {
             LastWrite::None => None,
             // A write that waits behind others advances whenever one of those completes.
             LastWrite::Began(since) => Some(self.metadata.last_progress(since)),
-            // That wait ends by itself if the backend makes no progress.
+            // Count a permission check as progress: it times out by itself if the backend is stuck.
             LastWrite::Asking => Some(Instant::now()),
             LastWrite::Ended(at) => Some(at),
         });

@@ -73,7 +73,8 @@ impl Session {
         self.flush();
         self.driver.streams.values().for_each(|stream| self.driver.expedite(stream.target().group));
         loop {
-            // A server that opens a channel for each direct reply can be slowed only while it waits for its close.
+            // A server that opens a channel for each direct reply can be slowed only by delaying its close. If nobody
+            // waits for the close, stop waiting for the requesters.
             if linger.caller().is_none() {
                 self.publishing.forget_requesters();
             }
@@ -128,8 +129,8 @@ impl Session {
         linger.release_caller();
     }
 
-    /// Moves the publishes that wait for paused queues to the node's [backlogs](super::closed), if the queues certainly
-    /// lack them.
+    /// Moves the publishes that wait for paused queues to the node's [backlogs](super::closed), if it is certain that
+    /// the queues have not received them.
     fn hand_over_publishes(&mut self, linger: &Linger) {
         // A publish that is routed again could otherwise overtake those that were handed over.
         let Driver { streams, router, .. } = &self.driver;
@@ -144,7 +145,7 @@ impl Session {
             let publishes = self.publishing.take_unsent(stream);
             handover.add(stream.target(), publishes, stream.is_decoupled());
 
-            // Do not stay just to say goodbye to a queue that keeps nothing for this session.
+            // Do not linger only to send `SessionGone` to a queue that keeps nothing for this session.
             if !linger.is_known_at(stream) {
                 self.driver.remove_stream(group);
             }
@@ -152,8 +153,9 @@ impl Session {
         self.driver.router.hand_over(handover, linger.caller());
     }
 
-    /// A queue that has lost its majority refuses a publisher's first publishes after a few seconds. Without room for
-    /// held publishes it refuses at once, since clients that connect for each message cannot be held meanwhile.
+    /// Drops the publishes for queues that have lost their majority, if the budget for held publishes is spent. A
+    /// session's first publishes to such a queue are refused after a few seconds anyway. Waiting for that would exceed
+    /// the budget, because back-pressure cannot slow clients that connect for each message.
     fn drop_publishes_without_majority(&mut self, linger: &Linger) {
         let Driver { streams, router, .. } = &self.driver;
         if !router.sessions().budget().held_publishes.is_spent() {

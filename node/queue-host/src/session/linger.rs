@@ -14,7 +14,7 @@ use crate::queue_rpc::protocol::QueueRequest;
 /// How long an ended session goes on resending to queues that apply nothing.
 pub(super) const LINGER: Duration = Duration::from_secs(60);
 
-/// The caller of `close`, who goes on when the last reference to this is dropped.
+/// The caller of `close`. Its wait ends when the last reference to this value is dropped.
 pub(super) struct Caller(Option<oneshot::Sender<()>>);
 
 impl Caller {
@@ -72,7 +72,7 @@ impl Linger {
         self.caller.as_ref().filter(|caller| caller.is_waiting())
     }
 
-    /// Lets the caller of `close` go on, unless it waits for a backlog too. Repeatable.
+    /// Ends the wait of the caller of `close`, unless it also waits for a backlog. Safe to call again.
     pub fn release_caller(&mut self) {
         self.caller = None;
     }

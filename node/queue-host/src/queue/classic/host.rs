@@ -172,8 +172,8 @@ impl ClassicHost {
         });
     }
 
-    /// The configuration that results from a queue's current arguments and policies. A deleted queue has the arguments
-    /// in `queue`.
+    /// The configuration that results from a queue's current arguments and policies. If the queue has been deleted, the
+    /// arguments in `queue` are used.
     pub fn config_of(&self, queue: &Queue) -> Config {
         let (arguments, policies) = match self.cx.metadata.queue_with_policies(queue.group) {
             Some((current, policies)) => (Arc::clone(&current.arguments), policies),

@@ -71,8 +71,8 @@ pub trait GroupMetadata: Send + Sync {
     /// The newest revision up to `limit` that may concern the queue, if this node has heard of it and not applied it.
     fn missing_revision(&self, group: GroupId, limit: Reference) -> Option<Reference>;
 
-    /// Whether this node's metadata may decide the queue's settings. The legacy store's may not while it could be behind
-    /// or on another side of a partition. With `since`, that must have been ruled out after this time.
+    /// Whether this node's metadata may decide the queue's settings. On the legacy store it may not while the node
+    /// could be behind, or on another side of a partition. With `since`, both must have been ruled out after that time.
     fn counts_for_queue(&self, group: GroupId, since: Option<Instant>) -> bool;
 
     /// Called by a leader for each unreachable node that has sessions at its queue. If that node has left the cluster,

@@ -1,4 +1,4 @@
-//! Keeps publishes and their queues in order, in [`Spool`]s.
+//! Stores publishes in order, each with its target queues, in [`Spool`]s.
 
 use std::sync::Arc;
 
@@ -26,19 +26,19 @@ struct Envelope {
 }
 
 pub(super) struct StoredPublish {
-    /// There is at least one.
+    /// The queues that get the message. Never empty.
     pub targets: Vec<Arc<QueueTarget>>,
     pub message: QueuedMessage,
     pub addressing: Addressing,
 }
 
-/// The publishes that a damaged file has taken with it.
+/// The publishes that were lost because their file is damaged.
 #[derive(Debug)]
 pub(super) struct Unreadable {
     pub publishes: usize,
 }
 
-/// A queue of publishes. A spool takes no record once it has yielded one, so two spools take turns.
+/// A FIFO queue of publishes. A spool accepts no further record once one has been popped, so two spools take turns.
 ///
 /// Invariant: all publishes in `draining` are older than those in `filling`.
 pub(super) struct Backlog {
@@ -46,7 +46,7 @@ pub(super) struct Backlog {
     draining: Spool<3>,
     filling: Spool<3>,
     queues: IndexMap<GroupId, Arc<QueueTarget>, FxBuildHasher>,
-    /// The bytes that were pushed since all publishes last had their place in memory or in a file.
+    /// The bytes pushed since the last flush that did not have to wait for the disk.
     unwritten: usize,
 }
 
@@ -83,12 +83,13 @@ impl Backlog {
         }
     }
 
-    /// The bytes that have come since the disk last kept up. It is 0 after a flush unless a write is running.
+    /// The bytes pushed since the disk last kept up. This is 0 after a flush, unless a write is still running.
     pub fn unwritten_bytes(&self) -> usize {
         self.unwritten
     }
 
-    /// Takes the oldest publish. `None` if there is none, or if it has to be read first; the owner is then woken.
+    /// Takes the oldest publish. Returns `None` if the backlog is empty, or if the publish must first be read from
+    /// disk. The owner is woken when that read ends.
     pub fn pop(&mut self) -> Result<Option<StoredPublish>, Unreadable> {
         if self.draining.is_empty() {
             std::mem::swap(&mut self.draining, &mut self.filling);

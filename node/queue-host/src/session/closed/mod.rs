@@ -1,9 +1,9 @@
 //! Keeps the publishes that closed channels leave for queues whose nodes are suspected or restarting.
 //!
-//! Flow control cannot bound these publishes, because a client that connects for each message is never held. So a
-//! closed session *hands over* the publishes that their queue certainly lacks, and ends. They join a *backlog*, which is
-//! in memory while the account `closed_channels` has room, and otherwise in a file. Once the nodes are back, one session
-//! sends the backlog in the order in which the channels closed.
+//! Flow control cannot bound these publishes, because it never slows a client that connects for each message. So a
+//! closed session *hands over* the publishes that their queue has certainly not received, and ends. Those publishes
+//! join a *backlog*, which is in memory while the account `closed_channels` has room, and otherwise in a file. Once the
+//! nodes are back, one session sends the backlog in the order in which the channels closed.
 //!
 //! Publishes that the queue may have got stay in their own session, whose identity lets the queue recognise a resend.
 //! Only the sessions that were open when the node fell silent have such publishes.
@@ -28,7 +28,8 @@ use crate::queue_rpc::router::QueueRouter;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Names a backlog. Its queues are on the same nodes, so none of them waits for a node that it does not need.
+/// The key of a backlog. All queues of a backlog are on the same nodes, so no queue waits for a node that it does not
+/// need.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Destination {
     vhost: Arc<str>,
@@ -44,7 +45,7 @@ impl Destination {
     }
 }
 
-/// Publishes in their order, of which each goes to all of the queues.
+/// A sequence of publishes, each of which goes to all of the `targets`.
 struct Run {
     targets: Vec<Arc<QueueTarget>>,
     publishes: Vec<PendingPublish>,
@@ -69,7 +70,7 @@ impl Run {
 pub(super) struct Handover(FxHashMap<Destination, Vec<Run>>);
 
 impl Handover {
-    /// Adds all that the session has for one queue.
+    /// Adds all of the session's publishes for one queue.
     pub fn add(&mut self, target: &Arc<QueueTarget>, publishes: Vec<PendingPublish>, is_qos0: bool) {
         let runs = self.0.entry(Destination::of(target)).or_default();
         match runs.last_mut().filter(|last| last.is_qos0 == is_qos0 && last.has_same_messages(&publishes)) {
@@ -82,7 +83,7 @@ impl Handover {
 /// The part of a [`Handover`] for one backlog.
 struct Arrival {
     runs: Vec<Run>,
-    /// The backlog keeps this for as long as the channel's close should wait.
+    /// The channel's close waits for as long as the backlog keeps this reference.
     caller: Option<Arc<Caller>>,
 }
 
@@ -109,7 +110,7 @@ impl ClosedChannels {
         self.directory.get().is_some()
     }
 
-    /// The number of backlogs.
+    /// The number of backlogs, whether they wait for their nodes or are being sent.
     pub fn backlog_count(&self) -> usize {
         self.backlogs.lock().len()
     }
@@ -145,8 +146,8 @@ impl QueueRouter {
         backlogs.values().filter(|backlog| !self.is_absent(&backlog.target)).count()
     }
 
-    /// Waits until no [backlog is being sent](Self::backlogs_being_sent). A node that is about to stop has the only copy
-    /// of those publishes.
+    /// Waits until no [backlog is being sent](Self::backlogs_being_sent). Call this before the node stops, because it
+    /// has the only copy of those publishes.
     #[warren_env::boxed]
     pub async fn await_backlogs(&self) {
         while self.backlogs_being_sent() > 0 {

@@ -32,7 +32,7 @@ pub(super) struct BacklogSender {
     events: EventReceiver,
     /// The closes that wait for this backlog.
     callers: Vec<Arc<Caller>>,
-    /// When a queue last took a publish, or was only paused.
+    /// When a queue last accepted a publish, or was last seen to be paused.
     progress_at: Instant,
     /// The queues that have taken nothing for [`LINGER`]. The rest of their publishes is dropped at once.
     abandoned: FxHashSet<GroupId>,
@@ -134,8 +134,8 @@ impl BacklogSender {
         self.callers.extend(caller);
     }
 
-    /// A close waits while its queue's node is only suspected, as it does for a session that keeps its publishes. It
-    /// does not wait for a node that is known to be away, but only for the disk.
+    /// Lets the waiting closes finish if the queue's node is known to be away and the disk has caught up. While that
+    /// node is only suspected, a close keeps waiting, as it does for a session that keeps its publishes.
     fn release_callers(&mut self) {
         let is_away = self.next.as_ref().is_some_and(|next| self.router.home_is_lost(&next.targets[0]));
         if is_away && self.backlog.unwritten_bytes() == 0 {
@@ -163,8 +163,8 @@ impl BacklogSender {
         }
     }
 
-    /// Takes the oldest publish, unless its queues are still paused. The backlog then stays out of the session, where
-    /// it would use up the room of open channels.
+    /// Takes the oldest publish, unless its queues are still paused. Publishes for paused queues stay in the backlog,
+    /// because in the session they would use up the memory budget of open channels.
     fn next_publish(&mut self) -> Option<StoredPublish> {
         if self.next.is_none() {
             self.next = self.backlog.pop().unwrap_or_else(|Unreadable { publishes }| {

@@ -278,13 +278,14 @@ impl OrderedStream {
         }
     }
 
-    /// Whether the queue has accepted a publish or a registration of this stream, or need not do so in time.
+    /// Whether the queue has accepted a publish or a registration of this stream. Also true for a stream that has no
+    /// deadline for its first contact with the queue.
     pub fn was_accepted(&self) -> bool {
         self.recovery.first_contact.is_none()
     }
 
-    /// Whether another session can send this stream's publishes without causing a repeat or a change of order. The queue
-    /// must certainly have none of them, and no command may have its place among them.
+    /// Whether another session can send this stream's publishes without duplicating or reordering them. The queue must
+    /// certainly have received none of them, and no command may be ordered between them.
     pub fn has_only_unsent_publishes(&self) -> bool {
         let all_refused = self.target.is_replicated()
             && self.recovery.first_contact.as_ref().is_some_and(|contact| contact.attempts == 0);

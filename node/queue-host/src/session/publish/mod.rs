@@ -340,7 +340,8 @@ impl Publishing {
             + self.stranded.as_ref().map_or(0, |stranded| stranded.len())
     }
 
-    /// Takes all that a closed session has for a queue which certainly lacks it, in order. Nobody awaits the outcomes.
+    /// Takes a closed session's publishes, in order, for a queue that has certainly not received them. Nobody awaits
+    /// their outcomes.
     pub fn take_unsent(&mut self, stream: &mut OrderedStream) -> Vec<PendingPublish> {
         let mut publishes: Vec<PendingPublish> = stream.take_unsent().collect();
         if let Some(backlog) = &mut self.backlog {

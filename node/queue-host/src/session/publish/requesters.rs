@@ -16,13 +16,14 @@ impl FullRequesters {
         }
     }
 
-    /// Forgets the requesters that have room again, and has the session woken when that may be true of another.
+    /// Forgets the requesters that have room again, and arranges to wake the session when a remaining one may have
+    /// room.
     #[inline]
     pub fn review(&mut self, driver: &Driver) {
         if self.0.is_empty() {
             return;
         }
-        // Join the waiters before looking, so that room which appears in between is not missed.
+        // Join the waiters before checking, so that no wake-up in between is lost.
         driver.router.sessions().reply_flow.waiters.add(driver.id().id, driver.waker());
         self.0.retain(|requester| driver.router.queue_transport().must_wait_for(*requester));
     }

@@ -69,8 +69,8 @@ impl SettingsSync {
         self.due_at == 0
     }
 
-    /// Whether the wait for the metadata has ended since the last check. A request must not meet a limit that was lifted
-    /// during that wait.
+    /// Whether the wait for the metadata has ended since the last check. The leader must then update its settings
+    /// first, so that no request is subject to a limit that was lifted during the wait.
     pub fn poll_wait(&mut self, replica: &Replica, cx: &GroupCx<'_>) -> bool {
         self.metadata_wait.is_waiting() && self.metadata_wait.is_over(&replica.context, cx)
     }
