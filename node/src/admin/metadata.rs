@@ -14,7 +14,7 @@ use warren_metastore::tree::{Node, Path, Payload, Tree};
 use super::OPERATOR;
 use super::response::{CommandResult, Response, reply, row};
 
-/// What `list` and `tree` tell programs of each tree node. A row has these beside its line of text.
+/// The machine-readable fields that `list` and `tree` return for each tree node, in addition to its line of text.
 pub const COLUMNS: [&str; 3] = ["path", "record", "child_list_length"];
 /// Lines of one reply, at most.
 const MAX_LINES: usize = 200_000;
@@ -32,7 +32,7 @@ pub async fn show(broker: &Broker, request: &Request) -> CommandResult {
         return reply(metadata_tree::changes(broker, OPERATOR, &pattern, from, timeout).await);
     }
 
-    // A whole export names its revision, from which a watch may want to go on.
+    // A full export includes its revision. Keep the changes after it, so that a watch can start from that revision.
     if action == "export" && text.is_empty() {
         broker.metadata().keep_changes();
     }
@@ -132,7 +132,7 @@ fn plain(line: String) -> Row {
     row([(LINE, line.into())])
 }
 
-/// The `label` and the node's kind of record as a line, and the [`COLUMNS`].
+/// A row with the [`COLUMNS`], and with a line of text that shows `label` and the node's kind of record.
 fn labelled(label: String, path: &Path, node: &Node) -> Row {
     let name = |payload: &Payload| record_name(payload).map_or_else(|| format!("kind {}", payload.kind), str::to_owned);
     let record = node.payload().map(name);

@@ -81,7 +81,7 @@ pub struct Member {
 pub enum Stage {
     /// These groups cannot do without the node yet.
     Waiting(Vec<String>),
-    /// Since the plan, its files have changed so that it would not boot, or the legacy tables have diverged.
+    /// The node's files have changed since the plan so that it would not boot, or the legacy tables have diverged.
     Refused(String),
     /// It drains, stops or boots.
     Restarting,
@@ -136,7 +136,8 @@ pub async fn plan(state: &NodeState, request: &Request) -> Result<Plan> {
     Ok(Plan { members, warnings })
 }
 
-/// A side with one node would lose its tables in that node's restart.
+/// The refusal to restart while the legacy tables have diverged. A node that is alone on its side would lose its tables
+/// in a restart.
 fn divergence(health: &Health) -> Option<String> {
     health.divergence().map(|finding| health::divergence_refusal(&finding.reason))
 }

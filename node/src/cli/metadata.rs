@@ -36,7 +36,8 @@ async fn list_as_json(call: &Call) -> Exit {
     Exit::Ok
 }
 
-/// Prints each change as a line of JSON, until the process is ended. The first line has the revision that they follow.
+/// Prints each change as a line of JSON until the process is ended. The first line has the revision at which the watch
+/// starts.
 async fn watch(call: &Call) -> Exit {
     let mut from = json!(call.text("from").parse::<u64>().ok());
     let mut is_first = true;

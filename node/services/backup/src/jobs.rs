@@ -22,8 +22,8 @@ use crate::{Archive, CreateOptions, Error, Link, Node, Progress, Reply, Request,
 const MAX_TRANSFERS: usize = 8;
 /// How many of the [`MAX_TRANSFERS`] are reserved for administrators.
 const RESERVED_TRANSFERS: usize = 2;
-/// The longest wait for one of those places. The HTTP API gives up on a request after five minutes, and an import must
-/// not begin once its client has been told so.
+/// The longest wait for one of the [`MAX_TRANSFERS`] places. The HTTP API times a request out after five minutes, and
+/// an import must not begin after its client has received that error.
 const TRANSFER_WAIT: Duration = Duration::from_secs(240);
 /// Ended jobs that are remembered.
 const MAX_JOBS: usize = 100;
@@ -67,7 +67,7 @@ struct Jobs {
     /// The latest job of each backup, oldest first.
     latest: Mutex<Vec<Arc<Job>>>,
     transfers: Arc<Semaphore>,
-    /// Users who are not administrators need one of these places too.
+    /// A user who is not an administrator needs one of these permits as well as one of `transfers`.
     ordinary_transfers: Arc<Semaphore>,
 }
 

@@ -70,7 +70,8 @@ impl Error {
         matches!(self, Error::Broker(BrokerError::NotFound(_)) | Error::Amqp091(amqp091::Error::ChannelClosed(404, _)))
     }
 
-    /// Whether a queue does not exist. A queue whose node is down has the same code, and only the text differs.
+    /// Whether the error says that a queue does not exist. A queue whose node is down gives the same reply code, so the
+    /// text has to be checked too.
     pub fn is_missing_queue(&self) -> bool {
         self.is_not_found() && self.to_string().contains("no queue '")
     }

@@ -107,8 +107,8 @@ pub struct Job {
 }
 
 impl Job {
-    /// Whether a worker of the `other` job can go on as this one's. Writing a definition again with the same value
-    /// makes no difference.
+    /// Whether a worker that runs the `other` job can keep running for this job. A definition that was written again
+    /// with the same value counts as unchanged.
     pub fn is_same(&self, other: &Job) -> bool {
         let is_equivalent =
             || self.definition == other.definition || differ_only_in_options(&other.definition, &self.definition);

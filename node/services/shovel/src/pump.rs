@@ -69,7 +69,7 @@ pub struct Pump {
     pub tracker: Option<Arc<Tracker>>,
     pub on_refusal: OnRefusal,
     refusals: Refusals,
-    /// Set by a delivery that cannot be read. Later ones stay unacknowledged behind it.
+    /// Set when a delivery cannot be decoded. Later deliveries then stay unacknowledged behind it.
     is_stuck: bool,
     unacknowledged: BTreeSet<u64>,
     pending: VecDeque<Held>,
@@ -331,7 +331,7 @@ impl Pump {
                 self.pending.push_back(Held { tag, message, announced });
             }
             Ok(None) => _ = self.acknowledge(tag),
-            // A reconnect would bring the same message again, and count towards its delivery limit.
+            // Do not reconnect: the source would redeliver the same message, and count that towards its delivery limit.
             Err(error) => {
                 self.refusals.note_left(None, &error);
                 self.is_stuck = self.on_refusal != OnRefusal::Pass;
@@ -359,7 +359,8 @@ impl Pump {
                     self.held_bytes -= next.message.encoded_len();
                     self.pending.pop_front();
                 }
-                // Await the confirms of the earlier messages first. A new destination would get those again.
+                // Await the confirms of the earlier messages first. Otherwise they would be sent again after a
+                // reconnect.
                 Err(_) if !self.unconfirmed.is_empty() => break,
                 Err(error) => {
                     self.refusals.note_refused(next.tag, &next.message, &error);

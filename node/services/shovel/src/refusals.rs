@@ -1,8 +1,9 @@
 //! Finds out which message a pump's destination refuses, and describes it for the status.
 //!
-//! A destination in this node refuses a message at once. Another broker closes the channel instead. That does not say
-//! which message it means, and it loses the confirms of the messages before, which may have arrived. Those *suspects*
-//! are therefore sent again one at a time: each arrives once more, and the next failure has only one candidate.
+//! A destination in this node refuses a message at once. Another broker closes the channel instead. The close does not
+//! name the refused message, and it loses the confirms of earlier messages, which may have arrived. These unconfirmed
+//! messages, the *suspects*, are therefore sent again one at a time. Each arrives once more, and the next failure has
+//! only one candidate.
 
 use warren_proto::amqp091::Property;
 use warren_proto::message::Message;
@@ -16,7 +17,7 @@ pub enum OnRefusal {
     Fail,
     /// Keeps trying the same destination. Later messages wait.
     Wait,
-    /// Like `Wait`, but later messages pass one that the destination can never take.
+    /// Like `Wait`, but later messages overtake a message that the destination can never accept.
     Pass,
 }
 
@@ -46,7 +47,7 @@ impl Refusals {
         self.retried = Some((tag, describe(message, error)));
     }
 
-    /// Notes a message that no retry can forward. It is `None` if it could not even be read.
+    /// Notes a message that no retry can forward. `message` is `None` if it could not even be decoded.
     pub fn note_left(&mut self, message: Option<&Message>, error: &Error) {
         self.left.get_or_insert_with(|| match message {
             Some(message) => describe(message, error),
@@ -64,8 +65,9 @@ impl Refusals {
         let tags = unconfirmed.iter().map(|(tag, _)| *tag);
         let Some(oldest) = tags.clone().min() else { return };
 
-        // A lost connection is seldom a message's fault, and a round trip for each suspect is slow. But some refusals
-        // look the same, so a second failure with the same suspects counts as one.
+        // Do not isolate the suspects after one lost connection: a message is seldom the cause, and a round trip for
+        // each suspect is slow. But some refusals look like a lost connection, so a second failure with the same
+        // suspects counts as a refusal.
         let is_repeated = self.last_suspect.is_some_and(|last| oldest <= last);
         self.is_isolating = is_repeated || error.is_channel_closed();
         self.last_suspect = self.last_suspect.max(tags.max());

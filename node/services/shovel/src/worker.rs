@@ -47,7 +47,7 @@ enum Task {
     Queue(Upstream),
 }
 
-/// A worker's open pumps. The second is a cutover's way back, or drains an exchange link's former queue.
+/// A worker's open pumps. The second pump moves a cutover's messages back, or drains an exchange link's former queue.
 #[derive(Default)]
 pub struct Pumps {
     pub forward: Option<Pump>,
@@ -103,7 +103,7 @@ impl Worker {
         }
     }
 
-    /// Reports a pump's counts, and the worker as failed for as long as the pump cannot forward some message.
+    /// Reports a pump's counts. While the pump cannot forward some message, the worker is reported as failed.
     pub fn follow(&self, pump: &Pump) {
         self.report.progress(pump.progress());
         match pump.problem() {
@@ -147,7 +147,7 @@ impl Worker {
             pump.close(self.close_timeout()).await;
         }
         match (&task, stop) {
-            // Without its lease, the worker may have a successor that is further on.
+            // Save the position only with a valid lease. Otherwise a successor may already have advanced further.
             (Task::Shovel(_, tracker), Ok(Stop::Restart)) if self.lease.as_deref().is_some_and(Lease::is_valid) => {
                 tracker.flush(self).await;
             }

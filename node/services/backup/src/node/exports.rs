@@ -19,8 +19,8 @@ use crate::protocol::answers::QueuePart;
 use crate::protocol::{Cursor, Operation};
 use crate::{Error, Reply, Request};
 
-/// The longest wait for permission to open a scan or to read a page. It is longer than a stalled download keeps its
-/// page, and shorter than an idle scan stays open or a peer waits for its reply.
+/// The longest wait for permission to open a scan or to read a page. It is longer than the time for which a stalled
+/// download keeps its page. It is shorter than the idle timeout of a scan, and than a peer's wait for its reply.
 const TURN_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -31,7 +31,7 @@ struct ExportLocks {
     reading: parking_lot::Mutex<BTreeMap<NodeId, Arc<Mutex<()>>>>,
     /// Held by the export that is first in line for room in the budget. The lock is fair.
     waiting: Mutex<()>,
-    /// The same for the budget for scans.
+    /// Held by the export that is first in line for room in the budget for scans.
     opening: Mutex<()>,
 }
 
@@ -69,8 +69,8 @@ impl Node {
         let locks = self.broker.service::<ExportLocks>();
         let pages = &self.broker.sessions().budget().exports;
         let _turn = match &mut request.operation {
-            // Opening waits for the queue and for other exports to end, so it must not have the turn that they need.
-            // It reads no page instead.
+            // Opening a scan waits for the queue and for other exports to end, so it must not hold the turn that those
+            // exports need. Without the turn, it must not read a page.
             Operation::Scan { only_open, defer_stream, .. } => {
                 *only_open = true;
                 *defer_stream = true;

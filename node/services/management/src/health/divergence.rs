@@ -1,6 +1,7 @@
 //! Reports that nodes have different legacy tables, and keeps commands from restarting or removing nodes meanwhile.
 //!
-//! A side's changes are discarded once all its nodes have stopped. Only an operator may choose that side.
+//! The changes on one side of a partition are discarded once all nodes of that side have stopped. Only an operator may
+//! choose which side loses its changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,8 @@ impl Node {
 impl Health {
     /// The finding that the legacy tables have diverged, if they have.
     pub fn divergence(&self) -> Option<Finding> {
-        // The nodes of one side report the same partitions. A node that is named and reports none has not noticed yet.
+        // The nodes of one side report the same partitions. A node that others name, but that reports no partition
+        // itself, has not noticed the divergence yet.
         let named: BTreeSet<&String> = self.nodes.iter().flat_map(Node::partitions).collect();
         let affected = || self.nodes.iter().filter(|node| !node.partitions().is_empty() || named.contains(&node.name));
         let mut sides: BTreeMap<&[String], Vec<&str>> = BTreeMap::new();

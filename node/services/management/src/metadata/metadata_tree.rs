@@ -46,7 +46,7 @@ pub fn browse(broker: &Broker, actor: &Actor, path: &str, page: Children<'_>) ->
     Ok(shown)
 }
 
-/// The pattern of a text. One that does not begin with `/` is relative to `/:warren`, where the records lie.
+/// Parses a path pattern. A pattern that does not begin with `/` is relative to `/:warren`, which holds the records.
 pub fn pattern(text: &str) -> Result<Pattern> {
     let base = Symbol::new("warren").map(|word| Step::Literal(Component::Symbol(word)));
     Pattern::parse(text, &Pattern::new(base.into_iter().collect()))

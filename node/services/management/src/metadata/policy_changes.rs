@@ -44,7 +44,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Adds up a preview.
+    /// Sums the impacts on all queues of a preview.
     pub fn of(queues: &[QueueChange]) -> Self {
         let impacts = || queues.iter().map(|queue| &queue.impact);
         Totals {
@@ -68,7 +68,7 @@ pub async fn of_setting(broker: &Broker, kind: Kind, spec: PolicySpec) -> Result
     .await
 }
 
-/// The same for removing a policy. The next policy that matches a queue would apply to it.
+/// Previews the removal of a policy. Each of its queues would get the next policy that matches it.
 #[warren_env::boxed]
 pub async fn of_clearing(broker: &Broker, kind: Kind, vhost: &str, name: &str) -> Result<Vec<QueueChange>> {
     broker.parameters().check_policy_exists(kind, vhost, name)?;

@@ -221,13 +221,14 @@ pub async fn sees(broker: &Broker, name: &str) -> bool {
 }
 
 async fn checked_leader(broker: &Broker, name: &str) -> Result<NodeId> {
-    // This check compares the legacy tables too, so the next one sees a divergence however recent.
+    // `check_forgettable` also compares the legacy tables, so `check_not_diverged` sees even a very recent divergence.
     broker.node_removal().check_forgettable(name).await?;
     check_not_diverged(broker)?;
     Ok(broker.metadata().leader().ok_or(ForgetError::NoMajority)?)
 }
 
-/// A removal would reach only one side's tables, and miss the queues that only the other side knows.
+/// Refuses to remove a node while the legacy tables have diverged. The removal would reach only one side's tables, and
+/// miss the queues that only the other side knows.
 fn check_not_diverged(broker: &Broker) -> Result<()> {
     let others = broker.legacy().partitions();
     if others.is_empty() {

@@ -21,7 +21,8 @@ pub struct Coverage {
     pub(super) since: u64,
     /// For a queue, the time from which its present leader has sampled its depth.
     pub(super) led_since: Option<u64>,
-    /// From this time on, some node has samples. The node that adds up the rows derives it from their `since`.
+    /// From this time on, at least one node has samples. The node that adds up the rows derives it from each row's
+    /// `since`.
     #[serde(skip)]
     earliest: Option<u64>,
 }
@@ -63,7 +64,7 @@ impl Row {
     }
 }
 
-/// Notes from when a row of one node has samples, if it is a row that states that.
+/// Sets `earliest` in a row from a single node, if rows of its kind report their coverage.
 pub(super) fn note_earliest(row: &mut Row, query: &Query) {
     if query.kind == Kind::Nodes || (query.with_coverage && row.key == NODE_KEY) {
         row.coverage.earliest = Some(row.coverage.since);

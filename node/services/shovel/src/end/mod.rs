@@ -105,7 +105,7 @@ pub trait End: Send {
     /// consume or publish yet stays usable after a refusal.
     fn apply(&mut self, methods: Vec<Method>) -> BoxFuture<'_, Result<QueueDeclareOk>>;
 
-    /// Whether a queue is a stream, if the end can tell.
+    /// Whether a queue is a stream. `None` if this end cannot tell.
     fn is_stream(&self, _queue: &str) -> Option<bool> {
         None
     }

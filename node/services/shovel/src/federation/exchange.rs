@@ -28,7 +28,7 @@ use crate::worker::{Pumps, Worker};
 
 /// Interval between checks for changed bindings.
 const BINDING_POLL: Duration = Duration::from_millis(250);
-/// Interval between checks whether the cluster may record the queue yet.
+/// Interval between checks for the feature flag that allows the link to record its queue.
 const FLAG_POLL: Duration = Duration::from_secs(1);
 /// Bytes of the queue's name, at most. The internal exchange's has two more.
 const MAX_QUEUE_NAME: usize = 253;
@@ -121,7 +121,8 @@ impl Link<'_> {
                 () = &mut work => return Ok(Served::WorkDone),
                 turned = self.pump.turn() => turned?,
                 _ = poll.tick() => {
-                    // Keep a queue that is not recorded for as long as possible: nobody would come back for it.
+                    // After a rename, leave the queue only if it is recorded. Nothing would ever drain an unrecorded
+                    // queue.
                     let is_renamed = worker.cluster_name() != self.mirror.hop.downstream.cluster;
                     if is_renamed && remembered::is_current(worker, &self.mirror.queue) {
                         return Ok(Served::Renamed);

@@ -1,7 +1,8 @@
 //! Retires the queues that an exchange link no longer uses: unbinds each, forwards its messages, and deletes it.
 //!
-//! The link's new queue is bound first, so a message that is published in between reaches both queues, and none reaches
-//! neither. A queue that cannot be retired keeps its [record](super::remembered), with the error for the health check.
+//! The link's new queue is bound before the former one is unbound. So every message reaches at least one of them, and a
+//! message that is published in between reaches both. A queue that cannot be retired keeps its
+//! [record](super::remembered), with the error for the health check.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,13 +20,13 @@ use crate::error::Result;
 use crate::pump::Pump;
 use crate::worker::Worker;
 
-/// How long the link's new queue waits for a connection to a former one.
+/// How long the link tries to connect to a former queue's upstream before it consumes from its new queue.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A queue that delivers nothing for this long is checked for being empty. Publishes that were routed to it before it
 /// was unbound have arrived by then.
 const IDLE: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// A consumer that stays for this long is no remnant of this link's earlier connection.
+/// A consumer that stays on a former queue for this long is not a leftover of this link's earlier connection.
 const IN_USE_LIMIT: Duration = Duration::from_secs(60);
 
 /// When a former queue is drained.
@@ -51,8 +52,8 @@ fn former_queues(worker: &Worker) -> Vec<Stored<UpstreamQueue>> {
 
 /// The former queues to drain before the link consumes from `queue`, so that messages keep their order.
 ///
-/// A queue of the same name is not among them. Its address may be another one of the same broker, which shows only
-/// once the link's own consumer is counted there.
+/// A former queue that is also named `queue` is left out. It may be the same queue, reached through another address of
+/// the same broker. The link can tell only once its own consumer shows in that queue's consumer count.
 pub fn predecessors(worker: &Worker, queue: &str) -> Vec<Stored<UpstreamQueue>> {
     let mut records = former_queues(worker);
     records.retain(|record| record.queue != queue && record.error.is_none());
@@ -68,7 +69,8 @@ pub async fn retire_first(
     slot: &mut Option<Pump>,
 ) {
     for record in records {
-        // A failure is left to the next attempt, which gives a slow upstream more time before it reports one.
+        // Ignore a failure here. The next attempt gives a slow upstream more time, and reports the error if it fails
+        // too.
         if let Ok(Outcome::Retired) = retire(worker, present, record, Turn::First, slot).await {
             forget(worker, record).await;
         }
@@ -78,7 +80,7 @@ pub async fn retire_first(
 /// Returns once the link has no former queue left. The link has to consume from its new queue meanwhile.
 #[warren_env::boxed]
 pub async fn retire_all(worker: &Worker, present: &Upstream, slot: &mut Option<Pump>) {
-    // Another new link may reach a former queue under another address. Give it the time to subscribe.
+    // Another new link may use a former queue through another address. Give that link time to subscribe.
     if !former_queues(worker).is_empty() && !remembered::other_links(worker).is_empty() {
         sleep(RETRY_DELAY).await;
     }
@@ -120,7 +122,7 @@ async fn retire(
         return Ok(Outcome::Retired);
     }
 
-    // Count the messages on a new connection. The previous one has then returned all that it had not acknowledged.
+    // Count the messages on a new connection, after the previous connection's unacknowledged messages are requeued.
     let mut is_unbound = false;
     loop {
         let connect = end::connect(worker, Protocol::Amqp091, &upstream.uris);

@@ -40,7 +40,8 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
     destination.start_publishing(Sink::Queue).await?;
     let pump =
         slot.insert(Pump::new(worker, source, destination, upstream.ack_mode, transform(worker, upstream, &uri)));
-    // The link shares work with the upstream's consumers, so it must not sit on all that it has prefetched.
+    // The link shares work with the upstream's consumers, so one refused message must not block all its prefetched
+    // ones.
     pump.on_refusal = OnRefusal::Pass;
     let tag = upstream.tag(&key.upstream);
     let arguments = FieldTable::new().with("x-priority", PRIORITY);

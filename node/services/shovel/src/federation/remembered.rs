@@ -44,8 +44,8 @@ pub fn upstream_of(worker: &Worker, record: &UpstreamQueue) -> Result<Upstream> 
     Ok(upstream)
 }
 
-/// Like [`upstream_of`], with the `present` upstream's URIs for the same addresses too. The recorded password may have
-/// been changed since, while another user may lack the permissions for the queue, so either URI may be needed.
+/// Like [`upstream_of`], but also includes the `present` upstream's URIs for the same addresses. Either URI may be
+/// needed: the recorded password may have been changed, and the present user may lack permissions for the queue.
 pub fn access_to(worker: &Worker, record: &UpstreamQueue, present: &Upstream) -> Result<Upstream> {
     let mut upstream = upstream_of(worker, record)?;
     if upstream.definition != present.definition {
@@ -94,8 +94,8 @@ pub async fn remember(worker: &Worker, upstream: &Upstream, uri: &Uri, queue: &s
     let mut current = None;
     let mut writes = Vec::new();
     for stored in records.iter().filter(|record| others.iter().all(|other| other.key.id() != record.link)) {
-        // A record that cannot be decrypted has no addresses. It must not pass for a former queue if it is the link's
-        // own queue, so the address that operators see decides.
+        // A record that cannot be decrypted yields no URIs. Compare its unencrypted `address` too, so that the link's
+        // own queue is not mistaken for a former one.
         let uris = upstream_of(worker, stored).map(|earlier| earlier.uris).unwrap_or_default();
         let is_here = stored.address == uri.to_string() || upstream.uris.iter().any(|uri| has_address(&uris, uri));
 

@@ -22,13 +22,13 @@ pub async fn clean_up(worker: &Worker, upstream: &Upstream, why: Stop) -> Result
         return Ok(());
     }
 
-    // The last link of an exchange also answers for the records that no successor has taken over.
+    // The last link of an exchange also cleans up the records that no successor has taken over.
     let others = remembered::other_links(worker);
     let mut records = remembered::records(worker);
     records.retain(|record| record.link == worker.key.id() || others.is_empty());
 
-    // Find the present queue by its name, since the records go with a deleted exchange. Work side by side, so that an
-    // upstream which does not reply holds up nothing else.
+    // Find the present queue by its name, because the records are gone if the exchange was deleted. Run the deletions
+    // concurrently, so that an unresponsive upstream delays none of the others.
     let cluster = worker.cluster_name();
     let recorded = Vec::from_iter(records.iter().map(|record| delete_recorded(worker, upstream, &others, record)));
     let deletions = Vec::from_iter(records.iter().map(|record| record.delete()));
@@ -50,7 +50,7 @@ async fn delete_recorded(worker: &Worker, present: &Upstream, others: &[Arc<Job>
     delete_unused(worker, &upstream, others, |_| record.queue.clone()).await
 }
 
-/// Deletes a queue, which takes its auto-delete exchange along.
+/// Deletes a queue unless it is in use. The upstream then deletes the auto-delete exchange that feeds the queue.
 async fn delete_unused(
     worker: &Worker,
     upstream: &Upstream,
@@ -63,7 +63,8 @@ async fn delete_unused(
     let (mut end, uri) = end::connect(worker, Protocol::Amqp091, &upstream.uris).await?;
     let queue = name_at(&uri);
 
-    // Another link may have the same queue. Its consumer shows that only once it has subscribed.
+    // Another link may share the queue. Check the links' definitions too, because the consumer count misses a link that
+    // has not subscribed yet.
     if !remembered::is_used_by(worker, others, &queue, &upstream.uris)
         && end.apply(vec![check_queue(&queue)]).await?.consumer_count == 0
     {

@@ -22,7 +22,7 @@ pub const MOVE: &str = "move";
 pub const ALL_QUEUES: &str = "all-queues";
 
 pub struct Upstream {
-    /// What it was parsed from.
+    /// The JSON from which this upstream was parsed.
     pub definition: Value,
     pub uris: Vec<Uri>,
     pub prefetch: u16,

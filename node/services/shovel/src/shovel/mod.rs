@@ -55,7 +55,8 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, slot:
     let subscription = Subscription { queue: &queue, tag: &tag, prefetch, arguments: &shovel.consumer_arguments };
     stream.subscribe(pump, &subscription).await?;
 
-    // With `next`, report the start only once its offset is saved, since an interruption could still move it.
+    // With the offset `next`, report that the shovel runs only once its starting offset is saved. Until then, an
+    // interruption could still move the starting point.
     let starts_at_end = stream.starts_at_end();
     worker.report.describe(details(shovel, &from, &to));
     if !starts_at_end {

@@ -8,11 +8,12 @@ use warren_proto::stream::OffsetSpec;
 
 use crate::error::{Error, Result};
 
-/// The most messages that are published beyond the saved position, and so the most that a crash repeats.
+/// The limit on messages published beyond the saved position. A crash repeats at most this many.
 pub const MAX_UNSAVED: u64 = 10_000;
-/// How far the source's clock may be behind this cluster's, where a time has to stand in for an offset.
+/// How far the source's clock may be behind this cluster's when a subscription starts at a time instead of an offset.
 const CLOCK_MARGIN_MS: u64 = 60_000;
-/// Subscriptions in a row that have to miss the anchor before it is given up. A replica that lags may cause one miss.
+/// The anchor is given up after this many subscriptions in a row have not found it. A lagging replica may cause one
+/// miss.
 const MAX_MISSES: u8 = 2;
 
 /// A message of the stream.
@@ -27,7 +28,7 @@ pub struct Mark {
 #[derive(Debug, PartialEq)]
 pub enum Verdict {
     Forward,
-    /// It is the anchor, which the destination has already.
+    /// The delivery is the anchor, which the destination already has.
     Skip,
     /// The source is an ordinary queue. The message is forwarded, and no later one needs a verdict.
     NoStream,
@@ -44,8 +45,8 @@ pub struct Cursor {
     blank: ShovelPosition,
     /// `None` before the first subscription, and for a source that is no stream.
     position: Option<ShovelPosition>,
-    /// Whether the source is known to be a stream. Otherwise only its messages suggest that, and an ordinary queue's
-    /// messages keep the offsets that they had in a stream.
+    /// Whether the source is known to be a stream. Offsets in its messages do not prove that, because a message keeps
+    /// its offset when it is moved from a stream to an ordinary queue.
     is_certain: bool,
     /// The anchor at which this subscription started, until its first delivery.
     expected: Option<Mark>,
@@ -53,13 +54,13 @@ pub struct Cursor {
     misses: u8,
     /// The deliveries from the oldest unconfirmed one on.
     in_flight: VecDeque<InFlight>,
-    /// How many messages the position has moved over, and how many of those moves are saved.
+    /// The number of messages by which the position has advanced. `saved` is this count as of the last save.
     moved: u64,
     saved: u64,
 }
 
 impl Cursor {
-    /// Goes on from the `stored` position, if that is one of the same source as `blank`.
+    /// Resumes at the `stored` position if it belongs to the same source as `blank`.
     pub fn new(blank: ShovelPosition, stored: Option<ShovelPosition>) -> Self {
         let mut position = stored.filter(|stored| {
             stored.source == blank.source && stored.addresses.iter().any(|address| blank.addresses.contains(address))
@@ -98,7 +99,7 @@ impl Cursor {
         self.expected
     }
 
-    /// Prepares a new subscription. Returns its offset, unless the `configured` one applies.
+    /// Prepares a new subscription. Returns the offset to subscribe at, or `None` if the `configured` offset applies.
     pub fn begin(&mut self, is_certain: bool, configured: Option<&FieldValue>) -> Option<FieldValue> {
         self.is_certain = is_certain;
         self.expected = self.anchor();
@@ -123,7 +124,7 @@ impl Cursor {
         self.started(now_ms).remaining = remaining;
     }
 
-    /// Notes the last message that the stream had when the shovel first subscribed to its next ones.
+    /// Notes the stream's last message at the time when the shovel first subscribed with the offset `next`.
     pub fn note_end(&mut self, end: Mark) {
         if self.anchor().is_none() {
             self.set_anchor(end, true);
@@ -135,7 +136,8 @@ impl Cursor {
         self.expected = None;
     }
 
-    /// Takes a delivery, which has no `mark` if it has no offset. Fails if the stream is not the anchor's.
+    /// Decides what to do with a delivery. `mark` is `None` for a message without an offset. Fails if the delivery
+    /// shows that the stream has been replaced since the anchor was set.
     pub fn deliver(&mut self, tag: u64, mark: Option<Mark>, now_ms: impl FnOnce() -> u64) -> Result<Verdict> {
         let Some(mark) = mark else {
             self.forget();
@@ -143,13 +145,14 @@ impl Cursor {
         };
 
         if !std::mem::replace(&mut self.has_delivery, true) {
-            // A higher offset is no miss: retention has removed the anchor.
+            // A higher offset does not count as a miss: it means that retention has removed the anchor.
             let expected = self.expected.take();
             if self.is_certain && expected.is_some_and(|anchor| mark != anchor && mark.offset <= anchor.offset) {
                 return Err(self.note_miss());
             }
             self.misses = 0;
-            // An ordinary queue may ignore the offset. Its next message is a new one, also if it looks like the anchor.
+            // Skip the anchor only in a known stream. An ordinary queue may ignore the offset, and its next message is
+            // a new one even if it looks like the anchor.
             if self.started(now_ms()).is_copied && self.is_certain && expected == Some(mark) {
                 return Ok(Verdict::Skip);
             }
@@ -237,7 +240,7 @@ mod tests {
         cursor.deliver(tag, Some(Mark { offset, checksum: offset }), || STARTED_MS)
     }
 
-    /// A cursor that has the offsets from 100 on under the tags from 0 on.
+    /// A cursor with `count` deliveries, whose offsets start at 100 and whose tags start at 0.
     fn with_deliveries(count: u64) -> Cursor {
         let mut cursor = Cursor::new(source(1, &[1, 2]), None);
         assert_eq!(cursor.begin(true, None), None);

@@ -29,13 +29,13 @@ pub use tracker::Tracker;
 
 /// The consumer argument that says where to start, and the header that has a message's offset.
 const OFFSET: &str = "x-stream-offset";
-/// How long the anchor may take to arrive before the shovel looks where the stream ends.
+/// How long the shovel waits for the anchor before it reads the end of the stream with `find_end`.
 const ANCHOR_TIMEOUT: Duration = Duration::from_secs(2);
-/// Silence after which such a look has seen the stream's last message.
+/// `find_end` assumes that it has seen the stream's last message once no message has arrived for this long.
 const END_SILENCE: Duration = Duration::from_millis(500);
-/// How long it reads a stream that does not fall silent.
+/// How long `find_end` reads a stream whose messages keep arriving.
 const END_READ_LIMIT: Duration = Duration::from_secs(2);
-/// How long it may take in all.
+/// The overall timeout of `find_end`.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One connection of a shovel to its source, which may be a stream.
@@ -45,7 +45,7 @@ pub struct Source<'a> {
     tracker: &'a Arc<Tracker>,
     uri: &'a Uri,
     queue: &'a str,
-    /// `None` if only the messages can tell. AMQP does not say of which type another broker's queue is.
+    /// Whether the source is a stream. `None` for another broker's queue, because AMQP does not report a queue's type.
     is_stream: Option<bool>,
     is_first_start: bool,
 }
@@ -66,7 +66,8 @@ impl<'a> Source<'a> {
         Source { worker, shovel, tracker, uri, queue, is_stream, is_first_start }
     }
 
-    /// What is left of `src-delete-after` at the position. Counting anew would wait for messages that are behind it.
+    /// The number of messages left of `src-delete-after` at the position. If the count started again, the shovel would
+    /// wait for messages that it has already copied.
     pub fn remaining(&self) -> Option<u64> {
         self.tracker.cursor().position().filter(|_| self.is_stream == Some(true))?.remaining
     }
@@ -107,8 +108,8 @@ impl<'a> Source<'a> {
         self.is_stream == Some(true) && self.is_first_start && is_next
     }
 
-    /// Finds and saves the offset that `next` stands for. A stream does not tell its consumer, and the shovel may be
-    /// interrupted before the next message does.
+    /// Finds and saves the offset that `next` stands for. A consumer learns its offset only from its first message, and
+    /// the shovel may be interrupted before that message arrives.
     pub async fn fix_start(&self) {
         if let Some(end) = self.find_end(|| self.tracker.cursor().anchor().is_none()).await {
             self.tracker.update(|cursor| cursor.note_end(end));
@@ -116,8 +117,8 @@ impl<'a> Source<'a> {
         self.tracker.flush(self.worker).await;
     }
 
-    /// Returns only if the stream ends before the anchor. The subscription then delivers nothing until the next
-    /// publish, and so cannot show that.
+    /// Returns only if the stream ends before the anchor. The subscription cannot detect that case, because it delivers
+    /// nothing until the next publish.
     pub async fn await_miss(&self) -> Error {
         let expected = || self.tracker.cursor().expected();
         if self.is_stream == Some(true) && expected().is_some() {
@@ -132,8 +133,8 @@ impl<'a> Source<'a> {
         std::future::pending().await
     }
 
-    /// Reads the stream's last message on a connection of its own, for as long as that `is_needed`. `None` if the stream
-    /// is empty, or does not reply.
+    /// Reads the stream's last message on a separate connection, and gives up once `is_needed` returns false. Returns
+    /// `None` if the stream is empty or does not reply.
     async fn find_end(&self, is_needed: impl Fn() -> bool) -> Option<Mark> {
         let read = async {
             let (mut end, _) =

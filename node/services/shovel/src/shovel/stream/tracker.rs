@@ -20,7 +20,7 @@ use crate::shovel::Shovel;
 use crate::shovel::definition::DeleteAfter;
 use crate::worker::Worker;
 
-/// How long a position that has moved waits for its save, unless it has moved far.
+/// The delay before a changed position is saved. The save comes sooner if many messages are unsaved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a shovel waits for a save when it first starts, and when it stops.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -94,7 +94,7 @@ impl Tracker {
         self.cursor().admits(tag)
     }
 
-    /// Cancel safe.
+    /// Waits until the position is next saved. Cancel safe.
     pub async fn await_save(&self) {
         self.saved.notified().await;
     }
@@ -140,7 +140,7 @@ impl Tracker {
             if let Err(error) = metadata.write(write).await {
                 tracing::debug!(worker = %worker.key, %error, "failed to save the stream position");
             }
-            // The write has no effect if an earlier one, which was given up, has taken effect meanwhile.
+            // Check the result: this write has no effect if an earlier, abandoned write was applied meanwhile.
             if stored(worker) != position {
                 return Save::Failed;
             }
