@@ -66,7 +66,7 @@ pub fn lines(tree: &Tree, revision: Reference, secrets: Secrets) -> impl Iterato
     lines_with(tree, revision, move |path, node| line(path, node, secrets))
 }
 
-/// Like [`lines`], with each node as `show` returns it. That may add fields to its [`line()`].
+/// Like [`lines`], but `show` renders each node, and may add fields to the node's [`line()`].
 pub fn lines_with<F>(tree: &Tree, revision: Reference, show: F) -> impl Iterator<Item = String> + use<F>
 where
     F: Fn(&Path, &Node) -> Value,

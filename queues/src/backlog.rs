@@ -15,13 +15,15 @@ pub struct Depth {
     pub held_bytes: u64,
 }
 
-/// What may make a queue's messages dead letters later, whether they wait or consumers hold them.
+/// Counts that show whether a queue's messages may be dead-lettered later. They cover waiting and unacknowledged
+/// messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Outlook {
     /// Messages that have an expiry time.
     pub expiring: u64,
-    /// The most failed deliveries of one message. It is 0 in a classic queue, which has no delivery limit.
+    /// The highest number of failed deliveries that any one message has. It is 0 in a classic queue, which has no
+    /// delivery limit.
     pub most_failures: u32,
 }
 

@@ -137,7 +137,8 @@ impl Machine {
         Machine { tree, dedups: Dedups::default(), applied, version }
     }
 
-    /// A machine of no cluster, for trying out writes on `tree`. The tree's revisions must be at most `applied`.
+    /// A machine that belongs to no cluster, for trying out writes on `tree`. The tree's revisions must be at most
+    /// `applied`.
     pub fn detached(tree: Tree, applied: Reference) -> Self {
         Self::with_tree(tree, applied, *Self::VERSIONS.end())
     }

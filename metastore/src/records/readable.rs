@@ -1,7 +1,8 @@
 //! Every kind of record by name, and its fields as JSON, for operators who inspect the tree.
 //!
-//! Secrets are masked, and of a message only the size is shown. Ids use all 64 bits, so they are text: JavaScript would
-//! round them. Unlike [`Fields`](super::Fields), nothing here takes part in a command, so it may change in any release.
+//! Secrets are masked, and a message is shown only by its size. Ids use all 64 bits, so they are shown as text:
+//! JavaScript would round such numbers. Unlike [`Fields`](super::Fields), these fields take no part in commands, so
+//! they may change in any release.
 
 use serde_json::{Map, Value, json};
 
@@ -112,7 +113,7 @@ impl Entry<'_> {
         R::decode(self.payload).ok()
     }
 
-    /// The name that lies so many steps above the end of the path.
+    /// The name in the path component that is `up` steps before the last one.
     fn step(&self, up: usize) -> Option<String> {
         Some(String::from_utf8_lossy(self.path.components().iter().nth_back(up)?.as_name()?).into_owned())
     }
@@ -126,7 +127,7 @@ fn ids(numbers: &[u64]) -> Vec<String> {
     numbers.iter().copied().map(id).collect()
 }
 
-/// The fields that conditions can name too.
+/// The fields of a record that conditions can also refer to.
 fn named(entry: &Entry<'_>) -> Option<Value> {
     let shown = described(entry.payload)?.1.into_iter().map(|(name, value)| match (name, value) {
         ("arguments", FieldValue::Bytes(table)) => (name, (entry.table)(&table)),
@@ -141,7 +142,7 @@ fn masked(entry: &Entry<'_>, secret: &str) -> Option<Value> {
     Some(fields)
 }
 
-/// One tree node has the bindings that differ only in their arguments, so `arguments` is a list of tables.
+/// Bindings that differ only in their arguments share one tree node, so `arguments` is a list of tables.
 fn bindings(entry: &Entry<'_>) -> Option<Value> {
     let of = BindingNode::of_place(Place::of(entry.path.components())?)?;
     let tables = binding::arguments(entry.payload).ok()?;

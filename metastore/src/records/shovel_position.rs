@@ -10,7 +10,7 @@ use crate::tree::{Comparison, Condition, Guard, Op, Payload, Tree, Watch};
 /// The parameter component of dynamic shovels.
 const SHOVEL: &str = "shovel";
 
-/// Where a shovel goes on in its source stream. The record of a dynamic shovel is deleted with its parameter.
+/// Where a shovel resumes in its source stream. The record of a dynamic shovel is deleted with its parameter.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct ShovelPosition {
@@ -23,19 +23,19 @@ pub struct ShovelPosition {
     /// When the shovel first subscribed, in ms since 1970.
     #[prost(uint64, tag = "3")]
     pub started_ms: u64,
-    /// The offset of a message before which nothing is left to copy. `None` until the shovel has seen a message.
+    /// The offset of a message whose predecessors all need no more copying. `None` until the shovel has seen a message.
     #[prost(uint64, optional, tag = "4")]
     pub offset: Option<u64>,
     /// A hash of that message's body, which tells the stream from a later one of the same name.
     #[prost(fixed64, tag = "5")]
     pub checksum: u64,
-    /// Whether that message is done too.
+    /// Whether the message at `offset` needs no more copying either.
     #[prost(bool, tag = "6")]
     pub is_copied: bool,
     /// The shovel's `src-delete-after`, with `u64::MAX` for `queue-length`.
     #[prost(uint64, optional, tag = "7")]
     pub delete_after: Option<u64>,
-    /// The messages that are left of `delete_after`.
+    /// The number of messages still to copy before `delete_after` is reached.
     #[prost(uint64, optional, tag = "8")]
     pub remaining: Option<u64>,
 }

@@ -88,7 +88,7 @@ impl UpstreamQueue {
         self.put_if(Guard::Test(self.path(), Condition::ModRevision(Comparison::Eq, mod_revision)))
     }
 
-    /// Removes the record. To remove none is no error.
+    /// Removes the record. A missing record is not an error.
     pub fn delete(&self) -> Write {
         Op::Delete(self.path().into()).into()
     }

@@ -56,7 +56,7 @@ impl Machine {
         Depth { ready: self.deliverable(), held: held.messages, held_bytes: held.bytes }
     }
 
-    /// What may make its messages dead letters later, in constant time.
+    /// Counts the messages that may expire and so be dead-lettered later, in constant time.
     pub fn outlook(&self) -> crate::Outlook {
         let totals = self.messages.totals();
         crate::Outlook { expiring: totals.ready.expiring + totals.held.expiring, most_failures: 0 }

@@ -14,8 +14,8 @@ impl Queue {
         Depth { ready: self.deliverable(), held: totals.held, held_bytes: totals.held_bytes }
     }
 
-    /// What may make its messages dead letters later. This reads each message outside the packed bands, so it is not
-    /// meant for listings.
+    /// Counts the expiry times and failed deliveries that may get messages dead-lettered later. This reads each message
+    /// outside the packed bands, so it is too slow for listings.
     pub fn outlook(&self) -> Outlook {
         let gates = || self.messages.gates().into_iter();
         let not_ready = || {

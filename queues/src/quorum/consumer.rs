@@ -136,8 +136,9 @@ impl Consumer {
         waits.then(|| since_ms.saturating_add(timeout_ms))
     }
 
-    /// Takes the queue's new timeout, unless its own is fixed. As in a classic queue, the timeout of a held message
-    /// counts from its delivery. Only a deadline tells that time, so without one it counts from now.
+    /// Adopts the queue's new timeout, unless this consumer's timeout is fixed. As in a classic queue, the timeout of a
+    /// held message counts from its delivery. The delivery time is derived from the old deadline, so for a message
+    /// without a deadline the timeout counts from now.
     pub fn follow_timeout(&mut self, queue_ms: Option<u64>, now_ms: u64) {
         let TimeoutSource::Queue { default_ms } = self.timeout_source else { return };
         let new_ms = queue_ms.or(default_ms);
