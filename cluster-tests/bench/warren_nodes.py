@@ -19,7 +19,7 @@ METRICS_OFFSET = 40
 
 
 def make_certificate(directory: Path) -> list[str]:
-    """Returns the settings that name it."""
+    """Creates a self-signed certificate, and returns the settings that refer to it."""
     options = (
         "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem -out cert.pem "
         f"-subj /CN=bench -addext subjectAltName=IP:{HOST} -addext basicConstraints=CA:FALSE"
@@ -36,7 +36,7 @@ def prepare(binary: str, directory: Path, ports: list[int]) -> list[Node]:
         for n, port in enumerate(ports, 1)
     ]
 
-    # The commands of case.sh find the secret there.
+    # The commands of case.sh read the cluster secret from this file.
     cookie = data / ".erlang.cookie"
     cookie.touch(0o600)
     cookie.write_text(SECRET)

@@ -89,7 +89,7 @@ pub async fn lose_link_in_line(world: &World) -> Attempt {
 pub async fn wills_for_silent_node(world: &World) -> Attempt {
     const SILENT: usize = 2;
     const FLEET: usize = 640;
-    // Less than one old connection waits for the queue of its will, and enough to retain all the wills.
+    // This is shorter than an old connection's wait for the queue of its will, but long enough to retain all the wills.
     const MAX_WAIT_MS: u64 = 2_500;
 
     let mut client = connect_without_heartbeats(SILENT).await?;

@@ -137,7 +137,7 @@ impl Faults {
     /// Boots the nodes on a sound network.
     pub fn new(mut rng: Rng, world: &World) -> Self {
         let step = world.plan.step_ms;
-        // All plans of up to five nodes draw for five, so a further host changes no seed's run.
+        // Always draw latencies for at least five nodes, so that adding a host to `HOSTS` changes no seed's run.
         let drawn = world.plan.nodes.max(5);
         let mut latency = [[step; HOSTS.len()]; HOSTS.len()];
         for link in latency[..drawn].iter_mut().flat_map(|from| &mut from[..drawn]) {

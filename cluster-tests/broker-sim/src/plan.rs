@@ -169,8 +169,8 @@ impl Plan {
             _ => None,
         };
 
-        // The legacy store lets the sides of a partition diverge, and forgets what one of them has confirmed. Most
-        // workloads cannot bear that, so `with_legacy_partitions` brings these faults back with its own.
+        // The legacy store lets the sides of a partition diverge, and forgets what one side has confirmed. Most
+        // workloads cannot tolerate that. `with_legacy_partitions` adds these faults back, with workloads that can.
         let is_allowed = |fault: &Fault| upgrade != Some(Upgrade::Khepri) || !fault.can_split_the_cluster();
         let faults: Vec<Fault> = Fault::ALL.iter().copied().filter(is_allowed).collect();
         let fault_kinds = pick(rng, &[1, 2, 2, 3, 4, 6, Fault::ALL.len()]);

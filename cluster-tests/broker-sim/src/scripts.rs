@@ -102,11 +102,11 @@ pub enum Script {
     LeaderWithoutMetadata,
     /// Diverged legacy tables bring back no lifted limit, and a node that restarts stays on its side
     DivergedTables,
-    /// Nor does a leader on a node that `pause_minority` has paused bring back a limit
+    /// A leader on a node that `pause_minority` has paused brings back no lifted limit
     PausedMinority,
     /// Seven nodes keep their metadata and a queue while each of three zones fails in turn
     ZonesFail,
-    /// A former leader that was paused does not allow a change of arguments by the backlog that it knew
+    /// A former leader that was paused does not judge a change of arguments by its outdated backlog
     ChangeAtFormerLeader,
     /// A queue's limit keeps changing amid restarts, conversions and new replicas
     ChangesAmidConversions,

@@ -18,7 +18,7 @@ use crate::world::{Attempt, TICK, World};
 /// Named as bystanders, so that a careless operator leaves them alone.
 const IMAGES: &str = "bystander-images";
 const BATCH: &str = "bystander-batch";
-/// More than a consumer without a prefetch limit may hold while their account is spent.
+/// More jobs than a consumer without a prefetch limit may hold while the account of unacknowledged messages is spent.
 const BATCH_JOBS: u32 = 2_200;
 
 pub async fn start(world: &Rc<World>) {

@@ -22,12 +22,12 @@ use warren_raft::meter::Meter;
 
 use crate::world::World;
 
-/// Lower seeds keep the shipped bounds, since tests name them for what they draw.
+/// Lower seeds keep the shipped bounds, because tests rely on the plans that those seeds draw.
 const FIRST_SEED: u64 = 4_000;
-/// The buffers that are no accounts for bursts.
+/// The buffers that `Budget::bursts` does not list.
 const OTHER_BUFFERS: [&str; 3] = ["publishes", "deliveries", "peer_lanes"];
 
-/// Whether a seed has small bounds. One in three has.
+/// Whether a seed has small bounds, as one in three from `FIRST_SEED` on does.
 pub fn are_small(seed: u64) -> bool {
     seed >= FIRST_SEED && Rng::with_seed(seed.rotate_left(16)).u8(..3) == 0
 }
@@ -73,7 +73,8 @@ fn full_buffers(broker: &Broker) -> impl Iterator<Item = &'static str> {
     ];
 
     let is_full = move |(name, used, limit): &(&str, usize, usize)| match *name {
-        // These act before they reach their limits: at the share of one requester, of one pool, and of one backlog.
+        // These buffers count as full below their limits: when one requester, one pool or one backlog has used its
+        // share.
         "direct_replies" => *used >= limit / 3 * 2,
         "dead_letters" => *used >= limit / 2,
         "closed_channels" => budget.closed_channels.on_disk() > 0,

@@ -23,9 +23,9 @@ use crate::trace::{note, violation};
 use crate::world::{Attempt, TICK, World};
 
 const REPLY_BYTES: usize = 20_000;
-/// So many replies are more than a connection's output and its socket take.
+/// More replies than fit in a connection's output buffer and its socket.
 const BURST: u32 = 100;
-/// How far replies may exceed their account: by what a server sends before a hold has reached its node.
+/// How far replies may exceed their account. A server keeps sending until a hold has reached its node.
 const OVERSHOOT_BYTES: usize = 1 << 20;
 
 /// A connection that consumes direct replies.
@@ -113,7 +113,8 @@ async fn serve_during<T>(server: &mut Client, work: impl Future<Output = Attempt
     }
 }
 
-/// Runs wherever nodes only pause or restart as planned, so only the end of a client's own node excuses a failure.
+/// Makes calls throughout a run in which nodes only pause or restart as planned. So a failure is excused only if a
+/// client's own node has stopped.
 pub async fn keep_calling(world: Rc<World>) {
     while world.is_publishing() {
         world.sleep(1_000..6_000).await;
@@ -175,7 +176,8 @@ pub async fn slow_requester(world: &World) -> Attempt {
     Ok(())
 }
 
-/// A requester that has stopped reading loses replies, and delays its server's next caller only until that is known.
+/// A requester that has stopped reading loses replies. It delays its server's next caller only until the broker detects
+/// that it has stopped.
 pub async fn stopped_requester(world: &World) -> Attempt {
     /// The replies for the stopped requester that precede a call, and how long that call may take. A small window lets
     /// only a reply or two pass for each receipt, which takes 100 ms.

@@ -25,7 +25,7 @@ use crate::world::{Attempt, TICK, World};
 /// The routing key that a [restricted](restrict) user may publish with.
 const OPEN: &str = "open";
 const CLOSED: &str = "closed";
-/// Several rounds of the service that starts workers, and several reconnects.
+/// Long enough for several rounds of the service that starts workers, and for several reconnects.
 const SETTLE: Duration = Duration::from_secs(2);
 /// Longer than a worker takes to move to another node, or to try a former queue again.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -45,7 +45,7 @@ pub async fn unchanged_import(world: &World) -> Attempt {
     delete(world, "s").await
 }
 
-/// The source would drop a message that came back even once.
+/// The source has a delivery limit of 0, so it would drop a message that the shovel requeued even once.
 pub async fn refused_message(world: &World) -> Attempt {
     let source = queue("in", json!({"x-queue-type": "quorum", "x-delivery-limit": 0}));
     let topology = json!({

@@ -169,7 +169,7 @@ impl Pipeline {
         note!("the cluster is renamed to {}: {renamed:?}", self.name);
     }
 
-    /// Never returns.
+    /// Consumes through a random node, and reconnects after each failure. Never returns.
     async fn consume(&self) {
         loop {
             let _ = self.consume_at(self.world.any_node()).await;

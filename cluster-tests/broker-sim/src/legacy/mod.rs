@@ -1,8 +1,8 @@
 //! Partitions and pauses on the legacy metadata store.
 //!
-//! The sides may diverge, so only quorum queues take part that were declared before the faults. Their ledgers demand what
-//! they always do. One more queue has a policy whose limit an operator keeps raising, through any node, while its leader
-//! moves. No replica of that queue may see the limit fall.
+//! The sides may diverge, so the workloads use only quorum queues that were declared before the faults. Their ledgers
+//! make the usual checks. One more queue has a policy whose limit an operator keeps raising, through any node, while
+//! the queue's leader moves. No replica of that queue may see the limit fall.
 
 pub mod scripts;
 
@@ -28,7 +28,7 @@ use crate::upgrade::Upgrade;
 use crate::workloads::Workload;
 use crate::world::{Attempt, Phase, TICK, World};
 
-/// Lower seeds have no such plan, since tests name them for what they draw.
+/// Lower seeds get no legacy partitions, because tests rely on the plans that those seeds draw.
 const FIRST_SEED: u64 = 2_000;
 const QUEUE: &str = "limited";
 /// Above the default, which the queue has until its policy applies.

@@ -25,7 +25,7 @@ const JOBS: &str = "jobs";
 const MESSAGES: u64 = 20;
 /// The node that is cut off. Its name comes first, so it would win a tie between sides of one node each.
 const LONE: usize = 0;
-/// Longer than a silent node counts as running, and than a new leader takes to compare its settings.
+/// Long enough for a silent node to count as down, and for a new leader to compare its settings.
 const SETTLE: Duration = Duration::from_secs(5);
 
 pub async fn fill(node: usize, queue: &str, count: u64) -> Attempt {
@@ -71,7 +71,7 @@ async fn lead_from_lone_node(world: &World) -> Attempt {
     while world.nodes[LONE].borrow().broker().and_then(|(broker, _)| broker.queues().leader(group)) != lone {
         let transfer =
             world.operate(1, move |broker| async move { broker.queues().transfer_leadership(group, lone, TICK).await });
-        // It fails until the partition has ended.
+        // The transfer fails until the partition has ended.
         let _ = transfer.await;
         sleep(Duration::from_millis(world.plan.step_ms)).await;
     }

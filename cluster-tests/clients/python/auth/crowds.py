@@ -32,7 +32,7 @@ EXPORTED = 40
 
 
 class Gate:
-    """Stands before the node's backends, and counts the requests that it holds while it is shut."""
+    """A gate in front of the node's backends. While it is shut, it holds requests and counts them."""
 
     def __init__(self, s: Scenario) -> None:
         self.held = 0
@@ -82,7 +82,7 @@ class Gate:
 
 
 def other_publishers(s: Scenario, user: str) -> list[Callable[[], object]]:
-    """One for each of the other protocols. Each has logged in, and publishes one message when it is called."""
+    """Returns a function for each of the other protocols, which publishes one message on a logged-in connection."""
     channel = confirming(login(s, PASSWORD, user))
     amqp10 = BlockingConnection(f"amqp://{HOST}:{s.ports[0]}", user=user, password=PASSWORD, allowed_mechs="PLAIN", timeout=120)
     sender = amqp10.create_sender(f"/exchanges/amq.topic/{user}.amqp10")

@@ -55,7 +55,7 @@ def main() -> None:
     if not all(size > 0 for size in dataclasses.astuple(sizes)):
         parser.error("sizes must be positive")
 
-    # Only unwinding ends the nodes.
+    # Turn SIGTERM into an exception, because the nodes are stopped only when the stack unwinds.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("the drill was terminated"))
     start, path = (warren, options.warren) if options.warren else (rabbitmq, options.rabbitmq)
     try:

@@ -37,14 +37,14 @@ class Node(harness.nodes.Node):
 
 
 class RabbitNode(Node):
-    # A script starts Erlang, and `close` must kill both.
+    # Use a new process group: a script starts Erlang, and `close` must kill both processes.
     process_group = 0
 
     def __init__(self, prefix: Path, directory: Path, first_port: int, index: int) -> None:
         super().__init__("rabbitmq-server", directory, first_port, index)
         self.server = [self.binary]
         self.environment |= {
-            # The cookie is there.
+            # Erlang reads its cookie from the home directory.
             "HOME": str(directory),
             "PATH": f"{prefix}/lib/rabbitmq/sbin:{prefix}/lib/rabbitmq/bin:{prefix}/bin:{os.environ['PATH']}",
             "ERL_EPMD_ADDRESS": HOST,

@@ -93,7 +93,7 @@ class Node:
 
     def start(self) -> None:
         """Returns at once, because a node may need its peers to boot."""
-        # Otherwise the caller would take whatever broker listens there for this node.
+        # Fail if a port is in use. Otherwise the caller would mistake the broker that listens there for this node.
         for port in filter(None, (self.amqp, self.http)):
             socket.create_server((self.host, port)).close()
 
@@ -177,7 +177,7 @@ class Node:
 
 
 def consecutive_ports(first_port: int, index: int) -> dict[str, Any]:
-    """The ports of one of several nodes that take three each, as arguments of `Node`."""
+    """The ports of node `index`, as arguments of `Node`. Each node takes three consecutive ports."""
     return {name: first_port + 3 * index + offset for offset, name in enumerate(("amqp", "http", "peer"))}
 
 

@@ -10,7 +10,7 @@ import pika
 from scenario import Scenario, collect, get_within, run
 
 REPLY_TO = "amq.rabbitmq.reply-to"
-# More than the node's account, the window between the nodes and all sockets take.
+# More replies than fit in the node's account, the window between the nodes and all socket buffers.
 REPLIES = 6_000
 REPLY_BYTES = 10_000
 # At 50 ms each, these take longer than a node waits for a requester that has stopped reading.

@@ -146,7 +146,7 @@ def test_an_import_sets_policies_and_arguments_in_one_step(case: Case, tmp_path:
 
 def test_a_plain_import_sets_all_policies_in_one_step(case: Case, tmp_path: Path) -> None:
     filled(case, 9)
-    # They fill more than one batch of an import's other objects.
+    # These policies would fill more than one of the batches in which an import writes its other objects.
     others = [policy(f"other-{number}", {"max-length": 1}, pattern="^other") for number in range(600)]
     policies = [policy("cap", {"max-length": 2}), *others, policy("roomy", {"max-length": 50}, 1)]
     ctl(case, *importing(case, tmp_path, policies=policies))
