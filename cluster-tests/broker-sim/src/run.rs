@@ -67,7 +67,9 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_plann
         Some(Script::SlowRequester | Script::StoppedRequester) => {
             Plan { small_bounds: true, ..Plan::quiet(3, &mut rng) }
         }
-        Some(Script::DivergedTables) => Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::Ignore),
+        Some(Script::DivergedTables | Script::CrashedMajority) => {
+            Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::Ignore)
+        }
         Some(Script::PausedMinority) => Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::PauseMinority),
         Some(Script::ZonesFail) => Plan { zones: zones::LAYOUT, ..Plan::quiet(zones::LAYOUT.len(), &mut rng) },
         Some(script) => Plan::quiet(script.nodes(), &mut rng),

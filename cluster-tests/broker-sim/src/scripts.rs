@@ -102,6 +102,8 @@ pub enum Script {
     LeaderWithoutMetadata,
     /// Diverged legacy tables bring back no lifted limit, and a node that restarts stays on its side
     DivergedTables,
+    /// A majority that has crashed does not load the legacy tables of a node that it had left behind
+    CrashedMajority,
     /// A leader on a node that `pause_minority` has paused brings back no lifted limit
     PausedMinority,
     /// Seven nodes keep their metadata and a queue while each of three zones fails in turn
@@ -312,6 +314,7 @@ impl Script {
             Script::ReplicaAfterChange => crate::arguments::replica_after_change(&world).await,
             Script::LeaderWithoutMetadata => crate::arguments::leader_without_metadata(&world).await,
             Script::DivergedTables => crate::legacy::scripts::diverged_tables(&world).await,
+            Script::CrashedMajority => crate::legacy::scripts::crashed_majority(&world).await,
             Script::PausedMinority => crate::legacy::scripts::paused_minority(&world).await,
             Script::ZonesFail => crate::zones::fail_in_turn(&world).await,
             Script::ChangeAtFormerLeader => crate::arguments::change_at_former_leader(&world).await,

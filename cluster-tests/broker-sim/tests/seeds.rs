@@ -36,6 +36,7 @@ fn the_metadata_outlasts_each_of_three_zones() {
 #[test]
 fn outdated_legacy_tables_bring_back_no_limit() {
     passes("run 1 --script diverged-tables");
+    passes("run 1 --script crashed-majority");
     passes("run 1 --script paused-minority");
 }
 

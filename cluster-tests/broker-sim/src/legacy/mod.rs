@@ -65,7 +65,7 @@ impl Plan {
 struct Limits {
     /// When the operator began to replace each limit, from [`FIRST_LIMIT`] on.
     replaced_at: RefCell<Vec<u64>>,
-    /// When a node was last seen to be starting. The last node of a side discards that side's changes when it starts.
+    /// When a node was last seen to be starting, if the plan stops nodes in order. That can discard a side's changes.
     restarted_at: Cell<u64>,
 }
 
@@ -78,7 +78,9 @@ pub async fn start(world: &Rc<World>) {
     let limits = Rc::new(Limits::default());
     world.spawn_duty(raise_limit(Rc::clone(world), Rc::clone(&limits)));
     world.spawn_duty(keep_moving_leader(Rc::clone(world)));
-    world.spawn_duty(note_restarts(Rc::clone(world), Rc::clone(&limits)));
+    if world.plan.faults.contains(&Fault::Stop) {
+        world.spawn_duty(note_restarts(Rc::clone(world), Rc::clone(&limits)));
+    }
     for node in 0..world.plan.nodes {
         world.spawn_duty(check_replica(Rc::clone(world), node, Rc::clone(&limits)));
     }

@@ -17,7 +17,7 @@ use crate::clocks::site::Site;
 use crate::drawn::policy;
 use crate::faults::Fault;
 use crate::grey::scripts::{await_repair, inject};
-use crate::node::name;
+use crate::node::{Intervention, name};
 use crate::scripts::confirmed;
 use crate::world::{Attempt, TICK, World};
 
@@ -69,10 +69,13 @@ async fn lead_from_lone_node(world: &World) -> Attempt {
     let group = world.group_at(1, JOBS).ok_or("the queue is missing")?;
     let lone = Some(NodeId::of_name(&name(LONE)));
     while world.nodes[LONE].borrow().broker().and_then(|(broker, _)| broker.queues().leader(group)) != lone {
-        let transfer =
-            world.operate(1, move |broker| async move { broker.queues().transfer_leadership(group, lone, TICK).await });
-        // The transfer fails until the partition has ended.
-        let _ = transfer.await;
+        for node in [1, 2] {
+            let transfer = world.operate(node, move |broker| async move {
+                broker.queues().transfer_leadership(group, lone, TICK).await
+            });
+            // The transfer fails at a follower, and until the partition has ended.
+            let _ = transfer.await;
+        }
         sleep(Duration::from_millis(world.plan.step_ms)).await;
     }
     sleep(SETTLE).await;
@@ -103,6 +106,24 @@ pub async fn diverged_tables(world: &World) -> Attempt {
     policy::set(world, JOBS, json!({"max-length": 7})).await?;
     sleep(SETTLE).await;
     expect_depth(world, LONE, JOBS, 7).await
+}
+
+/// The larger side crashes before the partition ends, and starts beside the node that has missed the change.
+pub async fn crashed_majority(world: &World) -> Attempt {
+    lift_limit_in_partition(world).await?;
+    let site = Site::new(world);
+    for node in [1, 2] {
+        world.nodes[node].borrow_mut().interventions.push(Intervention::GiveUp);
+    }
+    sleep(3 * SETTLE).await;
+    site.boot(&[1, 2]).await;
+    sleep(SETTLE).await;
+    lead_from_lone_node(world).await?;
+
+    site.switch_off(&[LONE]).await;
+    site.boot(&[LONE]).await;
+    sleep(SETTLE).await;
+    expect_depth(world, LONE, JOBS, MESSAGES).await
 }
 
 pub async fn paused_minority(world: &World) -> Attempt {

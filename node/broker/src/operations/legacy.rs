@@ -66,6 +66,9 @@ impl Legacy {
         if self.metadata.is_legacy() {
             let _ = self.metadata.fence(LAST_ROUND_TIMEOUT).await;
         }
+        if let Some(legacy) = self.active_legacy() {
+            let _ = tokio::time::timeout(LAST_ROUND_TIMEOUT, legacy.give_way()).await;
+        }
     }
 
     fn active_legacy(&self) -> Option<&LegacyService> {

@@ -29,7 +29,7 @@ pub fn directories(data: &Path) -> [PathBuf; 2] {
 /// Creates the empty tables of a new cluster's initial member.
 pub fn create(data: &Path, mut nodes: Vec<String>) -> Result<(), StoreError> {
     nodes.sort();
-    Disk::new(data).store(&[], &Header { view: View { number: 0, nodes }, ..Header::default() })
+    Disk::new(data).store(&[], &Header { view: View { nodes, ..View::default() }, ..Header::default() })
 }
 
 /// Whether the node in `data` has legacy tables that are not migrated.
@@ -122,11 +122,12 @@ impl Disk {
         let forced = existed(fs::remove_file(path.join(FORCE_LOAD))).map_err(|e| StoreError::Write(e.to_string()))?;
         if forced && !header.view.nodes.is_empty() {
             tracing::warn!(nodes = ?header.view.nodes, "forced boot: not waiting for nodes that may have newer tables");
-            header.view = View { number: header.view.number + 1, nodes: vec![node.to_owned()] };
+            header.view.number += 1;
+            header.view.nodes = vec![node.to_owned()];
             self.store(&[], &header)?;
         }
 
-        Ok(State { replica: Replica::new(tables, header.position), header, loaded: false })
+        Ok(State { replica: Replica::new(tables, header.position), header, loaded: false, is_forced: forced })
     }
 
     /// Writes and syncs atomically.

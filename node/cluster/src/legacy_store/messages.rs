@@ -14,6 +14,9 @@ pub(super) struct View {
     /// Sorted. Empty on a node that has no tables.
     #[prost(string, repeated, tag = "2")]
     pub nodes: Vec<String>,
+    /// The number of the latest view in the tables' history that had a majority of the nodes. 0 if it is not recorded.
+    #[prost(uint64, tag = "3")]
+    pub last_majority: u64,
 }
 
 /// Stored with every change of the rows.
@@ -28,6 +31,12 @@ pub(super) struct Header {
     /// The migration attempt that froze the tables. Only its abort, read from the Raft log, thaws them.
     #[prost(uint64, optional, tag = "4")]
     pub frozen_by: Option<u64>,
+    /// The latest batch that changed a queue's settings, unless a majority of the nodes has it.
+    #[prost(message, optional, tag = "5")]
+    pub minority_change: Option<Position>,
+    /// Whether the node was stopped in order while its tables were reported as diverged.
+    #[prost(bool, tag = "6")]
+    pub gives_way: bool,
 }
 
 #[derive(Clone, Message)]

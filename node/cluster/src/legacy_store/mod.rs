@@ -13,6 +13,7 @@ mod lock;
 mod messages;
 mod migration;
 mod participant;
+mod precedence;
 mod progress;
 mod recovery;
 mod round;
@@ -106,6 +107,8 @@ trait Environment: Send + Sync {
     fn resume(&self, replica: &Replica);
     /// Whether every node is of a release that acknowledges a write under `pause_minority` only once a majority has it.
     fn has_majority_writes(&self) -> bool;
+    /// Whether every node is of a release that records in its header which side's tables prevail.
+    fn records_majorities(&self) -> bool;
     /// Disconnects and refuses clients.
     fn pause(&self);
     /// Proposes a command to the Raft group. It may get lost.
@@ -133,6 +136,8 @@ struct State {
     header: Header,
     /// Whether the tables are current and take part in commits.
     loaded: bool,
+    /// Whether an operator has forced this boot.
+    is_forced: bool,
 }
 
 /// What the latest two-phase commit found out about the other nodes.

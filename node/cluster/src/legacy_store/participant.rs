@@ -49,6 +49,7 @@ impl LegacyStore {
             // Store the view before the batches. After a crash, a node that has a batch must know which other nodes may
             // have newer ones.
             if state.header.view != view {
+                state.header.minority_change.take_if(|_| !view.is_minority());
                 state.header.view = view;
                 store.persist(state, &[]);
                 store.env.set_side(&state.header.view.nodes);
@@ -67,10 +68,14 @@ impl LegacyStore {
     /// Applies, syncs and publishes batches. Returns the replies to the last; `None` if one is out of order.
     pub(super) fn apply(&self, state: &mut State, batches: Vec<Batch>) -> Option<Vec<MetaResult>> {
         let count = batches.len();
+        let before = state.header.view.is_minority().then(|| state.replica.tables().clone());
         let mut applied: Vec<_> = batches.into_iter().map_while(|batch| state.replica.apply(batch)).collect();
         let complete = applied.len() == count;
         if !applied.is_empty() {
             let rows: Vec<Row> = applied.iter_mut().flat_map(|committed| committed.rows.drain(..)).collect();
+            if before.is_some_and(|before| state.replica.tables().changes_queue_settings(&before, &rows)) {
+                state.header.minority_change = Some(state.replica.position());
+            }
             self.persist(state, &rows);
         }
 

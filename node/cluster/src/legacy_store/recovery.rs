@@ -2,7 +2,7 @@
 //! newer ones.
 //!
 //! After a partition, running nodes may have different tables. A node then rejoins its own side while any of that side
-//! runs, so a side's changes are discarded only once all its nodes have stopped.
+//! runs, so a side's changes are discarded only once all its nodes have stopped, and only as `precedence` allows.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,23 +11,40 @@ use std::sync::Arc;
 use warren_metastore::legacy::{Position, Replica, Tables};
 
 use super::messages::{Call, Header};
+use super::precedence::FORCED;
 use super::round::Locked;
 use super::{LegacyStore, PartitionHandling, is_majority};
+
+/// Where a node takes its tables from.
+enum Source<'l> {
+    Peer(&'l str),
+    OwnDisk,
+}
 
 impl LegacyStore {
     /// Makes the local tables current and shows them to the broker. `None` if the node has to wait.
     pub(super) async fn load(self: &Arc<Self>, locked: &Locked) -> Option<()> {
-        let mut source = self.name.as_str();
-        if locked.values().any(|peer| peer.loaded) {
-            source = self.load_from_peer(locked).await?;
-        } else if let Err(missing) = may_start_first(&self.name, locked)
-            && !self.is_newest_of_majority(locked).await
-        {
-            self.health.lock().missing = missing;
-            return None;
-        }
+        let source = match self.load_from_peer(locked).await? {
+            Source::Peer(node) => node,
+            Source::OwnDisk => {
+                if let Err(missing) = may_start_first(&self.name, locked)
+                    && !self.is_newest_of_majority(locked).await
+                {
+                    self.health.lock().missing = missing;
+                    return None;
+                }
+                &self.name
+            }
+        };
 
-        self.with_state(|store, state| {
+        let header = locked.get(source)?.header.clone();
+        let is_first = locked.values().all(|peer| !peer.loaded);
+        self.with_state(move |store, state| {
+            state.header.inherit(&header);
+            state.header.gives_way = false;
+            if std::mem::take(&mut state.is_forced) && is_first && store.env.records_majorities() {
+                state.header.view.last_majority = FORCED;
+            }
             state.loaded = true;
             store.env.resume(&state.replica);
         })
@@ -36,15 +53,32 @@ impl LegacyStore {
         Some(())
     }
 
-    /// Takes the tables of a running node, and returns its name. `None` if this node has to try again.
-    async fn load_from_peer<'l>(self: &Arc<Self>, locked: &'l Locked) -> Option<&'l str> {
+    /// Lets the next boot discard this node's tables for another side's, if the tables are known to have diverged.
+    pub(super) async fn give_way(self: &Arc<Self>) {
+        if self.health.lock().partitions.is_empty() {
+            return;
+        }
+        self.with_state(|store, state| {
+            state.header.gives_way = state.header.view.records_majorities();
+            store.persist(state, &[]);
+        })
+        .await;
+    }
+
+    /// Takes the tables of a running node, unless none runs or this node's tables prevail. `None` if this node has to
+    /// try again.
+    async fn load_from_peer<'l>(self: &Arc<Self>, locked: &'l Locked) -> Option<Source<'l>> {
         // The larger side comes first, since a node that stopped before a partition belongs to both.
         let mut running: Vec<_> = locked.iter().filter(|(_, peer)| peer.loaded).collect();
         running.sort_by_key(|(_, peer)| Reverse(peer.header.view.nodes.len()));
         let mut sources: Vec<&str> = running.into_iter().map(|(node, _)| node.as_str()).collect();
+        if sources.is_empty() {
+            return Some(Source::OwnDisk);
+        }
 
         // Under `pause_minority` only one side has written, so any running node will do.
-        let own_side = &locked.get(&self.name)?.header.view.nodes;
+        let own_header = &locked.get(&self.name)?.header;
+        let own_side = &own_header.view.nodes;
         let is_own = |node: &&str| {
             self.partition_handling == PartitionHandling::PauseMinority || own_side.iter().any(|own| own == node)
         };
@@ -63,11 +97,12 @@ impl LegacyStore {
         // A node that has joined this one's side since it stopped is known by continuing its history.
         for node in &sources {
             if self.catch_up(node).await.is_some() {
-                return Some(node);
+                return Some(Source::Peer(node));
             }
         }
 
-        let node = *sources.first()?;
+        let may_replace = |node: &&str| is_own(node) || !own_header.prevails_over(&locked[*node].header);
+        let Some(node) = sources.into_iter().find(may_replace) else { return Some(Source::OwnDisk) };
         let (tables, position) = self.fetch_tables(node).await?;
         self.with_state(move |store, state| {
             let rows = tables.rows_since(state.replica.tables());
@@ -75,7 +110,7 @@ impl LegacyStore {
             store.persist(state, &rows);
         })
         .await;
-        Some(node)
+        Some(Source::Peer(node))
     }
 
     /// Whether this node may start first although absent nodes may have run for longer. Under `pause_minority` a
@@ -113,7 +148,7 @@ impl LegacyStore {
     }
 }
 
-/// Decides whether `me` has the newest tables while no node is running. Otherwise returns the nodes to wait for.
+/// Decides whether `me` has the newest tables while no node of its side is running. Otherwise returns the nodes to wait for.
 ///
 /// Any node in the last view of `me` may have run for longer and have newer tables. The same holds for the nodes in
 /// those nodes' views, so all of them must be present.

@@ -165,7 +165,7 @@ impl<'s> Round<'s> {
             }
         }
 
-        let view = self.next_view(participants.keys().cloned().collect());
+        let view = self.next_view(participants.keys().cloned().collect(), &store.members().await);
         let mut message = |node: &String| match participants.remove(node) {
             Some(mut batches) => {
                 batches.extend(batch.clone());
@@ -204,10 +204,18 @@ impl<'s> Round<'s> {
         result
     }
 
-    fn next_view(&self, nodes: Vec<String>) -> View {
+    fn next_view(&self, nodes: Vec<String>, members: &[String]) -> View {
         let views = || nodes.iter().filter_map(|node| self.locked.get(node)).map(|peer| &peer.header.view);
         let newest = views().map(|view| view.number).max().unwrap_or(0);
         let changed = self.joins || views().any(|view| view.nodes != nodes);
-        View { number: newest + u64::from(changed), nodes }
+        let number = newest + u64::from(changed);
+
+        let has_majority = is_majority(members, |member| nodes.iter().any(|node| node == member));
+        let last_majority = if has_majority && self.store.env.records_majorities() {
+            number
+        } else {
+            views().map(|view| view.last_majority).max().unwrap_or(0)
+        };
+        View { number, nodes, last_majority }
     }
 }

@@ -22,7 +22,7 @@ use super::messages::{Header, Request, Response};
 use super::round::RoundResult;
 use crate::abandon::{EXIT_INTERNAL, EXIT_LOG_WRITE_FAILED, abandon};
 use crate::alarms::{self, Alarms};
-use crate::feature_flags::catalogue::WARREN_0_6;
+use crate::feature_flags::catalogue::{WARREN_0_6, WARREN_0_9};
 use crate::feature_flags::states::States;
 use crate::metadata::Metadata;
 use crate::metadata::gate::MetaResult;
@@ -144,6 +144,10 @@ impl Environment for NodeEnvironment {
 
     fn has_majority_writes(&self) -> bool {
         self.flags.registry().id(WARREN_0_6).is_some_and(|id| self.flags.is_on(id))
+    }
+
+    fn records_majorities(&self) -> bool {
+        self.flags.registry().id(WARREN_0_9).is_some_and(|id| self.flags.is_on(id))
     }
 
     fn pause(&self) {

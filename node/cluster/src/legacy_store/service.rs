@@ -137,6 +137,12 @@ impl LegacyService {
         self.env.paused.load(Ordering::Acquire)
     }
 
+    /// Records that an operator stops this node. If its tables have diverged, its next boot may discard them.
+    #[warren_env::boxed]
+    pub async fn give_way(&self) {
+        self.store.give_way().await;
+    }
+
     /// How far the migration is.
     #[warren_env::boxed]
     pub async fn status(&self) -> MigrationStatus {

@@ -65,7 +65,7 @@ struct SimEnvironment {
 impl World {
     async fn form(seed: u64, nodes: usize, partition_handling: PartitionHandling) -> Arc<World> {
         let names: Vec<String> = (0..nodes).map(|n| format!("n{n}")).collect();
-        let header = Header { view: View { number: 0, nodes: names.clone() }, ..Header::default() };
+        let header = Header { view: View { nodes: names.clone(), ..View::default() }, ..Header::default() };
         let disks = names.iter().map(|name| (name.clone(), SimDisk { header: header.clone(), ..SimDisk::default() }));
         let world = Arc::new(World {
             partition_handling,
@@ -117,7 +117,7 @@ impl World {
             partition_handling: self.partition_handling,
             env: env.clone(),
             attempt: attempt.subscribe(),
-            state: Mutex::new(State { replica, header: disk.header.clone(), loaded: false }),
+            state: Mutex::new(State { replica, header: disk.header.clone(), ..State::default() }),
             lock: WriteLock::new(self.below(u64::MAX)),
             health: Mutex::default(),
             progress: Default::default(),
@@ -274,6 +274,10 @@ impl Environment for SimEnvironment {
     }
 
     fn has_majority_writes(&self) -> bool {
+        true
+    }
+
+    fn records_majorities(&self) -> bool {
         true
     }
 

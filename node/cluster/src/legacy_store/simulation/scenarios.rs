@@ -1,5 +1,5 @@
 use futures_util::future::{join, join_all};
-use warren_metastore::records::User;
+use warren_metastore::records::{Policy, User, Vhost};
 use warren_metastore::tree::{Component, Op, Path};
 
 use super::super::progress::Phase;
@@ -199,6 +199,80 @@ fn a_node_rejoins_its_own_side_until_all_of_that_side_has_stopped() {
             assert_eq!(restart(&["n0", "n1"]).await, ["larger"; 2]);
         });
     }
+}
+
+/// Ends the nodes one by one, so that the last of them has a view of its own, and starts them again.
+async fn restart_side(world: &Arc<World>, nodes: &[&str], is_orderly: bool) {
+    for node in nodes {
+        if is_orderly {
+            world.store(node).give_way().await;
+        }
+        world.crash(node);
+        sleep(SETTLE).await;
+    }
+    world.isolate(&[]);
+    for node in nodes {
+        world.start(node);
+        sleep(SETTLE).await;
+    }
+}
+
+#[test]
+fn only_an_orderly_stop_discards_the_tables_of_the_later_majority() {
+    for seed in seeds() {
+        simulate(async {
+            let world = World::form(seed, 3, PartitionHandling::Ignore).await;
+            world.isolate(&["n0"]);
+            if seed % 2 == 0 {
+                world.write("n0", add_user("minority")).await.unwrap();
+            }
+            world.write("n1", add_user("majority")).await.unwrap();
+
+            restart_side(&world, &["n1", "n2"], false).await;
+            assert_eq!([users(&world, "n1"), users(&world, "n2")], [["majority"]; 2]);
+            assert_eq!(world.store("n1").health.lock().partitions, ["n0"]);
+
+            restart_side(&world, &["n1", "n2"], true).await;
+            assert_eq!(users(&world, "n1"), users(&world, "n0"));
+            assert!(world.store("n2").health.lock().partitions.is_empty());
+        });
+    }
+}
+
+#[test]
+fn only_an_orderly_stop_discards_a_minoritys_change_of_policy() {
+    simulate(async {
+        let world = World::form(0, 5, PartitionHandling::Ignore).await;
+        let has_policy = |node| !Policy::list(&world.tree(node).unwrap(), "/").unwrap().is_empty();
+        world.write("n0", Vhost::named("/").create(None)).await.unwrap();
+        world.isolate(&["n0", "n1"]);
+        world.write("n0", Policy { vhost: "/".into(), name: "jobs".into(), ..Policy::default() }.set()).await.unwrap();
+        world.write("n2", add_user("majority")).await.unwrap();
+
+        restart_side(&world, &["n0", "n1"], false).await;
+        assert!(has_policy("n0") && has_policy("n1") && !has_policy("n2"));
+
+        restart_side(&world, &["n0", "n1"], true).await;
+        assert!(!has_policy("n0") && !has_policy("n1"));
+    });
+}
+
+#[test]
+fn a_majority_that_was_down_loads_the_tables_of_a_forced_boot() {
+    simulate(async {
+        let world = World::form(0, 3, PartitionHandling::Ignore).await;
+        world.crash("n0");
+        world.write("n1", add_user("given up")).await.unwrap();
+        ["n1", "n2"].into_iter().for_each(|node| world.crash(node));
+
+        world.disks.lock().get_mut("n0").unwrap().header.view.nodes = vec!["n0".to_owned()];
+        world.start("n0");
+        world.store("n0").state.lock().is_forced = true;
+        sleep(SETTLE).await;
+        world.start_all();
+        sleep(SETTLE).await;
+        assert!(world.names.iter().all(|node| users(&world, node).is_empty()));
+    });
 }
 
 #[test]

@@ -1,0 +1,42 @@
+//! Decides whether a starting node may discard its tables for those of another side.
+//!
+//! A crash of a whole side must not undo what that side has acknowledged: a lifted limit would come back and drop
+//! confirmed messages. So a node keeps its tables if they were written by a later majority than the other side's, or
+//! if a minority has changed a queue's settings in them. Its operator discards such tables by stopping their nodes in
+//! order while the divergence is reported, or by forcing the other side to boot.
+//!
+//! Any two majorities share a node, so a later majority has a higher view number than an earlier one.
+
+use super::messages::{Header, View};
+
+/// The [`View::last_majority`] of tables that an operator has forced to boot, until a majority has loaded them.
+pub(super) const FORCED: u64 = u64::MAX;
+
+impl View {
+    /// Whether the nodes record their majorities, which they do once `warren_0.9.0` is enabled.
+    pub fn records_majorities(&self) -> bool {
+        self.last_majority != 0
+    }
+
+    /// Whether this view is known to lack a majority of the cluster's nodes.
+    pub fn is_minority(&self) -> bool {
+        self.records_majorities() && self.last_majority != self.number
+    }
+}
+
+impl Header {
+    /// Whether these tables must not be replaced by those of another side, which has the header `other`.
+    pub fn prevails_over(&self, other: &Header) -> bool {
+        if self.gives_way || other.view.last_majority == FORCED {
+            return false;
+        }
+        let has_unshared_change = self.minority_change.is_some() && self.minority_change != other.minority_change;
+        has_unshared_change || self.view.last_majority > other.view.last_majority
+    }
+
+    /// Takes over what `source` records about the history that this node has just loaded from it.
+    pub fn inherit(&mut self, source: &Header) {
+        self.view.last_majority = source.view.last_majority;
+        self.minority_change = source.minority_change;
+    }
+}
