@@ -7,7 +7,7 @@ import select
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from http import HTTPStatus
 
@@ -27,6 +27,7 @@ HTTP_LOGINS = 32
 HTTP_CHECKS = 224
 LDAP_POOL = 4
 BEYOND_TAKEOVER_TIMEOUT = 6
+BEYOND_COMMIT_GRACE = 7
 EXPORTS = 10
 EXPORTED = 40
 
@@ -81,14 +82,19 @@ class Gate:
             self.loop.call_soon_threadsafe(self.is_open.set)
 
 
+def stomp_login(s: Scenario, user: str) -> socket.socket:
+    stomp = socket.create_connection((HOST, s.options.stomp), 120)
+    stomp.sendall(f"CONNECT\nlogin:{user}\npasscode:{PASSWORD}\n\n\0".encode())
+    assert stomp.recv(4096).startswith(b"CONNECTED")
+    return stomp
+
+
 def other_publishers(s: Scenario, user: str) -> list[Callable[[], object]]:
     """Returns a function for each of the other protocols, which publishes one message on a logged-in connection."""
     channel = confirming(login(s, PASSWORD, user))
     amqp10 = BlockingConnection(f"amqp://{HOST}:{s.ports[0]}", user=user, password=PASSWORD, allowed_mechs="PLAIN", timeout=120)
     sender = amqp10.create_sender(f"/exchanges/amq.topic/{user}.amqp10")
-    stomp = socket.create_connection((HOST, s.options.stomp), 120)
-    stomp.sendall(f"CONNECT\nlogin:{user}\npasscode:{PASSWORD}\n\n\0".encode())
-    assert stomp.recv(4096).startswith(b"CONNECTED")
+    stomp = stomp_login(s, user)
 
     def send_over_stomp() -> None:
         stomp.sendall(f"SEND\ndestination:/topic/{user}.stomp\nreceipt:1\n\n\0".encode())
@@ -153,28 +159,38 @@ def takeover(s: Scenario, gate: Gate) -> None:
 
 
 def drain(s: Scenario, gate: Gate) -> None:
-    """A client publishes without confirms and closes in order, and its node is drained while the check waits."""
+    """Clients publish twice without confirms and close in order, and their node is drained while the checks wait."""
     ctl = json.loads(s.options.ctl)
     channel = s.connect(heartbeat=0).channel()
     channel.queue_declare("reports", durable=True)
-    channel.queue_bind("reports", "amq.topic", "reports")
-    idle = Raw(s.options.mqtt, 4)
-    idle.send(idle.connect_packet("idle", "guest"))
-    idle.connack()
+    channel.queue_bind("reports", "amq.topic", "reports.*")
+    idle, device = Raw(s.options.mqtt, 4), Raw(s.options.mqtt, 4)
+    for client, name, user in [(idle, "idle", "guest"), (device, "reporter", "web")]:
+        client.send(client.connect_packet(name, user))
+        client.connack()
 
     publisher = login(s, PASSWORD, "web")
+    channel = publisher.channel()
+    stomp = stomp_login(s, "web")
     with ThreadPoolExecutor() as pool:
         with gate.shut():
-            publisher.channel().basic_publish("amq.topic", "reports", b"")
+            for topic in ["first", "second"]:
+                channel.basic_publish("amq.topic", f"reports.{topic}", b"")
+                device.publish(f"reports/{topic}", qos=0)
+                stomp.sendall(f"SEND\ndestination:/topic/reports.{topic}\n\n\0".encode())
             pool.submit(publisher.close)
-            becomes(lambda: gate.held, 1)
+            device.send(packet(0xE0))
+            stomp.sendall(b"DISCONNECT\n\n\0")
+            becomes(lambda: gate.held, 3)
+
             draining = pool.submit(run_ctl, ctl, "drain", tool="upgrade")
             idle.closed()
+            s.equal("the drain waits for the checks", wait([draining], BEYOND_COMMIT_GRACE).done, set())
         draining.result()
 
     run_ctl(ctl, "revive", tool="upgrade")
     observer = s.connect(heartbeat=0).channel()
-    becomes(lambda: observer.queue_declare("reports", True).method.message_count, 1)
+    becomes(lambda: observer.queue_declare("reports", True).method.message_count, 6)
 
 
 def exports(s: Scenario) -> None:

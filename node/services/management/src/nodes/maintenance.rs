@@ -12,8 +12,8 @@ use warren_proto::table::FieldTable;
 
 use crate::{Actor, Process, ProcessFuture, Result};
 
-/// How long clients may take to complete the close handshake. Their commits finish first.
-const CLOSE_TIMEOUT: Duration = CloseReason::COMMIT_GRACE.saturating_add(Duration::from_secs(1));
+/// How long clients may take to complete the close handshake. Their commits and permission checks finish first.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between comparisons of the node with its stored state.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a stop hook's drain waits for the metadata. It is longer than an election takes.
@@ -80,11 +80,15 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
     tracing::info!(%actor, "entering maintenance mode");
     // Wait for shovels and federation links, which stop by themselves, before closing client connections. Those that
     // are connected to this node still need their confirms.
-    await_closed(|| broker.parameters().extension().is_none_or(|extension| extension.worker_states().is_empty())).await;
+    let has_no_workers =
+        || broker.parameters().extension().is_none_or(|extension| extension.worker_states().is_empty());
+    await_closed(CloseReason::COMMIT_GRACE, has_no_workers).await;
     let staying = shut_out_clients(process, broker).await?;
     *drained = true;
     drop(drained);
-    await_closed(|| broker.sessions().connection_count() <= staying).await;
+    let asks_servers = broker.config().auth_backends.asks_servers();
+    let grace = if asks_servers { CloseReason::Maintenance.check_grace() } else { CloseReason::COMMIT_GRACE };
+    await_closed(grace, || broker.sessions().connection_count() <= staying).await;
     let connections = broker.sessions().connection_count().saturating_sub(staying);
     let leaders = broker.maintenance().hand_over().await;
     // In a rolling restart, this node may still be sending what closed channels left for the previous node.
@@ -128,8 +132,8 @@ fn name_kept(broker: &Broker) -> Vec<String> {
     warnings
 }
 
-async fn await_closed(is_closed: impl Fn() -> bool) {
-    let deadline = Instant::now() + CLOSE_TIMEOUT;
+async fn await_closed(grace: Duration, is_closed: impl Fn() -> bool) {
+    let deadline = Instant::now() + grace + CLOSE_TIMEOUT;
     while !is_closed() && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
