@@ -15,6 +15,7 @@ mod feature_flags;
 mod fields;
 mod hold;
 mod import;
+mod initial_offset;
 mod job;
 mod layout;
 mod legacy;

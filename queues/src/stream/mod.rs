@@ -8,7 +8,7 @@
 //! | 1 to 3 | the first; streams share their version numbers with quorum queues |
 //!
 //! A leader writes [wall offsets](encode_wall_offset) and [`Restored`] publishes only with the feature flag
-//! `warren_0.3.0`.
+//! `warren_0.3.0`. A stream [starts at another offset](Stream::starting_at) than 0 only with `warren_0.9.0`.
 
 mod append;
 mod command;
@@ -23,5 +23,5 @@ mod tracking;
 
 pub use command::{begin_append, encode_control, encode_publish, encode_wall_offset, entry_ranges, frame_head};
 pub use restore::Restored;
-pub use state::{Effect, Stream};
+pub use state::{Effect, MAX_INITIAL_OFFSET, Stream};
 pub use warren_proto::peer::stream_command::Operation;

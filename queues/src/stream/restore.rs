@@ -45,7 +45,8 @@ impl Stream {
     fn restore_chunk(&mut self, reference: &str, stored: &[u8], round: &mut Round<'_>) {
         self.close_chunk(round);
         let Ok(chunk) = Chunk::split_from(&mut Bytes::copy_from_slice(stored)) else { return };
-        let end = self.extent().next_offset;
+        // The backup's offsets outrank the initial offset. A stream of Warren 0.8 can have that argument and begin at 0.
+        let end = self.stored_extent().next_offset;
         let follows = (end..chunk.next_offset()).contains(&chunk.first_offset());
         if !follows || self.sequences.get(reference).unwrap_or(0) != end {
             return;

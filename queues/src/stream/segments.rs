@@ -15,7 +15,7 @@ pub(super) struct Segments {
     /// For each of them, the time of the log entry that wrote its last chunk. That chunk's timestamp is by the wall
     /// clock.
     pub written_ms: VecDeque<u64>,
-    /// The offsets and totals of all segments together.
+    /// The offsets and totals of all segments together. Without a segment, it begins and ends at the initial offset.
     pub extent: StreamSegment,
 }
 

@@ -10,7 +10,7 @@ impl Stream {
     /// Places a chunk as the primary has. Returns its segment without it, or `None` if the chunk does not come next.
     /// Only a chunk that opens a segment may skip offsets.
     pub fn adopt(&mut self, chunk: &Chunk, opens_segment: bool, now_ms: u64) -> Option<StreamSegment> {
-        let skipped = chunk.first_offset().checked_sub(self.extent().next_offset)?;
+        let skipped = chunk.first_offset().checked_sub(self.stored_extent().next_offset)?;
         if opens_segment {
             self.segments.skip_to(chunk.first_offset(), now_ms);
             return Some(self.segments.push(chunk, 0, now_ms));

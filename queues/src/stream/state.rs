@@ -22,8 +22,14 @@ use crate::outbox::Receipts;
 use crate::wire::Reader;
 
 const SNAPSHOT_FORMAT: u8 = 1;
+/// The same layout, for a stream that waits for its first message at an offset other than 0. Warren 0.8 would skip that
+/// offset and number the messages differently, so it must fail to read such a snapshot.
+const INITIAL_OFFSET_FORMAT: u8 = 2;
 /// Bytes or chunks in a snapshot's segments, at most. No stream reaches it, and counting on from it cannot overflow.
 const MAX_TOTAL: u128 = 1 << 63;
+/// The highest offset at which a stream can begin. Clients take offsets as signed 64-bit numbers, and half of that
+/// range is left for the messages.
+pub const MAX_INITIAL_OFFSET: u64 = (1 << 62) - 1;
 
 /// Follows a [`StreamSnapshot`] as further fields of the same message.
 #[derive(prost::Message)]
@@ -34,6 +40,9 @@ struct SnapshotExtension {
     /// What it has taken from the outboxes of queues. Empty if nothing.
     #[prost(bytes = "vec", tag = "8")]
     receipts: Vec<u8>,
+    /// The offset of the first message, while there is no segment to tell it.
+    #[prost(uint64, tag = "9")]
+    initial_offset: u64,
 }
 
 /// What follows from a log entry. Every member changes its files; the leader tells the sessions.
@@ -96,6 +105,13 @@ impl Stream {
     /// An empty stream.
     pub fn new(config: StreamConfig) -> Self {
         Stream { config, ..Stream::default() }
+    }
+
+    /// An empty stream whose first message gets `offset`, or [`MAX_INITIAL_OFFSET`] if that is lower.
+    pub fn starting_at(config: StreamConfig, offset: u64) -> Self {
+        let mut stream = Stream::new(config);
+        stream.segments.extent = StreamSegment::starting_at(offset.min(MAX_INITIAL_OFFSET));
+        stream
     }
 
     /// Applies a log entry of `term`. Changes to files come first in the result. Undecodable commands change nothing.
@@ -195,6 +211,11 @@ impl Stream {
         self.segments.extent
     }
 
+    /// The [extent](Self::extent) as the stream's files show it, which is 0 to 0 until the first message arrives.
+    pub fn stored_extent(&self) -> StreamSegment {
+        if self.segments.list.is_empty() { StreamSegment::default() } else { self.extent() }
+    }
+
     /// The segments, oldest first.
     pub fn segments(&self) -> Vec<StreamSegment> {
         self.segments.list.iter().copied().collect()
@@ -239,20 +260,27 @@ impl Stream {
             consumers: self.consumers().to_vec(),
         };
 
-        let mut extension =
-            SnapshotExtension { written_ms: self.segments.written_ms.iter().copied().collect(), receipts: Vec::new() };
+        let mut extension = SnapshotExtension {
+            written_ms: self.segments.written_ms.iter().copied().collect(),
+            receipts: Vec::new(),
+            initial_offset: if snapshot.segments.is_empty() { self.extent().next_offset } else { 0 },
+        };
         if !self.receipts.is_empty() {
             self.receipts.encode(&mut extension.receipts);
         }
         if extension.written_ms.iter().eq(snapshot.segments.iter().map(|segment| &segment.last_timestamp_ms)) {
             extension.written_ms.clear();
         }
-        [vec![SNAPSHOT_FORMAT], snapshot.encode_to_vec(), extension.encode_to_vec()].concat()
+
+        let format = if extension.initial_offset == 0 { SNAPSHOT_FORMAT } else { INITIAL_OFFSET_FORMAT };
+        [vec![format], snapshot.encode_to_vec(), extension.encode_to_vec()].concat()
     }
 
     /// Reads a snapshot.
     pub fn decode(state: &[u8]) -> Result<Self, DecodeError> {
-        let [SNAPSHOT_FORMAT, state @ ..] = state else { return Err(DecodeError::Value("snapshot format")) };
+        let [SNAPSHOT_FORMAT | INITIAL_OFFSET_FORMAT, state @ ..] = state else {
+            return Err(DecodeError::Value("snapshot format"));
+        };
         let snapshot = StreamSnapshot::decode(state).map_err(|_| DecodeError::Value("stream snapshot"))?;
         let total: u128 = snapshot.segments.iter().map(|segment| u128::from(segment.bytes.max(segment.chunks))).sum();
         if total > MAX_TOTAL {
@@ -265,14 +293,15 @@ impl Stream {
             count if count == snapshot.segments.len() => extension.written_ms.into(),
             _ => return Err(DecodeError::Value("segment times")),
         };
+        let extent = match extension.initial_offset {
+            0 => StreamSegment::spanning(&snapshot.segments),
+            offset @ 1..=MAX_INITIAL_OFFSET if snapshot.segments.is_empty() => StreamSegment::starting_at(offset),
+            _ => return Err(DecodeError::Value("initial offset")),
+        };
 
         Ok(Stream {
             config: snapshot.config.ok_or(DecodeError::Truncated)?,
-            segments: Segments {
-                extent: StreamSegment::spanning(&snapshot.segments),
-                list: snapshot.segments.into(),
-                written_ms,
-            },
+            segments: Segments { extent, list: snapshot.segments.into(), written_ms },
             enqueuers: snapshot.enqueuers.iter().map(|enqueuer| (enqueuer.session.into(), enqueuer.next_seq)).collect(),
             sequences: Tracking::from_rows(&snapshot.sequences),
             offsets: Tracking::from_rows(&snapshot.offsets),

@@ -77,6 +77,31 @@ fn restored_chunks_keep_their_offsets_until_somebody_else_publishes() {
     assert_eq!(restore(stream, 3, 20), (7..21, 2));
     assert_eq!(publish(stream, 1, "", [0]), 22);
     assert_eq!(restore(stream, 4, 22), (7..22, 3));
+
+    // The chunks keep their offsets, on either side of an initial offset.
+    for first in [0, 1000, 1500] {
+        let stream = &mut Stream::starting_at(StreamConfig::default(), 1000);
+        assert_eq!(restore(stream, 1, first), (first..first + 1, 1));
+        assert_eq!(restore(stream, 2, first + 1), (first..first + 2, 2));
+    }
+    let in_use = &mut Stream::starting_at(StreamConfig::default(), 1000);
+    publish(in_use, 1, "", [0]);
+    assert_eq!(restore(in_use, 1, 1001), (1000..1001, 1));
+}
+
+#[test]
+fn the_first_message_gets_the_initial_offset_also_after_a_snapshot() {
+    for offset in [1000, MAX_INITIAL_OFFSET] {
+        let snapshot = Stream::starting_at(StreamConfig::default(), offset).encode();
+        let stream = &mut Stream::decode(&snapshot).unwrap();
+        assert_eq!(stream.extent(), StreamSegment::starting_at(offset));
+        assert_eq!(stream.stored_extent(), StreamSegment::default());
+
+        assert_eq!(publish(stream, 1, "", [0, 0]), offset + 2);
+        assert_eq!(stream.stored_extent().first_offset, offset);
+        // Warren 0.8 reads only format 1, and so refuses just the state that it would misread.
+        assert_eq!([snapshot[0], stream.encode()[0], Stream::default().encode()[0]], [2, 1, 1]);
+    }
 }
 
 #[test]

@@ -18,6 +18,7 @@ use crate::world::{Attempt, TICK, World};
 struct Stream {
     world: Rc<World>,
     ledger: Rc<Ledger>,
+    initial_offset: u64,
     /// The message at each offset that any reader has seen.
     log: RefCell<BTreeMap<u64, u64>>,
 }
@@ -26,12 +27,15 @@ pub async fn start(world: &Rc<World>, name: &str) {
     let members = world.pick(&[3, world.plan.nodes]);
     let segment_bytes = world.pick(&[5_000_i64, 500_000_000]);
     let queue = Queue::new(name, QueueKind::Stream, members).with("x-stream-max-segment-size-bytes", segment_bytes);
+    // The broker refuses an initial offset until its feature flags are enabled.
+    let initial_offset: u64 = if members == 3 && world.plan.upgrade.is_none() { 1 << 40 } else { 0 };
+    let queue = queue.with("x-stream-initial-offset", initial_offset as i64);
     queue.set_up(world).await;
     let needs = Some(super::needs(world, QueueKind::Stream, members));
     let promises = Promises { refusal_is_final: true, needs, ..Promises::of_queue(&queue) };
     let ledger = Ledger::open(world, name, promises);
     publisher::spawn(world, &queue, &ledger);
-    let stream = Rc::new(Stream { world: Rc::clone(world), ledger, log: RefCell::default() });
+    let stream = Rc::new(Stream { world: Rc::clone(world), ledger, initial_offset, log: RefCell::default() });
     for _ in 0..2 {
         tokio::task::spawn_local(Rc::clone(&stream).read_for_ever());
     }
@@ -44,7 +48,7 @@ impl Stream {
         while world.is_publishing() {
             let node = world.any_node();
             let seen = self.log.borrow().len() as u64;
-            let from = seen.saturating_sub(world.pick(&[0, 20, 2_000]));
+            let from = self.initial_offset + seen.saturating_sub(world.pick(&[0, 20, 2_000]));
             let until = now() + world.number(500..15_000);
             if let Err(error) = self.read(node, from, until, |_| ()).await {
                 world.report_failure("a stream's reader", node, self.ledger.promises.needs, &*error);
@@ -73,7 +77,7 @@ impl Stream {
         client.call(BasicQos { prefetch_count: 100, ..Default::default() }).await?;
         let arguments = FieldTable::new().with("x-stream-offset", from as i64);
         client.call(BasicConsume { queue: short(name), arguments, ..Default::default() }).await?;
-        let mut next = from;
+        let mut next = from.max(self.initial_offset);
         while now() < until {
             while let Some(event) = client.events().pop_front() {
                 let Event::Delivery(content) = event else { return Err(format!("{event:?}").into()) };

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::now_ms;
 use warren_cluster::policy::settings::{Argument, Refusal, SETTINGS, Setting, Support, Values};
-use warren_cluster::policy::{has_message_groups, locator};
+use warren_cluster::policy::{INITIAL_OFFSET_ARGUMENT, has_message_groups, initial_offset, locator, parse_offset};
 use warren_metastore::projections::ResourcePattern;
-use warren_metastore::records::{Hold, QueueKind};
+use warren_metastore::records::{Hold, Queue, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{BrokerError, Precondition};
@@ -113,6 +113,9 @@ pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &Featu
     if arguments.get(ZONE_ARGUMENT).is_some() && Capabilities::of(kind).replicated {
         flags.require(Release::V0_3, &format!("arg '{}'", ZONE_ARGUMENT))?;
     }
+    if kind == QueueKind::Stream && initial_offset(arguments).is_some_and(|offset| offset > 0) {
+        flags.require(Release::V0_9, &format!("arg '{INITIAL_OFFSET_ARGUMENT}'"))?;
+    }
     for (name, setting) in options_turned_on(arguments) {
         if let Some(release) = setting.release.filter(|_| kind == QueueKind::Quorum) {
             flags.require(release, &format!("arg '{name}'"))?;
@@ -175,6 +178,7 @@ fn is_among(values: Values, value: &FieldValue) -> Option<bool> {
         Values::OneOf(words) => text.map(|text| words.contains(&text)),
         Values::Locator => text.map(|text| locator(text).is_some()),
         Values::Age => text.map(|text| matches!(warren_proto::stream::parse_age(text), Some(1..))),
+        Values::Offset => Some(parse_offset(value).is_some()),
     }
 }
 
@@ -282,15 +286,7 @@ pub(super) fn equivalent(
             ),
         };
         if !same {
-            return Err(Precondition::InequivalentArgument {
-                argument: name.to_string(),
-                kind: "queue",
-                name: queue.name.to_string(),
-                vhost: queue.vhost.to_string(),
-                received: show(received),
-                current: show(current),
-            }
-            .into());
+            return Err(inequivalent(name, received, current, queue));
         }
     }
 
@@ -299,6 +295,40 @@ pub(super) fn equivalent(
         Some(Support::Ignored) => check_value(name, value, wanted, queue),
         Some(Support::Yes | Support::Flagged | Support::No) | None => Ok(()),
     })
+}
+
+fn inequivalent(
+    name: &str,
+    received: Option<&FieldValue>,
+    current: Option<&FieldValue>,
+    queue: Named<'_>,
+) -> BrokerError {
+    BrokerError::from(Precondition::InequivalentArgument {
+        argument: name.to_string(),
+        kind: "queue",
+        name: queue.name.to_string(),
+        vhost: queue.vhost.to_string(),
+        received: show(received),
+        current: show(current),
+    })
+}
+
+/// Compares the initial offset of a repeated declare with the one that the stream began at.
+///
+/// A declare may leave the argument out. A stream of Warren 0.8 accepts any value, as it did then, with a warning.
+pub(super) fn same_initial_offset(stream: &Queue, wanted: &FieldTable, queue: Named<'_>) -> Result<(), BrokerError> {
+    let Some(received) = wanted.get(INITIAL_OFFSET_ARGUMENT) else { return Ok(()) };
+    match stream.initial_offset() {
+        current if parse_offset(received) == Some(current.unwrap_or(0)) => Ok(()),
+        Some(current) => {
+            let current = FieldValue::I64(current.cast_signed());
+            Err(inequivalent(INITIAL_OFFSET_ARGUMENT, Some(received), Some(&current), queue))
+        }
+        None => {
+            warn_of_ignored(&[INITIAL_OFFSET_ARGUMENT], queue);
+            Ok(())
+        }
+    }
 }
 
 /// The relaxed comparison, for a quorum queue that is declared as a classic one.
@@ -337,13 +367,18 @@ fn is_compared(kind: QueueKind, name: &str) -> bool {
 fn unapplied<'a>(kind: QueueKind, existing: &FieldTable, wanted: &'a FieldTable) -> Vec<&'a str> {
     let meaningful = |name: &str| !matches!(support(kind, name), None | Some(Support::Ignored));
     let differing = wanted.iter().filter(|(name, value)| !existing.get(name).is_some_and(|has| has.equivalent(value)));
-    differing.map(|(name, _)| name).filter(|name| meaningful(name) && !is_compared(kind, name)).collect()
+    let is_checked =
+        |name: &str| is_compared(kind, name) || (kind == QueueKind::Stream && name == INITIAL_OFFSET_ARGUMENT);
+    differing.map(|(name, _)| name).filter(|name| meaningful(name) && !is_checked(name)).collect()
 }
 
 /// Tells operators that an [`equivalent`] declare left the queue without some of its arguments.
 pub(super) fn warn_of_unapplied(kind: QueueKind, existing: &FieldTable, wanted: &FieldTable, queue: Named<'_>) {
+    warn_of_ignored(&unapplied(kind, existing, wanted), queue);
+}
+
+fn warn_of_ignored(arguments: &[&str], queue: Named<'_>) {
     static LAST_MS: AtomicU64 = AtomicU64::new(0);
-    let arguments = unapplied(kind, existing, wanted);
     if arguments.is_empty() || now_ms().abs_diff(LAST_MS.load(Ordering::Relaxed)) < REDECLARE_WARNING_INTERVAL_MS {
         return;
     }
@@ -481,6 +516,26 @@ mod tests {
         let version = |n: i64| FieldTable::new().with("x-queue-version", n);
         assert_eq!(equivalent(QueueKind::Classic, &version(2), &version(1), QUEUE), Ok(()));
         assert!(equivalent(QueueKind::Classic, &version(2), &version(3), QUEUE).is_err());
+    }
+
+    #[test]
+    fn an_initial_offset_is_checked_and_compared_with_the_one_in_force() {
+        let offset = |value: FieldValue| FieldTable::new().with(INITIAL_OFFSET_ARGUMENT, value);
+        for valid in [FieldValue::U8(0), FieldValue::I64((1 << 62) - 1), FieldValue::text("1000")] {
+            assert_eq!(check(QueueKind::Stream, &offset(valid), QUEUE), Ok(()));
+        }
+        for wrong in [FieldValue::I64(-1), FieldValue::I64(1 << 62), FieldValue::text("next"), FieldValue::Bool(true)] {
+            assert!(error(QueueKind::Stream, &offset(wrong.clone())).ends_with("expected 0 to 4611686018427387903"));
+            assert_eq!(check_imported(QueueKind::Stream, &offset(wrong), QUEUE), Ok(()));
+        }
+
+        let mut stream = Queue { kind: QueueKind::Stream, ..Queue::default() };
+        assert_eq!(same_initial_offset(&stream, &offset(FieldValue::I64(7)), QUEUE), Ok(()));
+        stream.set_initial_offset(1000);
+        assert!(same_initial_offset(&stream, &offset(FieldValue::I64(7)), QUEUE).is_err());
+        for same in [FieldTable::new(), offset(FieldValue::I32(1000)), offset(FieldValue::text("1000"))] {
+            assert_eq!(same_initial_offset(&stream, &same, QUEUE), Ok(()));
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
+use warren_proto::peer::StreamSegment;
 use warren_raft::majority::{Fitness, NoMajority};
 
 use super::orders::Refused;
@@ -43,7 +44,7 @@ impl Replicas {
         };
         let needed = || if replied && safety == Safety::KeepMajority { others().len() / 2 + 1 } else { 1 };
 
-        while self.complete_replicas(target.group, &others(), own.next_offset).await < needed() {
+        while self.complete_replicas(target.group, &others(), stored_end(own)).await < needed() {
             if Instant::now() >= deadline {
                 // If a replica's node is down, report that instead of an incomplete history, since the operator only
                 // has to start the node.
@@ -64,7 +65,7 @@ impl Replicas {
         if target.kind != QueueKind::Stream {
             return Ok(true);
         }
-        let end = self.router.stream_extent(target).await.map_err(|_| MemberError::Timeout)?.next_offset;
+        let end = stored_end(self.router.stream_extent(target).await.map_err(|_| MemberError::Timeout)?);
         if self.complete_replicas(target.group, &[node], end).await > 0 {
             return Ok(true);
         }
@@ -94,4 +95,9 @@ impl Replicas {
         }
         complete
     }
+}
+
+/// Where a complete replica's files end. A replica without messages reports 0, whatever the stream's initial offset is.
+fn stored_end(extent: StreamSegment) -> u64 {
+    if extent.first_offset == extent.next_offset { 0 } else { extent.next_offset }
 }

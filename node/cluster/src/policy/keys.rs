@@ -40,6 +40,8 @@ impl Values {
             Values::OneOf(words) => value.as_str().is_some_and(|text| words.contains(&text)),
             Values::Locator => value.as_str().is_some_and(|text| locator(text).is_some()),
             Values::Age => value.as_str().is_some_and(is_age),
+            // No policy key has such values.
+            Values::Offset => false,
         }
     }
 }

@@ -37,4 +37,7 @@ pub use options::{
 };
 pub use priority_mode::priority_mode;
 pub use protection::{PROTECTION_KEY, protector};
-pub use stream::{initial_cluster_size, stream_config, stream_config_under_quota};
+pub use stream::{
+    INITIAL_OFFSET_ARGUMENT, initial_cluster_size, initial_offset, parse_offset, stream_config,
+    stream_config_under_quota,
+};

@@ -3,9 +3,13 @@
 use warren_metastore::records::{Definition, QueueKind};
 use warren_proto::peer::StreamConfig;
 use warren_proto::stream::parse_age;
-use warren_proto::table::FieldTable;
+use warren_proto::table::{FieldTable, FieldValue};
+use warren_queues::stream::MAX_INITIAL_OFFSET;
 
 use super::sources::Sources;
+
+/// The argument that gives the offset of a new stream's first message.
+pub const INITIAL_OFFSET_ARGUMENT: &str = "x-stream-initial-offset";
 
 const DEFAULT_SEGMENT_BYTES: u64 = 500_000_000;
 const DEFAULT_FILTER_BYTES: u64 = 16;
@@ -45,6 +49,17 @@ pub fn stream_config_under_quota(config: StreamConfig, quota: u64) -> StreamConf
 pub fn initial_cluster_size(arguments: &FieldTable, policies: &Definition) -> usize {
     let sources = Sources { kind: QueueKind::Stream, arguments, policies };
     sources.number("initial-cluster-size").filter(|size| *size > 0).map_or(usize::MAX, |size| size as usize)
+}
+
+/// The initial offset that a stream's arguments ask for, if they have a valid one.
+pub fn initial_offset(arguments: &FieldTable) -> Option<u64> {
+    parse_offset(arguments.get(INITIAL_OFFSET_ARGUMENT)?)
+}
+
+/// Reads an initial offset. It may be given as text, since JavaScript's numbers lose precision above 2^53.
+pub fn parse_offset(value: &FieldValue) -> Option<u64> {
+    let number = value.as_int().or_else(|| value.as_str()?.parse::<i64>().ok())?;
+    u64::try_from(number).ok().filter(|offset| *offset <= MAX_INITIAL_OFFSET)
 }
 
 #[cfg(test)]

@@ -52,6 +52,8 @@ fn assert_field(name: &str, value_type: &str, setting: &Setting) {
         Values::AtLeast(_) | Values::Between(..) => "number",
         Values::Boolean => "boolean",
         Values::Text | Values::Name | Values::Pattern | Values::OneOf(_) | Values::Locator | Values::Age => "string",
+        // A number field would round large offsets.
+        Values::Offset => "string",
     };
     assert_eq!(value_type, expected, "{name}");
 }

@@ -13,9 +13,9 @@ use crate::fault::Fault;
 
 const SUBSCRIPTION_PREFIX: &str = "stomp-subscription";
 /// The headers that RabbitMQ takes as queue arguments. With any other, a queue that it has declared would not be
-/// equivalent here.
+/// equivalent here. The initial offset is safe to add, since a declare may leave it out.
 const TEXT_ARGUMENTS: [&str; 4] = ["x-queue-type", "x-dead-letter-exchange", "x-dead-letter-routing-key", "x-max-age"];
-const NUMBER_ARGUMENTS: [&str; 7] = [
+const NUMBER_ARGUMENTS: [&str; 8] = [
     "x-expires",
     "x-message-ttl",
     "x-max-length",
@@ -23,6 +23,7 @@ const NUMBER_ARGUMENTS: [&str; 7] = [
     "x-max-priority",
     "x-stream-max-segment-size-bytes",
     "x-stream-filter-size-bytes",
+    "x-stream-initial-offset",
 ];
 pub const STREAM_ARGUMENTS: [&str; 3] = ["x-stream-offset", "x-stream-filter", "x-stream-match-unfiltered"];
 

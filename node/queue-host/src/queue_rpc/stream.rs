@@ -50,7 +50,10 @@ impl QueueRouter {
         for member in &target.record().members {
             extents.extend(self.streams.status(member.node, target.group).await.and_then(|status| status.extent));
         }
-        extents.into_iter().max_by_key(|extent| extent.next_offset).ok_or_else(|| {
+        // The files of an empty stream do not tell its initial offset.
+        let empty = StreamSegment::starting_at(target.record().initial_offset().unwrap_or(0));
+        let highest = extents.into_iter().max_by_key(|extent| extent.next_offset);
+        highest.map(|extent| if extent.next_offset == 0 { empty } else { extent }).ok_or_else(|| {
             BrokerError::from(Missing::RunningReplica {
                 stream: target.name.to_string(),
                 vhost: target.vhost.to_string(),

@@ -121,6 +121,9 @@ impl Topology {
         if queue.members.len() < full_size && self.flags.has(Release::V0_6) {
             queue.set_owed_size(Some(full_size));
         }
+        if kind == QueueKind::Stream && self.flags.has(Release::V0_9) {
+            queue.set_initial_offset(policy::initial_offset(&spec.arguments).unwrap_or(0));
+        }
         queue
     }
 

@@ -154,6 +154,9 @@ impl Topology {
             .into());
         }
 
+        if kind == QueueKind::Stream {
+            arguments::same_initial_offset(existing, &spec.arguments, named)?;
+        }
         let wanted = self.with_priority_mode(&spec.arguments);
         match_any_set(existing, |set| {
             arguments::equivalent(existing.kind, &self.with_priority_mode(set), &wanted, named)?;

@@ -80,6 +80,8 @@ pub enum Values {
     Locator,
     /// A number and a unit of time.
     Age,
+    /// The offset at which a stream begins, as an integer or as its digits.
+    Offset,
 }
 
 /// Which value counts if a queue has a setting both as an argument and from its policies.

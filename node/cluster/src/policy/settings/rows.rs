@@ -7,12 +7,12 @@ use super::Merge::{DeliveryLimit, Least, Most, Operators};
 use super::Precedence::{ArgumentFirst, Higher, Lower, LowerRate, PolicyFirst, PolicyUnlessClassic, StricterLimit};
 use super::Refusal::{Always, NonPositive, WrongValue};
 use super::Target::{Classic, Exchange, Quorum, Stream};
-use super::Values::{Age, Any, AtLeast, Between, Boolean, Locator, Name, OneOf, Pattern, Text};
+use super::Values::{Age, Any, AtLeast, Between, Boolean, Locator, Name, Offset, OneOf, Pattern, Text};
 use super::argument::argument;
 use super::key::key;
 use super::{Argument, Key, Precedence, Setting, Target, Values};
 use crate::feature_flags::Release;
-use crate::policy::{ATOMIC_COMMIT_KEY, MAX_DEDUPLICATION_KEYS, MAX_OPTION, PROTECTION_KEY};
+use crate::policy::{ATOMIC_COMMIT_KEY, INITIAL_OFFSET_ARGUMENT, MAX_DEDUPLICATION_KEYS, MAX_OPTION, PROTECTION_KEY};
 
 /// The longest time that an argument may give a message or a queue, in ms: ten years.
 pub const MAX_EXPIRY: i64 = 315_360_000_000;
@@ -182,6 +182,10 @@ pub static SETTINGS: &[Setting] = &[
         .declared(argument("x-initial-cluster-size"))
         .policy(key("initial-cluster-size", "cluster size").values(AtLeast(0)).selective())
         .precedence(PolicyFirst),
+    // A repeated declare is compared with the offset in the stream's record, and not with its stored argument.
+    row(&[Stream], Offset)
+        .declared(argument(INITIAL_OFFSET_ARGUMENT).uncompared().refusal(Always("expected 0 to 4611686018427387903")))
+        .since(Release::V0_9),
     // Mirroring.
     row(&[Classic], OneOf(&["all", "exactly", "nodes"]))
         .policy(key("ha-mode", "ha-mode value").operator(Operators).selective()),

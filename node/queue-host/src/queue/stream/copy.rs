@@ -48,7 +48,7 @@ impl Content for StreamMachine {
     }
 
     fn extent(&self) -> Option<StreamSegment> {
-        Some(self.stream.extent())
+        Some(self.stream.stored_extent())
     }
 
     fn adopt(&mut self, segment: u64, mut stored: Bytes, now_ms: u64, cx: &GroupCx<'_>) {

@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_cluster::policy::stream_config;
-use warren_metastore::records::Definition;
+use warren_metastore::records::{self, Definition};
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, SessionRef};
 use warren_proto::peer::StreamConfig;
-use warren_proto::table::FieldTable;
+use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::stream::{Effect, Stream, entry_ranges};
 use warren_raft::machine::{
     Applied, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, State, StateMachine,
@@ -31,6 +31,22 @@ use crate::queue_rpc::sequencer::Sequencer;
 use crate::stream::{Replica, Streams};
 
 pub(super) use peek::peek;
+
+/// The initial offset among a member's arguments. It is not the declared argument, which the stored arguments of a
+/// member of Warren 0.8 can have although its stream began at 0.
+const START_ARGUMENT: &str = "x-warren-initial-offset";
+
+/// Puts the initial offset in a stream's record into its member's arguments, in place of any value that a client has
+/// declared under that name.
+pub(super) fn with_initial_offset(arguments: Bytes, queue: &records::Queue) -> Bytes {
+    let offset = queue.initial_offset().unwrap_or(0);
+    let mut table = FieldTable::decode_bare(&arguments).unwrap_or_default();
+    if offset == 0 && table.get(START_ARGUMENT).is_none() {
+        return arguments;
+    }
+    table.set(START_ARGUMENT, FieldValue::I64(offset.cast_signed()));
+    table.to_bytes()
+}
 
 /// A stream's member, as the Raft host drives it.
 pub struct StreamMachine {
@@ -66,7 +82,8 @@ struct Leader {
 
 impl StreamMachine {
     pub(super) fn new(context: Arc<GroupContext>, streams: Arc<Streams>, arguments: &FieldTable) -> Self {
-        let stream = Stream::new(stream_config(arguments, &Definition::new()));
+        let start = arguments.get(START_ARGUMENT).and_then(FieldValue::as_int).map_or(0, i64::cast_unsigned);
+        let stream = Stream::starting_at(stream_config(arguments, &Definition::new()), start);
         StreamMachine {
             context,
             streams,
@@ -98,7 +115,7 @@ impl StreamMachine {
             replica.store.check_invariants();
         }
 
-        let next = self.stream.extent().next_offset;
+        let next = self.stream.stored_extent().next_offset;
         replica.end.send_if_modified(|end| std::mem::replace(end, next.max(*end)) < next);
     }
 
@@ -234,7 +251,8 @@ impl StateMachine for StreamMachine {
         self.stream = Stream::decode(state).map_err(RestoreError::new)?;
         let replica = self.replica(cx);
         replica.store.restore(self.stream.segments()).unwrap_or_else(|error| (self.streams.write_failed)(error));
-        self.streams.trim(&replica, self.stream.extent().first_offset);
+        // Do not trim up to the initial offset of an empty stream: the log may go on to restore chunks below it.
+        self.streams.trim(&replica, self.stream.stored_extent().first_offset);
 
         // Report missing segments only while no leader is known, as during recovery. A snapshot from a leader is
         // expected to name segments that this member never had.

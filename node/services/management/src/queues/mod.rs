@@ -58,6 +58,9 @@ pub struct QueueInfo {
     pub arguments: Value,
     /// The sets of arguments that a declare may have in place of the current ones.
     pub former_arguments: Vec<Value>,
+    /// The offset that a stream was created to begin at, unless it is 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub initial_offset: Option<u64>,
     pub policy: Option<String>,
     pub operator_policy: Option<String>,
     pub effective_policy_definition: Map<String, Value>,
@@ -316,6 +319,7 @@ pub fn info(broker: &Broker, target: &QueueTarget, stats: Option<&QueueStats>) -
         auto_delete: record.auto_delete,
         arguments: encoded(&record.arguments),
         former_arguments: former_sets(&record),
+        initial_offset: record.initial_offset().filter(|offset| *offset > 0),
         policy: policies.policy.as_ref().map(|policy| policy.name.to_string()),
         operator_policy: policies.operator_policy.as_ref().map(|policy| policy.name.to_string()),
         effective_policy_definition: merged(&policies),

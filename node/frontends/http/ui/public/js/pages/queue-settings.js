@@ -40,6 +40,7 @@ const BY_TYPE = {
     "max-length-bytes": "number",
     "stream-max-segment-size-bytes": "number",
     "initial-cluster-size": "number",
+    "stream-initial-offset": "string",
   },
 };
 

@@ -43,6 +43,7 @@ const HELP = new Map(
     "quorum-initial-group-size": "The number of replicas of a new quorum queue.",
     "schedule-ids": "true lets publishers replace and cancel delayed messages by their x-schedule-id.",
     "single-active-consumer": "true delivers to one consumer at a time, while the others stand by.",
+    "stream-initial-offset": "The offset of a new stream's first message.",
     "stream-max-segment-size-bytes": "The size of a stream's segment files. Retention deletes whole segments.",
     "target-group-size": "The number of replicas that a quorum queue grows to.",
   }),
