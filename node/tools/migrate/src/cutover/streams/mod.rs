@@ -2,7 +2,7 @@
 //!
 //! Each entry's publishing id is the number of messages copied up to its end. A pass that repeats some after a crash
 //! gives them the same ids, so the target drops them. Offsets differ where the source has trimmed its beginning or
-//! spent offsets on tracking, so a stored one is translated by counting messages.
+//! spent offsets on tracking, so a stored one is translated by counting messages, from the target's initial offset.
 
 mod offsets_back;
 mod progress;
@@ -126,9 +126,9 @@ impl End {
         Ok(stats)
     }
 
-    /// How many messages a stream of Warren has ever had.
-    async fn length(&mut self) -> io::Result<u64> {
-        Ok(self.stats().await?.get(&b"committed_offset"[..]).map_or(0, |last| last + 1))
+    /// How many messages a stream of Warren has ever had, if it began at the offset `initial`.
+    async fn length(&mut self, initial: u64) -> io::Result<u64> {
+        Ok(self.stats().await?.get(&b"committed_offset"[..]).map_or(0, |last| (last + 1).saturating_sub(initial)))
     }
 
     /// A publisher's sequence or a stored offset; 0 if there is none.
@@ -232,8 +232,20 @@ fn stored_offsets(api: &Api, (vhost, stream): &Name) -> Result<Option<BTreeMap<S
     Ok(api.find(&path(&["stream", vhost, stream, "tracking"]))?.map(offsets))
 }
 
-fn retention_of(api: &Api, (vhost, stream): &Name) -> Result<Retention> {
-    Ok(Retention::of(&api.find(&path(&["queues", vhost, stream]))?.unwrap_or_default()))
+/// A stream as its cluster lists it, or null if it is gone.
+fn listing_of(api: &Api, (vhost, stream): &Name) -> Result<Value> {
+    Ok(api.find(&path(&["queues", vhost, stream]))?.unwrap_or_default())
+}
+
+/// The offset at which a listed stream of Warren began.
+fn initial_offset(stream: &Value) -> u64 {
+    stream["initial_offset"].as_u64().unwrap_or(0)
+}
+
+/// The initial offset in the arguments of a listed stream. Its broker may have ignored it.
+fn declared_offset(stream: &Value) -> u64 {
+    let value = &stream["arguments"]["x-stream-initial-offset"];
+    value.as_u64().or_else(|| value.as_str()?.parse::<u64>().ok()).unwrap_or(0)
 }
 
 impl Cutover<'_, '_> {
@@ -273,8 +285,12 @@ impl Cutover<'_, '_> {
         let id = path(&[&name.0, &name.1]);
         // Read the stored offsets before copying, so that the copy covers all of them.
         let offsets = stored_offsets(&self.source.api, name).map_err(io::Error::other)?;
-        let source_retention = retention_of(&self.source.api, name).map_err(io::Error::other)?;
-        let target_retention = retention_of(&self.target.api, &counterpart).map_err(io::Error::other)?;
+        let original = listing_of(&self.source.api, name).map_err(io::Error::other)?;
+        let copy = listing_of(&self.target.api, &counterpart).map_err(io::Error::other)?;
+        let source_retention = Retention::of(&original);
+        let target_retention = Retention::of(&copy);
+        let declared = declared_offset(&original);
+        let initial = initial_offset(&copy);
         runtime.block_on(async {
             let mut source = End::open(source_uri, name).await?;
             let mut target = End::open(target_uri, &counterpart).await?;
@@ -283,7 +299,8 @@ impl Cutover<'_, '_> {
             let first = stats.get(FIRST_OFFSET).copied().unwrap_or(0);
             let last = stats.get(&b"committed_chunk_id"[..]).copied();
 
-            let mut progress = self.state.streams.get(&id).copied().unwrap_or_else(|| Progress::new(first, sequence));
+            let mut progress =
+                self.state.streams.get(&id).copied().unwrap_or_else(|| Progress::new(declared, first, sequence));
             let is_copy_replaced = sequence < progress.copied;
             // Report a stream that has become empty, but keep its progress: it may only be waiting for its replicas.
             let is_emptied = last.is_none() && progress.last_chunk.is_some();
@@ -293,8 +310,9 @@ impl Cutover<'_, '_> {
                 progress.follow_replacement();
                 progress.copied = sequence;
             }
+            progress.skip_unused(declared, first);
             if is_copy_replaced && !is_emptied {
-                progress.restart(first, sequence);
+                progress.restart(declared, first, sequence);
             } else if first > progress.next {
                 progress.skip_to(first);
                 progress.copied = sequence;
@@ -310,13 +328,21 @@ impl Cutover<'_, '_> {
             if let Some(last) = last.filter(|last| *last >= progress.next && shorter.is_none()) {
                 self.copy_chunks(&id, &mut source, &mut target, last, &mut progress).await?;
             }
-            if target.length().await? <= progress.copied {
+            if target.length(initial).await? <= progress.copied {
                 progress.unmixed = progress.copied;
             }
-            progress.trimmed = target.stats().await?.get(FIRST_OFFSET).map_or(0, |first| progress.copied.min(*first));
+            let oldest_copy = target.stats().await?.get(FIRST_OFFSET).copied().unwrap_or(0);
+            progress.trimmed = progress.copied.min(oldest_copy.saturating_sub(initial));
             self.checkpoint(&id, progress)?;
             if progress.copied > before {
                 self.console.print(&format!("  copied {} messages of stream {}", progress.copied - before, show(name)));
+                if before == 0 && first < initial {
+                    self.console.note(&format!(
+                        "Warning: the source has ignored the x-stream-initial-offset of stream {}, so its message at \
+                         offset {first} has offset {initial} in the target",
+                        show(name)
+                    ));
+                }
             }
 
             let mut problems = progress.losses();
@@ -338,7 +364,7 @@ impl Cutover<'_, '_> {
                 Some(_) if is_emptied || shorter.is_some() => {}
                 Some(offsets) => {
                     let positions = translate(End::open(source_uri, name).await?, &offsets, progress).await?;
-                    problems.extend(self.store_offsets(&mut target, &counterpart, positions, progress).await?);
+                    problems.extend(self.store_offsets(&mut target, &counterpart, initial, positions, progress).await?);
                 }
                 None => problems.push("its stored offsets cannot be listed without rabbitmq_stream_management".into()),
             }
@@ -406,7 +432,7 @@ impl Cutover<'_, '_> {
             self.target.amqp.block_on(async {
                 let mut target = End::open(uri, &name_of(queue)).await?;
                 let copied = target.query(key::QUERY_PUBLISHER_SEQUENCE, PUBLISHER).await?;
-                Ok(target.length().await?.saturating_sub(copied))
+                Ok(target.length(initial_offset(queue)).await?.saturating_sub(copied))
             })
         };
         let line = |queue: &Value| match (show(&name_of(queue)), own_messages(queue)) {
@@ -422,19 +448,20 @@ impl Cutover<'_, '_> {
         self.save().and_then(|()| pause(self.stop, Duration::ZERO)).map_err(io::Error::other)
     }
 
-    /// Stores the translated offsets in the target. An offset is only raised, and never past a message that a client
-    /// may have published to the target.
+    /// Stores the translated offsets in the target, whose stream began at `initial`. An offset is only raised, and never
+    /// past a message that a client may have published to the target.
     async fn store_offsets(
         &mut self,
         target: &mut End,
         name: &Name,
+        initial: u64,
         consumed: BTreeMap<String, u64>,
         progress: Progress,
     ) -> io::Result<Vec<String>> {
         let present = stored_offsets(&self.target.api, name).map_err(io::Error::other)?.unwrap_or_default();
         let mut problems = Vec::new();
         for (consumer, count) in consumed {
-            match count.min(progress.unmixed).checked_sub(1) {
+            match count.min(progress.unmixed).checked_sub(1).map(|position| initial + position) {
                 Some(offset) if present.get(&consumer) < Some(&offset) => {
                     target.store_offset(&consumer, offset).await?
                 }

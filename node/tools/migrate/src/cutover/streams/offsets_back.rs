@@ -7,7 +7,7 @@ use std::ops::Range;
 use warren_client::Uri;
 use warren_proto::stream::key;
 
-use super::{End, FIRST_OFFSET, PUBLISHER, Progress, stored_offsets};
+use super::{End, FIRST_OFFSET, PUBLISHER, Progress, initial_offset, listing_of, stored_offsets};
 use crate::api::{Name, name_of, path};
 use crate::cutover::Cutover;
 use crate::error::Result;
@@ -62,9 +62,11 @@ impl Cutover<'_, '_> {
         let lowest = offsets.keys().map(|consumer| present.get(consumer).copied().unwrap_or(0)).min().unwrap_or(0);
         let runs = message_runs(End::open(source_uri, name).await?, lowest.max(first)..progress.next).await?;
 
+        let initial = initial_offset(&listing_of(&self.target.api, &self.counterpart(name)).map_err(io::Error::other)?);
         for (consumer, offset) in offsets {
             // Beyond `unmixed`, an offset does not tell how many copies its consumer has seen.
-            let unseen = progress.copied.saturating_sub(offset.saturating_add(1).min(progress.unmixed));
+            let seen = offset.saturating_add(1).saturating_sub(initial).min(progress.unmixed);
+            let unseen = progress.copied.saturating_sub(seen);
             if let Some(raised) = offset_before(&runs, unseen).filter(|raised| present.get(consumer) < Some(raised)) {
                 source.store_offset(consumer, raised).await?;
                 self.console.print(&format!("  raised the offset {consumer:?} of stream {} to {raised}", show(name)));

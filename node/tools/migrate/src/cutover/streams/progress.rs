@@ -36,16 +36,17 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// For a source that begins at the offset `first`, and a target that has had `sequence` copies.
-    pub fn new(first: u64, sequence: u64) -> Self {
+    /// For a source that was declared with the offset `initial` and now begins at `first`, and a target that has had
+    /// `sequence` copies.
+    pub fn new(initial: u64, first: u64, sequence: u64) -> Self {
         // Start the publishing ids at 0 only if the source is untrimmed. Only then can they match the ids of an earlier
         // copy.
-        let copied = if first == 0 { 0 } else { sequence };
+        let copied = if first == 0 || first == initial { 0 } else { sequence };
         Progress { start: first, next: first, copied, inherited: sequence, ..Progress::default() }
     }
 
     /// Begins again, because the target's stream was declared anew.
-    pub fn restart(&mut self, first: u64, sequence: u64) {
+    pub fn restart(&mut self, initial: u64, first: u64, sequence: u64) {
         self.skip_to(first);
         *self = Progress {
             deleted: self.deleted + first.saturating_sub(self.start),
@@ -53,13 +54,22 @@ impl Progress {
             skipped: self.skipped,
             replaced: self.replaced,
             accepted: self.accepted,
-            ..Progress::new(first, sequence)
+            ..Progress::new(initial, first, sequence)
         };
     }
 
     /// Goes on at the beginning of a source that was declared anew.
     pub fn follow_replacement(&mut self) {
         *self = Progress { start: 0, next: 0, last_chunk: None, replaced: true, ..*self };
+    }
+
+    /// Passes over the offsets below the source's `initial` one, which never had messages, if the source was empty or
+    /// new at the last pass. Its `first` offset must confirm that: earlier releases of both brokers ignore the argument.
+    pub fn skip_unused(&mut self, initial: u64, first: u64) {
+        if self.next == 0 && first >= initial {
+            self.start = initial;
+            self.next = initial;
+        }
     }
 
     /// Notes that the source has nothing left to copy before this offset.
@@ -93,14 +103,31 @@ mod tests {
 
     #[test]
     fn a_new_copy_keeps_the_losses_of_the_old_one() {
-        let mut progress = Progress::new(10, 0);
+        let mut progress = Progress::new(0, 10, 0);
         progress.skip_to(10);
-        progress.restart(10, 0);
+        progress.restart(0, 10, 0);
         assert_eq!(progress.losses(), [""; 0]);
 
         progress.skip_to(15);
-        progress.restart(15, 0);
+        progress.restart(0, 15, 0);
         assert_eq!(progress.losses()[0], "retention overtook the copy by up to 5 messages");
+    }
+
+    #[test]
+    fn the_offsets_below_an_initial_offset_are_no_loss() {
+        let losses_at = |first| {
+            let mut progress = Progress::new(1000, 0, 0);
+            progress.skip_unused(1000, first);
+            progress.skip_to(first);
+            assert_eq!(progress.next, first);
+            progress.losses()
+        };
+        assert_eq!(losses_at(1000), [""; 0]);
+        assert_eq!(losses_at(1005), ["retention overtook the copy by up to 5 messages"]);
+
+        // These sources have ignored the argument.
+        assert_eq!(losses_at(0), [""; 0]);
+        assert_eq!(losses_at(7), ["retention overtook the copy by up to 7 messages"]);
     }
 
     #[test]
