@@ -12,7 +12,7 @@ use crate::definitions::diff;
 use crate::error::Result;
 use crate::report::Report;
 use crate::sync;
-use crate::transfer::{Skip, depth, show};
+use crate::transfer::{Delayed, Skip, depth, show};
 
 pub fn by_name(api: &Api) -> Result<BTreeMap<Name, Value>> {
     let queues = api.queues()?.into_iter().filter(|queue| Skip::of(queue).is_none());
@@ -101,8 +101,10 @@ impl Cutover<'_, '_> {
         let delayed = self.held_in_exchanges()?;
         let mut left = self.source.api.queues_with_outboxes()?;
         left.retain(|queue| Skip::of(queue).is_none() && depth(queue) != Some(0));
-        let line =
-            |queue: &Value| format!("queue {} has {} messages in the source", show(&name_of(queue)), queue["messages"]);
+        let line = |queue: &Value| {
+            let not_due = Delayed::of(queue).map(|delayed| format!(", including {delayed}")).unwrap_or_default();
+            format!("queue {} has {} messages in the source{not_due}", show(&name_of(queue)), queue["messages"])
+        };
         Ok(left.iter().map(line).chain(delayed).collect())
     }
 }

@@ -12,7 +12,7 @@ use super::checks::is_client;
 use crate::api::{Api, name_of, path, text};
 use crate::definitions::normalize::EXACT_ARGUMENTS;
 use crate::error::Result;
-use crate::transfer::{Skip, has_puts, setting, show};
+use crate::transfer::{Delayed, Skip, has_puts, setting, show};
 
 /// The most names in one line. Further names are only counted.
 const MAX_NAMES: usize = 20;
@@ -42,6 +42,13 @@ fn held_in(exchange: &Value, nodes: usize) -> Option<String> {
         Some(count) => Some(format!("exchange {name} has {count} delayed messages in the source")),
         None => Some(format!("exchange {name} may have delayed messages: the source does not count them")),
     }
+}
+
+/// A warning about the queues whose delayed messages would hold up the step `drain`.
+fn delayed_warning(queues: &[Value]) -> Option<String> {
+    let describe = |queue: &Value| Delayed::of(queue).map(|delayed| format!("{} ({delayed})", show(&name_of(queue))));
+    let listed = some_of(&queues.iter().filter_map(describe).collect::<Vec<_>>())?;
+    Some(format!("delayed messages can move only once they are due, so keep the source until then: {listed}"))
 }
 
 fn queue_warnings(queues: &[Value], from_rabbitmq: bool, max_size: u64) -> Vec<String> {
@@ -87,6 +94,7 @@ fn queue_warnings(queues: &[Value], from_rabbitmq: bool, max_size: u64) -> Vec<S
             |queue| text(queue, "name").starts_with("mqtt-") && queue["exclusive"] != true,
             "waiting MQTT messages arrive with at most QoS 1",
         ),
+        delayed_warning(queues),
     ];
     warnings.into_iter().flatten().collect()
 }
@@ -380,6 +388,13 @@ mod tests {
             "{warnings:?}"
         );
         assert_eq!(version_3_warnings(&queues[..1], "3.13.7"), [""; 0]);
+    }
+
+    #[test]
+    fn a_queue_with_delayed_messages_is_named() {
+        let queue = |name: &str, count: u64| json!({"vhost": "/", "name": name, "messages_delayed": count});
+        let warnings = queue_warnings(&[queue("orders", 0), queue("reminders", 3)], true, u64::MAX);
+        assert!(warnings[0].ends_with(r#"then: "reminders" in vhost "/" (3 delayed messages)"#), "{warnings:?}");
     }
 
     #[test]

@@ -7,6 +7,7 @@
 mod account;
 mod backlog;
 mod dead_letters;
+mod delayed;
 mod departures;
 mod destination;
 mod history;
@@ -40,6 +41,7 @@ use crate::cli::Console;
 use crate::error::{Error, Result, Status};
 pub use account::{Account, Moved, check_all};
 pub use backlog::{Finding, SourceBacklog, SourceLoss};
+pub use delayed::Delayed;
 pub use destination::{has_exact_puts, has_puts};
 use history::{History, Trend};
 pub use journal::{ACCOUNTS, Journal};
@@ -455,6 +457,13 @@ impl<'a, 'c> Transfer<'a, 'c> {
         for (name, trend) in &self.history.queues {
             if let Some(problem) = &trend.problem {
                 self.console.note(&format!("Queue {} keeps {} messages: {problem}", show(name), trend.left));
+            }
+        }
+
+        for (name, queue) in &snapshot.queues {
+            if let Some(delayed) = queue.delayed {
+                self.console
+                    .note(&format!("Queue {} keeps {delayed}: they can move only once they are due", show(name)));
             }
         }
 

@@ -35,13 +35,18 @@ impl Round<'_> {
         let mut lines: Vec<_> = self.disabled().map(|name| format!("  upstream {} is disabled", show(name))).collect();
         for (name, queue) in self.snapshot.queues.iter().filter(|(_, queue)| queue.messages != Some(0)) {
             let trend = &self.history.queues[name];
-            let state = match (trend.failure(), &trend.problem) {
+            let is_all_delayed = queue.delayed.is_some_and(|delayed| queue.messages <= Some(delayed.count));
+            let mut state = match (trend.failure(), &trend.problem) {
                 (Some(failure), _) => format!("failing: {failure}"),
                 (_, Some(problem)) => problem.clone(),
+                _ if is_all_delayed => "waiting".into(),
                 _ if trend.is_stalled() => "not shrinking: clients still publish or hold messages".into(),
                 _ if trend.last_turn > 0 => format!("draining at {:.0} msg/s", trend.rate),
                 _ => "waiting".into(),
             };
+            if let Some(delayed) = queue.delayed {
+                state = format!("{state}; it has {delayed}");
+            }
             let messages = queue.messages.map_or("?".into(), |count| count.to_string());
             lines.push(format!(
                 "  queue {}: {messages} messages, {} unacknowledged, {state}",

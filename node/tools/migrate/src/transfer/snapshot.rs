@@ -8,6 +8,7 @@ use warren_client::republish::is_subscription;
 use warren_metastore::pcre;
 use warren_metastore::records::Hold;
 
+use super::delayed::Delayed;
 use super::options::Options;
 use super::upstreams::{self, Upstream};
 use crate::api::{Api, Name, ONLY_OUTBOX, SHOVEL, UPSTREAM, UPSTREAM_SET as SET, is_of_warren, name_of, text};
@@ -32,6 +33,8 @@ pub struct Queue {
     /// Ready and unacknowledged; `None` while the source has no statistics of it.
     pub messages: Option<u64>,
     pub unacknowledged: u64,
+    /// The part of `messages` that cannot be read yet.
+    pub delayed: Option<Delayed>,
     /// The number of messages that a restart would lose.
     pub transient: u64,
     /// The node of the queue's leader.
@@ -69,6 +72,7 @@ impl Queue {
         Queue {
             messages: depth(queue),
             unacknowledged: queue["messages_unacknowledged"].as_u64().unwrap_or(0),
+            delayed: Delayed::of(queue),
             transient: depth(queue).zip(persistent).map_or(0, |(all, persistent)| all.saturating_sub(persistent)),
             node: text(queue, "node").to_owned(),
             is_replicated: queue["type"] == "quorum" || !queue["synchronised_slave_nodes"][0].is_null(),
