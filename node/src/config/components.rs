@@ -137,6 +137,10 @@ pub fn amqp091_settings(settings: &Settings, broker: &Broker) -> warren_amqp091:
         server_properties,
         cluster_name,
         compatibility: settings.handshake.compatibility,
+        timeout_response: settings
+            .handshake
+            .timeout_response
+            .unwrap_or(settings.handshake.compatibility.timeout_response()),
     }
 }
 

@@ -61,7 +61,6 @@ const INERT: &[InertKey] = &[
     ("reverse_dns_lookups", boolean, Why::NotYet),
     ("amqp_client.**", any, Why::NotYet),
     ("amqp10_client.**", any, Why::NotYet),
-    ("consumer_timeout_response", any, Why::NotYet),
     ("default_policies.operator.*.classic_queues.*", any, Why::NoMeaning),
     ("cluster_formation.lock_retry_limit", limit, Why::NotYet),
     ("cluster_formation.lock_retry_timeout", time, Why::NotYet),

@@ -159,6 +159,7 @@ const OTHERS: &str = "
     amqp10. amqp_client. amqp10_client. auth_backends.* auth_cache. auth_http. auth_ldap.
     backup. cluster_formation. cluster_name cpu_cores net_ticktime
     cluster_tags. collect_statistics_interval consumer_disconnected_timeout consumer_timeout
+    consumer_timeout_response
     credential_validator.validation_backend default_limits.vhosts.*.pattern default_policies. default_queue_type
     default_users.*.password default_users.*.tags default_vhost definitions. distribution.listener.port_range.
     event_exchange. feature_flags. federation. heartbeat listeners.ssl log. loopback_users management.cors.max_age

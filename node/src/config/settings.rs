@@ -143,6 +143,8 @@ pub struct Handshake {
     pub server_properties: Vec<(String, String)>,
     /// The release of RabbitMQ whose rules clients expect.
     pub compatibility: warren_amqp091::Compatibility,
+    /// How AMQP 0-9-1 clients are told of a consumer timeout. Unless it is set, `compatibility` decides.
+    pub timeout_response: Option<warren_amqp091::TimeoutResponse>,
 }
 
 /// Limits on what clients may do.

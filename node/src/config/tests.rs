@@ -134,7 +134,6 @@ fn what_rabbitmq_accepts_keeps_no_node_from_starting() {
         aws.prefer_imdsv2 = true
         channel_interceptor.priorities.a = 5
         cluster_formation.proxy.http_proxy = 192.0.2.1
-        consumer_timeout_response = close_channel
         default_worker_pool_size = 512
         event_exchange.protocol = amqp_1_0
         http_dispatch.access_log_dir = /var/log

@@ -13,4 +13,4 @@ mod errors;
 mod settings;
 
 pub use connection::{handler, serve};
-pub use settings::{AnonymousLogin, Compatibility, Mechanism, Settings};
+pub use settings::{AnonymousLogin, Compatibility, Mechanism, Settings, TimeoutResponse};

@@ -42,6 +42,18 @@ pub struct Settings {
     pub cluster_name: String,
     /// The rules that apply where RabbitMQ's releases differ (`rabbitmq_compatibility`).
     pub compatibility: Compatibility,
+    /// How a client is told of a consumer timeout (`consumer_timeout_response`).
+    pub timeout_response: TimeoutResponse,
+}
+
+/// How a client is told that its consumer has timed out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TimeoutResponse {
+    /// With `basic.cancel`, if the client has announced that it takes that method.
+    NotifyConsumer,
+    /// By closing the channel with 406. Workers that ignore `basic.cancel` would sit idle, while they reconnect after a
+    /// channel error.
+    CloseChannel,
 }
 
 /// Selects behaviour that older programs expect, and that Warren's own rules exclude.
@@ -50,12 +62,20 @@ pub enum Compatibility {
     /// Warren's own rules.
     #[default]
     None,
-    /// As in RabbitMQ up to 4.2: `basic.nack` and `basic.recover` fail a delivery, a consumer timeout closes the
-    /// channel, and a `basic.qos` without `global` ends the channel's shared limit.
+    /// As in RabbitMQ up to 4.2: `basic.nack` and `basic.recover` fail a delivery, and a `basic.qos`
+    /// without `global` ends the channel's shared limit.
     RabbitMq42,
 }
 
 impl Compatibility {
+    /// The response to a consumer timeout unless one is configured.
+    pub fn timeout_response(self) -> TimeoutResponse {
+        match self {
+            Compatibility::None => TimeoutResponse::NotifyConsumer,
+            Compatibility::RabbitMq42 => TimeoutResponse::CloseChannel,
+        }
+    }
+
     /// Whether `basic.nack` and `basic.recover` count towards a delivery limit, as `basic.reject` always does.
     pub(crate) fn counts_every_return(self) -> bool {
         self == Compatibility::RabbitMq42
@@ -96,6 +116,7 @@ impl Default for Settings {
             server_properties: FieldTable::new(),
             cluster_name: String::new(),
             compatibility: Compatibility::None,
+            timeout_response: TimeoutResponse::NotifyConsumer,
         }
     }
 }

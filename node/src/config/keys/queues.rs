@@ -1,6 +1,7 @@
 //! Keys for queues and consumers.
 
 use serde_json::json;
+use warren_amqp091::TimeoutResponse;
 use warren_broker::{MACHINE_VERSIONS, PriorityMode, QuorumConfig};
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::MachineVersion;
@@ -47,6 +48,18 @@ pub(super) const KEYS: &[Key] = &[
             )
         })
         .shown(|s| millis(s.queues.consumer_timeout)),
+    key(
+        "consumer_timeout_response",
+        "",
+        "how AMQP 0-9-1 clients are told of a timeout: `notify_consumer` cancels the consumer, and `close_channel` \
+         closes its channel with 406",
+    )
+    .parsed(|d, _, v| {
+        let choices =
+            [("notify_consumer", TimeoutResponse::NotifyConsumer), ("close_channel", TimeoutResponse::CloseChannel)];
+        set(&mut d.settings.handshake.timeout_response, value::word(v, &choices).map(Some))
+    })
+    .unset("by `rabbitmq_compatibility`"),
     key(
         "consumer_disconnected_timeout",
         "",

@@ -13,7 +13,7 @@ use warren_proto::amqp091::{
 use warren_proto::message::{DeliveryCounts, Message};
 
 use super::{Channel, Context};
-use crate::Compatibility;
+use crate::TimeoutResponse;
 
 impl Channel {
     /// Handles an event from a queue, and writes the frames that follow from it. `outputs` is scratch space.
@@ -162,10 +162,9 @@ impl Channel {
     }
 }
 
-/// Whether a consumer timeout is told with `basic.cancel`. Workers that were written for RabbitMQ 4.2 may ignore that
-/// and sit idle, while they reconnect after a channel error.
+/// Whether a consumer timeout is told with `basic.cancel`.
 fn cancels_on_timeout(context: &Context) -> bool {
-    context.cancel_notify && context.settings.compatibility != Compatibility::RabbitMq42
+    context.cancel_notify && context.settings.timeout_response == TimeoutResponse::NotifyConsumer
 }
 
 /// The channel error for a consumer timeout that is not told with `basic.cancel`.
