@@ -277,7 +277,7 @@ pub(super) fn equivalent(
         let received = wanted.get(name);
         let same = match (current, received) {
             (None, None) => true,
-            (Some(a), Some(b)) => a.equivalent(b),
+            (Some(a), Some(b)) => a.equivalent(b) || (name == "x-max-age" && is_same_age(a, b)),
 
             // An absent argument equals its default.
             (None, Some(value)) | (Some(value), None) => matches!(
@@ -295,6 +295,12 @@ pub(super) fn equivalent(
         Some(Support::Ignored) => check_value(name, value, wanted, queue),
         Some(Support::Yes | Support::Flagged | Support::No) | None => Ok(()),
     })
+}
+
+/// Whether two ages are equally long, like `24h` and `1D`.
+fn is_same_age(a: &FieldValue, b: &FieldValue) -> bool {
+    let age = |value: &FieldValue| value.as_str().and_then(warren_proto::stream::parse_age);
+    age(a).is_some() && age(a) == age(b)
 }
 
 fn inequivalent(
@@ -536,6 +542,14 @@ mod tests {
         for same in [FieldTable::new(), offset(FieldValue::I32(1000)), offset(FieldValue::text("1000"))] {
             assert_eq!(same_initial_offset(&stream, &same, QUEUE), Ok(()));
         }
+    }
+
+    #[test]
+    fn ages_are_compared_as_durations() {
+        let age = |text: &str| FieldTable::new().with("x-max-age", text);
+        assert_eq!(equivalent(QueueKind::Stream, &age("24h"), &age("1D"), QUEUE), Ok(()));
+        assert!(equivalent(QueueKind::Stream, &age("24h"), &age("2D"), QUEUE).is_err());
+        assert!(equivalent(QueueKind::Stream, &age("24h"), &age("a day"), QUEUE).is_err());
     }
 
     #[test]
