@@ -188,6 +188,8 @@ fn depth_limits_the_chain_of_a_server() {
     for (query, refusal) in [
         ("depth=1", None),
         ("depth=0", Some("UnknownIssuer")),
+        ("customize_hostname_check=https", None),
+        ("customize_hostname_check=https&server_name_indication=other", Some("not valid for name")),
         ("depth=1&server_name_indication=other", Some("not valid for name")),
     ] {
         let uri = format!("amqps://127.0.0.1:{}?cacertfile={}&{query}", cluster[0].amqp_port(), pki.path("ca.pem"));

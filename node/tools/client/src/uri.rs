@@ -190,6 +190,8 @@ impl Uri {
                 Some(vhost) => (self.vhost, self.given.vhost) = (vhost.to_owned(), true),
                 None => self.hostname = Some(value.to_owned()),
             },
+            // RabbitMQ needs this parameter to accept wildcard certificates, which are always accepted here.
+            "customize_hostname_check" => (value == "https").then_some(())?,
             _ => self.tls_options.push((key.to_owned(), value.to_owned())),
         }
         Some(())
