@@ -37,7 +37,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-async fn views(call: &Call) -> Result<Vec<Value>> {
+pub(super) async fn views(call: &Call) -> Result<Vec<Value>> {
     let rates = Rates::parse(call)?;
     let mut rows = call.gather(rates.all(Kind::Nodes)).await?;
     let drained = call.broker.maintenance().nodes_in_maintenance();

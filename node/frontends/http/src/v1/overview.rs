@@ -31,6 +31,7 @@ const EXCHANGE_TYPES: [(&str, &str); 12] = [
 pub fn routes() -> Vec<Route> {
     vec![
         Route::new("GET /overview", Management, "Versions, totals and rates", overview).query(rates::PARAMETERS),
+        Route::new("GET /init", Management, "Settings, virtual hosts and nodes in one reply", init),
         Route::new("GET /version", Management, "The RabbitMQ version served", |_| async {
             ok(identity::CLIENT_VERSION.into())
         }),
@@ -62,6 +63,14 @@ async fn overview(call: Call) -> Result {
         rates.add(&mut view["churn_rates"], &sum(clients), CHURN);
     }
     call.item(view)
+}
+
+/// What RabbitMQ's web UI loads first. Only a monitoring user gets the nodes.
+async fn init(call: Call) -> Result {
+    let vhosts = super::vhosts::views(&call).await?;
+    let nodes = if call.has(Monitoring) { Some(super::nodes::views(&call).await?) } else { None };
+    let settings = facts(&call)?;
+    call.item(json!({"settings": settings, "vhosts": vhosts, "nodes": nodes}))
 }
 
 fn sum(rows: BTreeMap<String, Row>) -> Row {

@@ -44,7 +44,7 @@ fn view(call: &Call, name: &str) -> Result<Value> {
     Ok(json!(info))
 }
 
-async fn views(call: &Call) -> Result<Vec<Value>> {
+pub(super) async fn views(call: &Call) -> Result<Vec<Value>> {
     let rates = Rates::parse(call)?;
     let mut views = call.in_vhosts(&|name| Ok(vec![view(call, name)?])).await?;
     if rates::are_disabled(call)? || call.query("columns") == Some("name") && call.query("sort").is_none() {
