@@ -9,7 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
-use warren_queue_host::direct_reply::ReplyAddress;
+use warren_proto::ids::SessionRef;
+use warren_queue_host::direct_reply::{IssuedAddress, ReplyAddress};
+use warren_queue_host::error::BrokerError;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_queue_host::session::registry::Sessions;
 use warren_raft::transport::Transport;
@@ -26,12 +28,17 @@ pub struct ReplyAddresses {
 }
 
 impl ReplyAddresses {
+    /// Gives a session of this node an address for its consumer of direct replies.
+    pub fn issue(&self, session: SessionRef, vhost: &str) -> Result<IssuedAddress, BrokerError> {
+        IssuedAddress::new(&self.sessions, session, vhost)
+    }
+
     /// Decodes a direct reply-to address. `None` if the name is no address, or belongs to another virtual host.
     pub fn reply_address(&self, vhost: &str, name: &[u8]) -> Option<ReplyAddress> {
         ReplyAddress::decode(name).filter(|address| address.is_in(vhost) || self.may_lack_vhost(address))
     }
 
-    /// Whether the session of an address exists. Assumes so if its node does not reply and is not gone.
+    /// Whether the consumer of an address exists. Assumes so if its node does not reply and is not gone.
     #[warren_env::boxed]
     pub async fn has_requester(&self, address: &ReplyAddress) -> bool {
         address.may_be_alive(&self.router) && Box::pin(self.ask_for_requester(address)).await.unwrap_or(true)
@@ -58,6 +65,6 @@ impl ReplyAddresses {
     }
 
     async fn serve(self: Arc<Self>, name: Bytes) -> Result<bool, Refusal> {
-        Ok(ReplyAddress::decode(&name).is_some_and(|address| self.sessions.contains(address.session)))
+        Ok(ReplyAddress::decode(&name).is_some_and(|address| address.has_consumer(&self.sessions)))
     }
 }

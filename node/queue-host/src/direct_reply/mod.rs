@@ -12,6 +12,8 @@
 pub(crate) mod flow;
 pub(crate) mod requester;
 
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -21,6 +23,7 @@ use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 pub use self::requester::STOPPED_AFTER;
 use crate::error::{BrokerError, Failure};
 use crate::queue_rpc::protocol::{Body, Delivery, NO_TERM, QueueEvent, QueuedMessage, ToSession};
+use crate::queue_rpc::registry::Sessions;
 use crate::queue_rpc::router::QueueRouter;
 
 /// The pseudo-queue, and the prefix of every address.
@@ -78,10 +81,15 @@ impl ReplyAddress {
         self.secret == tag
     }
 
-    /// Whether the session may still exist: certain for this node, a guess for others.
+    /// Whether a consumer on this node takes the replies to this address.
+    pub fn has_consumer(&self, sessions: &Sessions) -> bool {
+        sessions.contains(self.session) && sessions.reply_secrets.lock().get(&self.session.id) == Some(&self.secret)
+    }
+
+    /// Whether the consumer may still exist: certain for this node, a guess for others.
     pub fn may_be_alive(&self, router: &QueueRouter) -> bool {
         if self.session.node == router.me() {
-            return router.sessions().contains(self.session);
+            return self.has_consumer(router.sessions());
         }
         !router.queue_transport().is_gone(self.session.node)
     }
@@ -102,6 +110,42 @@ impl ReplyAddress {
     }
 }
 
+/// The address of a session's one consumer of direct replies. The address ceases to exist when this is dropped.
+pub struct IssuedAddress {
+    address: ReplyAddress,
+    sessions: Arc<Sessions>,
+}
+
+impl IssuedAddress {
+    /// Issues a [new address](ReplyAddress::generate) for a session of this node.
+    pub fn new(sessions: &Arc<Sessions>, session: SessionRef, vhost: &str) -> Result<Self, BrokerError> {
+        let address = ReplyAddress::generate(session, vhost)?;
+        let replaced = sessions.reply_secrets.lock().insert(session.id, address.secret.clone());
+        debug_assert!(replaced.is_none(), "a session has two consumers of direct replies");
+        Ok(IssuedAddress { address, sessions: Arc::clone(sessions) })
+    }
+}
+
+impl std::ops::Deref for IssuedAddress {
+    type Target = ReplyAddress;
+
+    fn deref(&self) -> &ReplyAddress {
+        &self.address
+    }
+}
+
+impl std::fmt::Debug for IssuedAddress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("IssuedAddress").field("session", &self.address.session).finish_non_exhaustive()
+    }
+}
+
+impl Drop for IssuedAddress {
+    fn drop(&mut self) {
+        self.sessions.reply_secrets.lock().remove(&self.address.session.id);
+    }
+}
+
 fn secret(nonce: &[u8; NONCE], vhost: &str) -> [u8; SECRET] {
     let mut secret = [0; SECRET];
     secret[..NONCE].copy_from_slice(nonce);
@@ -112,6 +156,22 @@ fn secret(nonce: &[u8; NONCE], vhost: &str) -> [u8; SECRET] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_ends_with_its_consumer_although_its_session_goes_on() {
+        let sessions = Arc::new(Sessions::new(NodeId(1), 1));
+        let (sender, _events) = Sessions::channel(Arc::new(crate::queue_rpc::registry::NoLog));
+        let session = sessions.register(sender);
+
+        let first = IssuedAddress::new(&sessions, session, "/").unwrap();
+        let cancelled = ReplyAddress::clone(&first);
+        assert!(cancelled.has_consumer(&sessions));
+        drop(first);
+        assert!(!cancelled.has_consumer(&sessions));
+
+        let second = IssuedAddress::new(&sessions, session, "/").unwrap();
+        assert!(second.has_consumer(&sessions) && !cancelled.has_consumer(&sessions));
+    }
 
     #[test]
     fn an_address_reads_back_and_other_names_are_none() {

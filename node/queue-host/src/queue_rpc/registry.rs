@@ -33,6 +33,8 @@ pub struct Sessions {
     pub(crate) pacing: Arc<Pacing>,
     pub(crate) windows: TenantWindows,
     pub(crate) reply_flow: ReplyFlow,
+    /// The secret of each direct reply address that has a consumer, by the id of its session.
+    pub(crate) reply_secrets: Mutex<FxHashMap<u64, bytes::Bytes>>,
     next_session: AtomicU64,
     next_call: AtomicU64,
     dropped_replies: AtomicU64,
@@ -54,6 +56,7 @@ impl Sessions {
             pacing: Arc::new(Pacing::new(me)),
             windows: TenantWindows::default(),
             reply_flow: ReplyFlow::default(),
+            reply_secrets: Mutex::default(),
             next_session: AtomicU64::new(1),
             next_call: AtomicU64::new(CALL),
             dropped_replies: AtomicU64::new(0),

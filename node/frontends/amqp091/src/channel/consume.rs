@@ -49,7 +49,7 @@ impl Channel {
 
         // Direct replies pass through no queue, so none of the checks below applies.
         if &*queue == REPLY_TO {
-            self.consume_replies(tag, consume.no_ack, &context.caller.vhost)?;
+            self.consume_replies(tag, consume.no_ack, &context.broker, &context.caller.vhost)?;
             return Ok(started);
         }
 

@@ -1,7 +1,8 @@
 //! The channel's consumer of direct replies (`amq.rabbitmq.reply-to`).
 
 use bytes::Bytes;
-use warren_broker::direct_reply::ReplyAddress;
+use warren_broker::Broker;
+use warren_broker::direct_reply::IssuedAddress;
 use warren_broker::queue::protocol::{Delivery, QueueEvent};
 use warren_proto::amqp091::{ProtocolError, ReplyCode, ShortStr};
 
@@ -12,14 +13,20 @@ use crate::errors::from_broker;
 #[derive(Debug)]
 pub struct ReplyConsumer {
     tag: ShortStr,
-    address: ReplyAddress,
+    address: IssuedAddress,
     /// What `reply-to` is rewritten to.
     name: String,
 }
 
 impl Channel {
     /// Starts the channel's consumer of direct replies.
-    pub(super) fn consume_replies(&mut self, tag: ShortStr, no_ack: bool, vhost: &str) -> Result<(), ProtocolError> {
+    pub(super) fn consume_replies(
+        &mut self,
+        tag: ShortStr,
+        no_ack: bool,
+        broker: &Broker,
+        vhost: &str,
+    ) -> Result<(), ProtocolError> {
         let refused = |text: &'static str| Err(ProtocolError::new(ReplyCode::PreconditionFailed, text));
         if !no_ack {
             return refused("reply consumer cannot acknowledge");
@@ -27,7 +34,7 @@ impl Channel {
         if self.replies.is_some() {
             return refused("reply consumer already set");
         }
-        let address = ReplyAddress::generate(self.session.id(), vhost).map_err(from_broker)?;
+        let address = broker.reply_addresses().issue(self.session.id(), vhost).map_err(from_broker)?;
         self.replies = Some(ReplyConsumer { tag, name: address.encode(), address });
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use warren_broker::Broker;
-use warren_broker::direct_reply::ReplyAddress;
+use warren_broker::direct_reply::IssuedAddress;
 use warren_broker::error::no_queue;
 use warren_broker::metadata::in_line_of;
 use warren_broker::operations::QueueSpec;
@@ -74,13 +74,16 @@ impl Drop for TemporaryQueue {
 pub struct ReplyEndpoint {
     broker: Arc<Broker>,
     pub identity: SessionRef,
-    pub address: ReplyAddress,
+    pub address: IssuedAddress,
 }
 
 impl ReplyEndpoint {
     pub fn new(cx: &Context) -> Result<Self, Fault> {
         let identity = cx.broker.sessions().register(cx.events.clone());
-        let address = ReplyAddress::generate(identity, &cx.caller.vhost)
+        let address = cx
+            .broker
+            .reply_addresses()
+            .issue(identity, &cx.caller.vhost)
             .inspect_err(|_| cx.broker.sessions().unregister(identity));
         Ok(ReplyEndpoint { broker: Arc::clone(&cx.broker), identity, address: address.map_err(|e| cx.fault(e))? })
     }
