@@ -148,6 +148,7 @@ impl Running {
                 ready = transport.writable(), if transport.has_output() => ready.map_err(End::Lost)?,
                 Some(event) = self.events.recv() => self.handle_events(event)?,
                 Some((session, completion)) = self.io.operations.next() => {
+                    self.check_access()?;
                     self.with_owner(session, |session, io| session.complete(completion, io));
                 }
                 () = self.gate.changed(Blocking::All) => self.refresh_alarm(),
@@ -240,8 +241,9 @@ impl Running {
     }
 
     fn handle_events(&mut self, mut event: SessionEvent) -> Result<(), End> {
-        self.check_access()?;
         for left in (0..EVENTS_PER_BATCH).rev() {
+            // The event may have a message that was published after this batch began, and after a permission ended.
+            self.check_access()?;
             match event {
                 SessionEvent::Queue(to) => self.with_owner(to.session, |session, io| session.event(to, io)),
                 SessionEvent::Missed { session, group } => self.with_owner(session, |session, _| {

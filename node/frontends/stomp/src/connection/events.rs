@@ -82,18 +82,25 @@ impl Connection {
 
     /// Handles the events that were postponed or `taken`, those that wait, and a tick that is due.
     pub(super) fn catch_up(&mut self, taken: Option<SessionEvent>) -> Result<(), Fault> {
-        // Check the permissions first, so that nothing is delivered under a revoked permission.
-        if self.registration.check_access(&self.caller)? {
-            self.revoke_subscriptions();
-        }
+        self.check_access()?;
         std::mem::take(&mut self.postponed).into_iter().chain(taken).try_for_each(|event| self.handle_event(event))?;
         for _ in 0..EVENTS_PER_BATCH {
             self.pace_deliveries();
             let Some(event) = self.events.try_recv() else { break };
+            self.check_access()?;
             self.handle_event(event)?;
         }
         self.check_deferred_close()?;
         if self.next_tick <= Instant::now() { self.tick() } else { Ok(()) }
+    }
+
+    /// Ends the subscriptions that are no longer permitted. It must run between taking an event and handling it, since
+    /// the event's message may have been published after the last check.
+    fn check_access(&mut self) -> Result<(), Fault> {
+        if self.registration.check_access(&self.caller)? {
+            self.revoke_subscriptions();
+        }
+        Ok(())
     }
 
     /// Fails if a drain or a stop has asked for a close, and the commit or the checks that deferred it are over.

@@ -84,10 +84,10 @@ impl Running {
             if self.framed.transport.output.len() >= FLUSH_AT {
                 break;
             }
-            match self.events.try_recv() {
-                Some(event) => self.event(event)?,
-                None => break,
-            }
+            let Some(event) = self.events.try_recv() else { break };
+            // The event may have a message that was published after this batch began, and after a permission ended.
+            self.check_access()?;
+            self.event(event)?;
         }
         Ok(())
     }
