@@ -15,7 +15,7 @@ const NAMES: &str = "
     queues/repair queues/restarting queues/stopping recent-history/fetch recent-history/push secret/fingerprints
     standby/append standby/drains standby/outboxes standby/outflows standby/read streams/clients streams/endpoints
     streams/holes streams/read streams/status metadata.synced queues/results queues/configure mqtt/takeover
-    replies/hold
+    replies/hold broker/evict-client
     queues/backlogs mqtt/writing
 ";
 

@@ -4,7 +4,8 @@
 //! limit, nobody is asked. A node that does not reply counts as zero, so a limit can be exceeded during a partition,
 //! and by one for each node that admits a client at the same moment.
 
-use std::collections::BTreeSet;
+mod claims;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +17,29 @@ use warren_proto::ids::NodeId;
 use warren_queue_host::error::{BrokerError, Restriction};
 use warren_raft::transport::Transport;
 
+use self::claims::{Claims, RELEASE_TIMEOUT};
+pub use self::claims::{ClientClaim, OnConflict};
 use crate::connections::{Connections, Counts};
 
 /// The peer call that returns a node's counts for a user and a virtual host.
 pub(crate) const USED: Method<Question, Used> = Method::json("broker/used").open_to_tools();
 /// How long to wait for another node's counts.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The peer call that closes a user's connection with a client identifier. It returns whether the identifier is free on
+/// that node. Only nodes with `warren_0.9.0` serve it.
+const EVICT: Method<Eviction, bool> = Method::json("broker/evict-client");
+/// How often a connection tries to replace others. Two that arrive together can each see the other's claim.
+const REPLACE_ATTEMPTS: usize = 3;
+/// The longest random pause between those attempts, in ms.
+const REPLACE_PAUSE_MS: u64 = 100;
+
+/// Whose connection to close.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Eviction {
+    vhost: String,
+    client: String,
+    user: String,
+}
 
 /// What to count.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -65,23 +83,6 @@ pub struct Admission {
 impl Drop for Admission {
     fn drop(&mut self) {
         self.counts.lock().add_connections(&self.user, &self.vhost, -1);
-    }
-}
-
-/// The client identifiers that connections of this node have to themselves, as (virtual host, identifier).
-type Claims = Mutex<BTreeSet<(String, String)>>;
-
-/// Keeps other connections from claiming a client identifier, until it is dropped.
-#[derive(Debug)]
-pub struct ClientClaim {
-    claims: Arc<Claims>,
-    key: (String, String),
-}
-
-impl Drop for ClientClaim {
-    fn drop(&mut self) {
-        let was_claimed = self.claims.lock().remove(&self.key);
-        debug_assert!(was_claimed, "two connections held one client identifier");
     }
 }
 
@@ -130,16 +131,39 @@ impl ConnectionLimits {
         Ok(admission)
     }
 
-    /// Claims a client identifier. `None` if a connection of any node has it.
+    /// Claims a client identifier for a connection of `user`. `None` if a connection of any node keeps it.
     #[warren_env::boxed]
-    pub async fn claim_client(&self, vhost: &str, client: &str) -> Option<ClientClaim> {
+    pub async fn claim_client(
+        &self,
+        vhost: &str,
+        client: &str,
+        user: &str,
+        on_conflict: OnConflict,
+    ) -> Option<ClientClaim> {
+        if on_conflict == OnConflict::Refuse {
+            return self.claim_if_free(vhost, client, user).await;
+        }
+
+        let eviction = Eviction { vhost: vhost.to_owned(), client: client.to_owned(), user: user.to_owned() };
+        for _ in 0..REPLACE_ATTEMPTS {
+            let peers = self.running_peers();
+            let elsewhere = EVICT.ask_all(&self.transport, &peers, &eviction, RELEASE_TIMEOUT + REPLY_TIMEOUT / 2);
+            let (is_free_here, is_free_elsewhere) = tokio::join!(self.claims.evict(vhost, client, user), elsewhere);
+            if !is_free_here || is_free_elsewhere.contains(&false) {
+                return None;
+            }
+            if let Some(claim) = self.claim_if_free(vhost, client, user).await {
+                return Some(claim);
+            }
+            tokio::time::sleep(Duration::from_millis(warren_env::random::id() % REPLACE_PAUSE_MS)).await;
+        }
+        None
+    }
+
+    async fn claim_if_free(&self, vhost: &str, client: &str, user: &str) -> Option<ClientClaim> {
         // The identifier is claimed here before the other nodes are asked, so that of two rivals at least one sees the
         // other.
-        let key = (vhost.to_owned(), client.to_owned());
-        if !self.claims.lock().insert(key.clone()) {
-            return None;
-        }
-        let claim = ClientClaim { claims: Arc::clone(&self.claims), key };
+        let claim = self.claims.insert(vhost, client, user)?;
 
         let question = Question { user: String::new(), vhost: vhost.to_owned(), client: Some(client.to_owned()) };
         (self.ask_all(question).await.client_claims == 1).then_some(claim)
@@ -179,15 +203,20 @@ impl ConnectionLimits {
 
     async fn ask_all(&self, question: Question) -> Used {
         let here = self.used_here(&question);
-        let mut others: Vec<NodeId> = self.metadata.nodes().iter().map(|node| node.id).collect();
-        others.retain(|node| *node != self.me && self.transport.is_up(*node));
+        let others = self.running_peers();
         USED.ask_all(&self.transport, &others, &question, REPLY_TIMEOUT).await.into_iter().fold(here, Used::plus)
+    }
+
+    fn running_peers(&self) -> Vec<NodeId> {
+        let mut peers: Vec<NodeId> = self.metadata.nodes().iter().map(|node| node.id).collect();
+        peers.retain(|node| *node != self.me && self.transport.is_up(*node));
+        peers
     }
 
     fn used_here(&self, of: &Question) -> Used {
         let mut used = Used::default();
         if let Some(client) = &of.client {
-            used.client_claims = self.claims.lock().contains(&(of.vhost.clone(), client.clone())).into();
+            used.client_claims = self.claims.contains(&of.vhost, client).into();
             return used;
         }
 
@@ -198,9 +227,12 @@ impl ConnectionLimits {
         used
     }
 
-    /// Registers [`USED`].
+    /// Registers [`USED`] and [`EVICT`].
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
         USED.serve(calls, self, |limits, question| async move { Ok(limits.used_here(&question)) });
+        EVICT.serve(calls, self, |limits, Eviction { vhost, client, user }| async move {
+            Ok(limits.claims.evict(&vhost, &client, &user).await)
+        });
     }
 }
 

@@ -26,7 +26,7 @@ use crate::config::NodeConfig;
 use crate::connections::Connections;
 use crate::definitions_document::Document;
 use crate::forget::NodeRemoval;
-use crate::limits::{Admission, ClientClaim, ConnectionLimits};
+use crate::limits::{Admission, ClientClaim, ConnectionLimits, OnConflict};
 use crate::maintenance::Maintenance;
 use crate::mirroring::Mirroring;
 use crate::operations::admin::Accounts;
@@ -496,9 +496,15 @@ impl Broker {
         self.limits.admit_connection(user, vhost).await
     }
 
-    /// Claims a client identifier within a virtual host. `None` if a connection of any node has it.
-    pub async fn claim_client(&self, vhost: &str, client: &str) -> Option<ClientClaim> {
-        self.limits.claim_client(vhost, client).await
+    /// Claims a client identifier within a virtual host. `None` if a connection of any node keeps it.
+    pub async fn claim_client(
+        &self,
+        vhost: &str,
+        client: &str,
+        user: &str,
+        on_conflict: OnConflict,
+    ) -> Option<ClientClaim> {
+        self.limits.claim_client(vhost, client, user, on_conflict).await
     }
 
     /// Whether the virtual host is at its connection limit. It reserves nothing, so it can precede a login.

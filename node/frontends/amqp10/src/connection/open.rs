@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use warren_broker::feature_flags::Release;
-use warren_broker::limits::ClientClaim;
+use warren_broker::limits::{ClientClaim, OnConflict};
 use warren_broker::{Broker, ConnectionInfo, identity};
 use warren_connection::{Admitted, ClientNames, Framing, Refusal, Transport, admit};
 use warren_proto::amqp10::{
@@ -24,6 +24,13 @@ use crate::settings::Settings;
 const MIN_IDLE_TIMEOUT: u32 = 1000;
 /// The capability by which a client asks to be the only one with its container id, as JMS requires of a client id.
 const SOLE_CONNECTION: &str = "sole-connection-for-container";
+/// The client's property that says which of two such connections stays, and its value for the newer one.
+const ENFORCEMENT_POLICY: &str = "sole-connection-enforcement-policy";
+const CLOSE_EXISTING: i64 = 1;
+/// The broker's property that says whether it finds every other such connection, and its value for "not always": a
+/// node that does not reply is passed over.
+const DETECTION_POLICY: &str = "sole-connection-detection-policy";
+const WEAK_DETECTION: u32 = 1;
 
 pub struct Opened {
     pub login: Login,
@@ -53,12 +60,13 @@ pub async fn open(
     if header[..] != AMQP_HEADER {
         return Err(Fault::new(condition::FRAMING_ERROR, "expected the AMQP protocol header after SASL").into());
     }
-    let opened = negotiate(transport, login, names, broker, settings).await;
+    let mut offers_sole = false;
+    let opened = negotiate(transport, login, names, &mut offers_sole, broker, settings).await;
     if matches!(opened, Err(End::NotAdmitted(_))) {
         return opened;
     }
     let out = transport.output.buffer();
-    write_open(out, opened.as_ref().ok(), broker, settings);
+    write_open(out, opened.as_ref().ok(), offers_sole, broker, settings);
     if let Err(End::Error(fault)) = &opened {
         write_frame(out, 0, &Close { error: Some(fault.error()) });
     }
@@ -69,10 +77,12 @@ pub async fn open(
     opened
 }
 
+/// Sets `offers_sole` if the connection is treated as a sole one, also if it is then refused.
 async fn negotiate(
     transport: &mut Transport,
     login: Login,
     names: &mut ClientNames,
+    offers_sole: &mut bool,
     broker: &Broker,
     settings: &Settings,
 ) -> Result<Opened, End> {
@@ -121,22 +131,43 @@ async fn negotiate(
     };
 
     let idle_timeout = open.idle_time_out.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms.into()));
-    let claim = claim_container(&open, vhost, broker).await?;
-    Ok(Opened { login, info, idle_timeout, admission, claim })
-}
 
-async fn claim_container(open: &Open<'_>, vhost: &str, broker: &Broker) -> Result<Option<ClientClaim>, Fault> {
     // Grant the sole-connection capability only once `warren_0.4.0` is enabled, because older nodes do not track which
     // container ids are in use.
     let is_desired = open.desired_capabilities.multiple().any(|name| name.as_str() == Some(SOLE_CONNECTION));
-    if !is_desired || !broker.feature_flags().has(Release::V0_4) {
-        return Ok(None);
-    }
+    *offers_sole = is_desired && broker.feature_flags().has(Release::V0_4);
+    let claim = match *offers_sole {
+        true => Some(claim_container(open.container_id, &properties, &info, broker).await?),
+        false => None,
+    };
+    Ok(Opened { login, info, idle_timeout, admission, claim })
+}
 
-    broker.claim_client(vhost, open.container_id).await.map(Some).ok_or_else(|| {
-        let fault = Fault::invalid(format!("container-id '{}' has a connection already", open.container_id));
+async fn claim_container(
+    container_id: &str,
+    properties: &FieldTable,
+    info: &ConnectionInfo,
+    broker: &Broker,
+) -> Result<ClientClaim, Fault> {
+    // Nodes of Warren 0.8 cannot be asked to close a connection, so until all are upgraded the newcomer is refused.
+    let replaces = properties.get(ENFORCEMENT_POLICY).and_then(FieldValue::as_int) == Some(CLOSE_EXISTING)
+        && broker.feature_flags().has(Release::V0_9);
+    let on_conflict = if replaces { OnConflict::Replace } else { OnConflict::Refuse };
+
+    broker.claim_client(&info.vhost, container_id, &info.user, on_conflict).await.ok_or_else(|| {
+        let fault = Fault::invalid(format!("container-id '{container_id}' has a connection already"));
         fault.with_info(|info| info.entry(Symbol("invalid-field"), Symbol("container-id")))
     })
+}
+
+/// Waits until a newer sole connection takes the place of the one with `claim`, and returns the error to close it with.
+pub async fn replaced(claim: Option<&mut ClientClaim>) -> Fault {
+    match claim {
+        Some(claim) => claim.replaced().await,
+        None => std::future::pending().await,
+    }
+    let fault = Fault::new(condition::RESOURCE_LOCKED, "a newer connection has taken over the container-id");
+    fault.with_info(|info| info.entry(Symbol("sole-connection-enforcement"), true))
 }
 
 fn not_admitted(refusal: Refusal) -> End {
@@ -148,7 +179,7 @@ fn not_admitted(refusal: Refusal) -> End {
     End::NotAdmitted(Fault::new(condition, refusal))
 }
 
-fn write_open(out: &mut BytesMut, opened: Option<&Opened>, broker: &Broker, settings: &Settings) {
+fn write_open(out: &mut BytesMut, opened: Option<&Opened>, offers_sole: bool, broker: &Broker, settings: &Settings) {
     let info = opened.map(|opened| &opened.info);
     let mut properties = FieldTable::new()
         .with("cluster_name", settings.cluster_name.as_str())
@@ -164,9 +195,12 @@ fn write_open(out: &mut BytesMut, opened: Option<&Opened>, broker: &Broker, sett
         // This property tells a client to wait for the `close` that follows, rather than report success.
         properties.push("amqp:connection-establishment-failed", true);
     }
+    if offers_sole {
+        properties.push(DETECTION_POLICY, FieldValue::U32(WEAK_DETECTION));
+    }
     let properties = Encoded::new(FieldValue::Table(properties));
 
-    let sole = opened.is_some_and(|opened| opened.claim.is_some()).then_some(SOLE_CONNECTION);
+    let sole = offers_sole.then_some(SOLE_CONNECTION);
     let capabilities = Encoded::symbols(["LINK_PAIR_V1_0", "ANONYMOUS-RELAY"].into_iter().chain(sole));
     let open = Open {
         container_id: &settings.cluster_name,

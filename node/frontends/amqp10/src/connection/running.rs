@@ -19,7 +19,7 @@ use warren_proto::ids::SessionRef;
 
 use super::End;
 use super::frames::Unhandled;
-use super::open::Opened;
+use super::open::{Opened, replaced};
 use crate::context::Context;
 use crate::fault::Fault;
 use crate::session::{Io, Session};
@@ -152,6 +152,7 @@ impl Running {
                     self.with_owner(session, |session, io| session.complete(completion, io));
                 }
                 () = self.gate.changed(Blocking::All) => self.refresh_alarm(),
+                fault = replaced(self.claim.as_mut()) => return Err(fault.into()),
                 () = transport.intake_retry() => {}
                 () = &mut timer => {
                     if is_due(self.deadlines()[1]) && self.unhandled.is_none() {
