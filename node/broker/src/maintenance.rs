@@ -218,7 +218,7 @@ impl Maintenance {
 /// Keeps a node in maintenance from leading. Runs until the broker is gone.
 pub(crate) async fn watch(maintenance: Weak<Maintenance>) {
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        warren_env::tick::sleep(POLL_INTERVAL).await;
         let Some(maintenance) = maintenance.upgrade() else { return };
         if maintenance.is_in_maintenance() {
             maintenance.set_abstains(true);

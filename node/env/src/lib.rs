@@ -1,4 +1,5 @@
-//! A node's access to the operating system: [`time`], [`random`] numbers, [`blocking`] work and threads.
+//! A node's access to the operating system: [`time`] and its [`tick`], [`random`] numbers, [`blocking`] work and
+//! threads.
 //!
 //! No other code of a node asks the operating system for these, and `clippy.toml` keeps it so. Files go through
 //! `warren-files` and sockets through `warren-net` in the same way.
@@ -14,6 +15,7 @@ pub mod process;
 pub mod random;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+pub mod tick;
 pub mod time;
 
 pub use warren_macros::boxed;

@@ -31,7 +31,7 @@ pub struct Exit(pub i32);
 /// One simulated machine. Create and enter it within a single-threaded runtime whose clock is paused.
 pub struct Host {
     rng: Mutex<fastrand::Rng>,
-    created: Instant,
+    pub(crate) created: Instant,
     wall_at_creation_ms: AtomicI64,
     devices: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
 }

@@ -189,6 +189,7 @@ impl Server {
             warren_env::blocking::set_cores(cores);
             builder.worker_threads(cores);
         }
+        warren_env::tick::start();
         let runtime = match builder.enable_all().thread_name("warren").build() {
             Ok(runtime) => runtime,
             Err(error) => {

@@ -80,7 +80,7 @@ pub async fn maintain(broker: Weak<Broker>) {
         tokio::select! {
             _ = plugins.changed() => {}
             _ = alarms.changed() => {}
-            () = tokio::time::sleep(CHECK_INTERVAL), if enabled => {}
+            () = warren_env::tick::sleep(CHECK_INTERVAL), if enabled => {}
         }
     }
 }

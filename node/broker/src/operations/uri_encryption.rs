@@ -102,6 +102,6 @@ pub(crate) async fn run(parameters: Weak<Parameters>) {
             }
         }
         drop((parameters, view));
-        tokio::time::sleep(INTERVAL).await;
+        warren_env::tick::sleep(INTERVAL).await;
     }
 }

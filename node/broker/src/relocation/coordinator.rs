@@ -90,7 +90,7 @@ impl Moves {
                 // scan finds them again.
                 Err(_) => self.running.clear(),
             },
-            () = sleep(TICK) => {}
+            () = warren_env::tick::sleep(TICK) => {}
         }
     }
 

@@ -3,7 +3,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::{Alarms, Exhaustion, exhaustion, memory};
+use warren_env::tick;
+
+use super::{Alarms, Exhaustion, Resource, exhaustion, memory};
 use crate::tasks::Tasks;
 
 /// How long a starting node waits for the alarms of reachable peers, which send them ten times a second.
@@ -58,8 +60,10 @@ async fn watch_peers(alarms: Weak<Alarms>) {
 }
 
 async fn watch_memory(alarms: Weak<Alarms>) {
-    while let Some(pause) = alarms.upgrade().map(|alarms| alarms.check_memory()) {
-        tokio::time::sleep(pause).await;
+    while let Some((pause, short)) = alarms.upgrade().map(|alarms| (alarms.check_memory(), alarms.own())) {
+        // The pause of an alarm is also its shortest duration, so the tick must not shorten it.
+        let sleep = if short.contains(Resource::Memory) { tokio::time::sleep } else { tick::sleep };
+        sleep(pause).await;
     }
 }
 
@@ -80,7 +84,7 @@ async fn trim_memory(alarms: Weak<Alarms>, exhaustion: Exhaustion, reserve: impl
         watch.observe(resident, thresholds, warren_env::time::Instant::now());
 
         let nearest = target.min(thresholds.lasting);
-        tokio::time::sleep(memory::pause(resident.min(nearest), nearest).min(interval)).await;
+        tick::sleep(memory::pause(resident.min(nearest), nearest).min(interval)).await;
     }
 }
 
@@ -88,6 +92,6 @@ async fn watch_disk(alarms: Weak<Alarms>) {
     while let Some(alarms) = alarms.upgrade() {
         let pause = alarms.check_disk().await;
         // A new limit may call for a shorter pause.
-        let _ = tokio::time::timeout(pause, alarms.disk_limit_changed.notified()).await;
+        let _ = tokio::time::timeout_at(tick::within(pause), alarms.disk_limit_changed.notified()).await;
     }
 }

@@ -21,7 +21,7 @@ pub async fn restart_ages_after_steps(directories: [PathBuf; 2]) {
             let directories = directories.clone();
             let _ = warren_env::blocking::spawn(move || directories.iter().for_each(|path| touch_all(path))).await;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        warren_env::tick::sleep(LOOK_INTERVAL).await;
     }
 }
 

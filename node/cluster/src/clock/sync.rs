@@ -34,6 +34,7 @@ const BOOT_ATTEMPTS: usize = 3;
 const DISPUTE_TIMEOUT: Duration = Duration::from_secs(20);
 const DISPUTE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between looks at the wall clock, and between comparisons while the time is provisional.
+/// The two intervals below end at the last look that they contain.
 const TICK: Duration = Duration::from_secs(1);
 const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
 /// The longest interval between saves of the time. After a crash, the outage begins at the last save.
@@ -246,7 +247,7 @@ impl ClusterClock {
     /// Saves the time after each step of a wall clock, and now and then.
     pub async fn keep_saved(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(TICK).await;
+            warren_env::tick::sleep(TICK).await;
             let saved = *self.saved.lock();
             if saved.is_some_and(|saved| saved.is_old() || saved.differs_from(self.state.lock().observe_walls())) {
                 self.save().await;
@@ -259,7 +260,7 @@ impl ClusterClock {
         let mut compared_at = Instant::now();
         let mut told_ms = wall_offset_ms();
         loop {
-            tokio::time::sleep(TICK).await;
+            warren_env::tick::sleep(TICK).await;
             // Before the node is in service, its metadata may name the members of long ago.
             if self.saved.lock().is_some() {
                 self.follow_members(&metadata);
@@ -271,7 +272,7 @@ impl ClusterClock {
 
             // The peers learn of a step at once. Their median would otherwise lag when all clocks are corrected.
             let is_urgent = self.state.lock().take_urgency() || is_step(told_ms, wall_offset_ms());
-            if is_urgent || compared_at.elapsed() >= COMPARE_INTERVAL {
+            if is_urgent || compared_at.elapsed() + TICK > COMPARE_INTERVAL {
                 told_ms = wall_offset_ms();
                 self.compare(self.running_peers()).await;
                 compared_at = Instant::now();
@@ -283,7 +284,7 @@ impl ClusterClock {
 impl Saved {
     /// The interval doubles after a boot, so that a cluster that keeps crashing still counts its time in service.
     fn is_old(&self) -> bool {
-        self.last_at.elapsed() >= SAVE_INTERVAL.min(self.last_at - self.first_at)
+        self.last_at.elapsed() >= (SAVE_INTERVAL - TICK).min(self.last_at - self.first_at)
     }
 
     fn differs_from(&self, skews: Skews) -> bool {

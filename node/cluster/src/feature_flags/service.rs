@@ -328,7 +328,7 @@ impl FeatureFlags {
     pub async fn look_after(self: Arc<Self>) {
         for tick in 1_u64.. {
             let compare = tokio::select! {
-                () = tokio::time::sleep(TICK) => tick.is_multiple_of(COMPARE),
+                () = warren_env::tick::sleep(TICK) => tick.is_multiple_of(COMPARE),
                 () = self.compare.notified() => true,
             };
             self.publish_enabled().await;

@@ -172,7 +172,7 @@ pub async fn follow_addresses(member: Arc<LocalMember>) {
 pub async fn watch(member: Arc<LocalMember>) {
     let LocalMember { callers, metadata, transport, .. } = &*member;
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        warren_env::tick::sleep(LOOK_INTERVAL).await;
         // Ignore calls from a decommissioned node, which runs on for a moment with its old list of nodes.
         let latest = Relocation::get(&metadata.tree()).ok().flatten();
         let is_dismissed = |name: &str| latest.as_ref().is_some_and(|latest| latest.nodes().any(|node| node == name));

@@ -147,7 +147,7 @@ impl LocalMember {
 pub async fn watch(member: Arc<LocalMember>) {
     let mut leaderless = false;
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        warren_env::tick::sleep(POLL_INTERVAL).await;
         let before = std::mem::replace(&mut leaderless, member.metadata.leader().is_none());
         if before && leaderless && member.was_removed().await {
             abandon(EXIT_NEEDS_OPERATOR, || tracing::error!("{ADVICE}"));

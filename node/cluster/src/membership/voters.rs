@@ -106,7 +106,7 @@ fn next_change(
 pub async fn watch(metadata: Metadata, placement: Arc<dyn VoterPlacement>, replace_after: Duration) {
     let mut away: HashMap<NodeId, Instant> = HashMap::new();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        warren_env::tick::sleep(POLL_INTERVAL).await;
         let Some(host) = metadata.host() else { continue };
         let Some(status) = host.status(GroupId::METADATA) else { continue };
         let nodes: Vec<NodeId> = status.membership.members.iter().map(|m| m.node).collect();

@@ -25,7 +25,7 @@ impl Metadata {
 pub async fn run(metadata: Metadata) {
     loop {
         while metadata.reaches_leader() {
-            sleep(POLL_INTERVAL).await;
+            warren_env::tick::sleep(POLL_INTERVAL).await;
         }
         let lost_at = Instant::now();
         let mut warn_at = WARN_AFTER;

@@ -41,7 +41,7 @@ pub async fn run(mqtt: Weak<Mqtt>) {
     let mut watched = false;
     for round in 0_u64.. {
         if !std::mem::take(&mut watched) {
-            tokio::time::sleep(INTERVAL).await;
+            warren_env::tick::sleep(INTERVAL).await;
         }
         let Some(mqtt) = mqtt.upgrade() else { return };
         let broker = &mqtt.broker;

@@ -65,8 +65,10 @@ pub async fn run(hosts: Arc<QueueHosts>, transport: Transport, flags: Arc<Featur
             }
         }
 
-        tokio::time::sleep(PAUSE).await;
-        let _ = tokio::time::timeout(RETRY, budget.exceeded()).await;
+        // The pause comes last, so that it has usually passed and needs no timer.
+        let pause_ends = Instant::now() + PAUSE;
+        let _ = tokio::time::timeout_at(warren_env::tick::within(RETRY), budget.exceeded()).await;
+        tokio::time::sleep_until(pause_ends).await;
     }
 }
 

@@ -48,7 +48,7 @@ impl PauseDetector {
                 now = Instant::now();
             }
             self.checked_ms.store(now.duration_since(self.start).as_millis() as u64, Ordering::Release);
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            warren_env::tick::sleep(CHECK_INTERVAL).await;
         }
     }
 }

@@ -96,7 +96,7 @@ impl Subscriptions {
 
 async fn sweep(context: Weak<StandbyContext>) {
     loop {
-        tokio::time::sleep(SWEEP_INTERVAL).await;
+        warren_env::tick::sleep(SWEEP_INTERVAL).await;
         let Some(context) = context.upgrade() else { return };
         let mut all = context.subscriptions.all.lock();
         all.retain(|_, kept| kept.feed.head().is_some() && kept.used_at.lock().elapsed() < IDLE_TIMEOUT);

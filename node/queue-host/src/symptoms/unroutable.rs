@@ -90,7 +90,7 @@ impl UnroutablePublishes {
     /// Logs the exchanges that have new drops, in turn. It never returns.
     pub async fn keep_logging(&self) {
         loop {
-            tokio::time::sleep(LOG_INTERVAL).await;
+            warren_env::tick::sleep(LOG_INTERVAL).await;
             let Some(drops) = self.0.lock().next_to_log(Instant::now()) else { continue };
 
             // Log at the info level, because some applications publish unroutable messages on purpose.

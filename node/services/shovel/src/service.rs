@@ -244,7 +244,10 @@ impl Service {
             announce_polls(&self.broker, &jobs);
             used::follow_jobs(&self.broker, &jobs);
             previous = jobs;
-            tokio::time::sleep(ROUND).await;
+
+            // The tick would shorten the round, and so add to the calls that renew a lease.
+            let next_round = if active { tokio::time::sleep } else { warren_env::tick::sleep };
+            next_round(ROUND).await;
         }
     }
 

@@ -49,7 +49,7 @@ async fn run(broker: Arc<Broker>) {
     loop {
         upkeep(&broker);
         match assignment(&broker) {
-            None => tokio::time::sleep(IDLE_INTERVAL).await,
+            None => warren_env::tick::sleep(IDLE_INTERVAL).await,
             // Cancel the work when it is superseded: a promotion must not wait for a call to a primary that is gone.
             Some(began) => tokio::select! {
                 biased;

@@ -30,7 +30,9 @@ struct Takeover {
 pub(super) async fn watch(broker: Arc<Broker>) {
     let mut open = BTreeMap::<NodeId, Takeover>::new();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        // An open takeover needs whole intervals, or its quiet time would take one poll more.
+        let next_poll = if open.is_empty() { warren_env::tick::sleep } else { tokio::time::sleep };
+        next_poll(POLL_INTERVAL).await;
         let last_at = Instant::now();
         for (group, node) in broker.takeovers().take() {
             let new = Takeover { queues: 0, first: Vec::new(), last_at, has_failed: false };

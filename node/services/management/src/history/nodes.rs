@@ -50,7 +50,8 @@ pub(super) async fn watch(broker: Arc<Broker>) {
         }
         was_leader = is_leader;
 
-        let (node, status) = match tokio::time::timeout(POLL_INTERVAL, events.recv()).await {
+        let (node, status) = match tokio::time::timeout_at(warren_env::tick::within(POLL_INTERVAL), events.recv()).await
+        {
             Ok(Ok(PeerEvent::Up(node, ..))) => (node, PeerStatus::Reachable),
             Ok(Ok(PeerEvent::Suspected(node))) => (node, PeerStatus::Suspected),
             Ok(Ok(PeerEvent::Gone(node))) => (node, PeerStatus::Gone),

@@ -99,7 +99,7 @@ impl Recorder {
         tasks.spawn("history of drops", (Arc::clone(broker), Arc::clone(&drops)), |(broker, drops)| async move {
             loop {
                 drops.lock().await.record(&broker, Flush::Due);
-                tokio::time::sleep(drops::POLL_INTERVAL).await;
+                warren_env::tick::sleep(drops::POLL_INTERVAL).await;
             }
         });
         Recorder { shared, drops, tasks }

@@ -156,7 +156,7 @@ pub async fn revive(process: &(impl Drainable + ?Sized), actor: &Actor) -> Resul
 #[warren_env::boxed]
 pub async fn follow(process: &(impl Drainable + ?Sized)) -> Infallible {
     loop {
-        tokio::time::sleep(FOLLOW_INTERVAL).await;
+        warren_env::tick::sleep(FOLLOW_INTERVAL).await;
         if let Err(error) = apply_stored_state(process).await {
             tracing::warn!(%error, "failed to apply the stored maintenance state");
         }
