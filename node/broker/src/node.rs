@@ -243,7 +243,7 @@ impl Broker {
     }
 
     /// The memory and disk alarms of all nodes. While any is set, publishers are blocked.
-    pub fn alarms(&self) -> &Alarms {
+    pub fn alarms(&self) -> &Arc<Alarms> {
         &self.alarms
     }
 

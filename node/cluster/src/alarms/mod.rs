@@ -16,7 +16,6 @@ pub mod reserve;
 mod resource;
 mod state;
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -24,6 +23,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
 use warren_proto::ids::NodeId;
 use warren_raft::transport::Transport;
 
@@ -59,15 +59,15 @@ pub struct Alarms {
     transport: Transport,
     settings: AlarmSettings,
     /// Locked only on threads that may block.
-    disks: Arc<Mutex<disk::Disks>>,
+    disks: Mutex<disk::Disks>,
     /// The bits of the alarms on any node, which publishers read without a lock.
     now: AtomicU8,
     changes: watch::Sender<Resources>,
     /// This node's measurements, and the alarms that follow from them.
     own: Mutex<(ResourceStats, Resources)>,
     state: Mutex<State>,
-    /// Wakes the disk monitor, whose next check may now be due sooner.
-    disk_limit_changed: Notify,
+    /// Wakes the disk monitor, because a check has asked for a shorter pause than the monitor is taking.
+    disk_check_due: Notify,
 }
 
 impl Alarms {
@@ -94,12 +94,12 @@ impl Alarms {
             name: name.to_owned(),
             transport,
             settings,
-            disks: Arc::new(Mutex::new(disk::Disks::new(directories, demand))),
+            disks: Mutex::new(disk::Disks::new(directories, demand)),
             now: AtomicU8::new(0),
             changes: watch::Sender::new(Resources::NONE),
             own: Mutex::new((stats, Resources::NONE)),
             state: Mutex::default(),
-            disk_limit_changed: Notify::new(),
+            disk_check_due: Notify::new(),
         }
     }
 
@@ -138,10 +138,10 @@ impl Alarms {
 
     /// Sets this node's limit of free disk space until its next start, and checks the disks at once.
     #[warren_env::boxed]
-    pub async fn set_disk_limit(&self, limit: DiskLimit) {
+    pub async fn set_disk_limit(self: &Arc<Self>, limit: DiskLimit) {
         self.own.lock().0.disk_setting = limit;
-        self.check_disk().await;
-        self.disk_limit_changed.notify_one();
+        // Whatever pause the monitor is taking, the new limit may call for a shorter one.
+        let _ = self.start_disk_check(Duration::MAX).await;
         tracing::info!(bytes = self.stats().disk_limit, "free disk space limit set");
     }
 
@@ -165,12 +165,24 @@ impl Alarms {
         memory::pause(used.unwrap_or(0), self.stats().memory_limit).min(self.settings.memory_interval)
     }
 
-    /// Updates the disk alarm, and returns the time until the next check.
-    async fn check_disk(&self) -> Duration {
-        let disks = Arc::clone(&self.disks);
-        // A hung disk must not block a thread of the runtime.
-        let looked = warren_env::blocking::spawn(move || disks.lock().check()).await;
-        let reading = looked.unwrap_or_else(|error| Err(io::Error::other(error)));
+    /// Checks the disks on the blocking pool, since a hung disk must not block a worker. The result is the time until
+    /// the next check. If that is below `current_pause`, the monitor is woken.
+    fn start_disk_check(self: &Arc<Self>, current_pause: Duration) -> JoinHandle<Duration> {
+        let alarms = Arc::clone(self);
+        warren_env::blocking::spawn(move || {
+            let pause = alarms.check_disk();
+            if pause < current_pause {
+                alarms.disk_check_due.notify_one();
+            }
+            pause
+        })
+    }
+
+    /// Updates the disk alarm, and returns the time until the next check. Blocks.
+    fn check_disk(&self) -> Duration {
+        // Hold the lock to the end, so that an older reading cannot replace a newer one.
+        let mut disks = self.disks.lock();
+        let reading = disks.check();
 
         {
             let (stats, short) = &mut *self.own.lock();

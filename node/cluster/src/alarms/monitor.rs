@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use warren_env::tick;
 
-use super::{Alarms, Exhaustion, Resource, exhaustion, memory};
+use super::{Alarms, Exhaustion, Resource, disk, exhaustion, memory};
 use crate::tasks::Tasks;
 
 /// How long a starting node waits for the alarms of reachable peers, which send them ten times a second.
@@ -23,7 +23,7 @@ pub async fn start(
 ) {
     alarms.check_memory();
     memory::warn_if_throttled_below(alarms.stats().memory_limit);
-    let _ = tokio::time::timeout(FIRST_CHECK_TIMEOUT, alarms.check_disk()).await;
+    let _ = tokio::time::timeout(FIRST_CHECK_TIMEOUT, alarms.start_disk_check(Duration::ZERO)).await;
     let _ = tokio::time::timeout(PEER_ALARMS_TIMEOUT, wait_for_peer_alarms(alarms)).await;
     alarms.refresh();
 
@@ -88,10 +88,13 @@ async fn trim_memory(alarms: Weak<Alarms>, exhaustion: Exhaustion, reserve: impl
     }
 }
 
+/// Takes the pause that the previous check asked for while the next check runs, because awaiting the check first would
+/// wake a worker only to set a timer. A check that asks for a shorter pause ends the current one.
 async fn watch_disk(alarms: Weak<Alarms>) {
+    let mut pause = disk::MAX_CHECK_INTERVAL;
     while let Some(alarms) = alarms.upgrade() {
-        let pause = alarms.check_disk().await;
-        // A new limit may call for a shorter pause.
-        let _ = tokio::time::timeout_at(tick::within(pause), alarms.disk_limit_changed.notified()).await;
+        let check = alarms.start_disk_check(pause);
+        let _ = tokio::time::timeout_at(tick::within(pause), alarms.disk_check_due.notified()).await;
+        pause = check.await.unwrap_or(pause);
     }
 }
