@@ -93,6 +93,7 @@ pub fn node_config_of(node: &NodeName, settings: &Settings, node_dir: &Path, sec
             total_memory: settings.alarms.total_memory,
             budget: settings.alarms.budget,
             memory_used: memory::used(settings.alarms.strategy),
+            memory_resident: memory::resident,
             trim_memory: memory::trim,
             disk: settings.alarms.disk,
         },

@@ -16,16 +16,12 @@ fn allocated() -> Option<u64> {
     stats.iter().find(|(name, bytes)| *name == "allocated" && *bytes > 0).map(|(_, bytes)| *bytes)
 }
 
-/// Returns freed memory to the system if the process is larger than `target`, and tells its size before that.
+/// Returns freed memory to the system for a process that is larger than `target`.
 ///
 /// The allocator bounds freed memory only by its age, so a faster node would keep more. A little stays, to be used
 /// again.
-pub fn trim(target: u64) -> Option<u64> {
-    let size = resident()?;
-    if size > target {
-        allocator::purge_above(target / 16);
-    }
-    Some(size)
+pub fn trim(target: u64) {
+    allocator::purge_above(target / 16);
 }
 
 /// What tells the memory in use by that strategy.

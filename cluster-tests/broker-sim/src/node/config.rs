@@ -155,7 +155,8 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
             total_memory: Some(TOTAL_MEMORY),
             budget: None,
             memory_used,
-            trim_memory: |_| None,
+            memory_resident: || None,
+            trim_memory: |_| (),
             disk: DiskLimit::Absolute(DISK_FREE_LIMIT),
         },
     }

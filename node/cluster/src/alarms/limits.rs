@@ -57,9 +57,10 @@ pub struct AlarmSettings {
     pub budget: Option<u64>,
     /// Measures the bytes in use, with the configured strategy (`vm_memory_calculation_strategy`).
     pub memory_used: fn() -> Option<u64>,
-    /// Gives freed memory back to the system if the resident size exceeds the argument, and returns that size. May
-    /// block.
-    pub trim_memory: fn(u64) -> Option<u64>,
+    /// Measures the resident size in bytes, whatever the strategy.
+    pub memory_resident: fn() -> Option<u64>,
+    /// Gives freed memory back to the system, for a process whose resident size exceeds the argument. May block.
+    pub trim_memory: fn(u64),
     /// The free space that a node starts with as its limit (`disk_free_limit`).
     pub disk: DiskLimit,
 }

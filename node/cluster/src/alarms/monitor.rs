@@ -77,9 +77,12 @@ async fn trim_memory(alarms: Weak<Alarms>, exhaustion: Exhaustion, reserve: impl
         let watermark = alarms.stats().memory_limit;
         let available = memory::available(alarms.settings.total_memory);
         let target = memory::trim_target(watermark, available);
+        let resident = (alarms.settings.memory_resident)().unwrap_or(0);
         drop(alarms);
 
-        let resident = warren_env::blocking::spawn(move || trim(target)).await.ok().flatten().unwrap_or(0);
+        if resident > target {
+            let _ = warren_env::blocking::spawn(move || trim(target)).await;
+        }
         let thresholds = exhaustion::Thresholds::new(watermark, available, reserve());
         watch.observe(resident, thresholds, warren_env::time::Instant::now());
 
