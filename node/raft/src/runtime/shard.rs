@@ -8,6 +8,7 @@ use std::time::Duration;
 use crossbeam_channel::Sender;
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
@@ -108,7 +109,7 @@ pub(super) struct Core<M: StateMachine> {
     pub peer_statuses: Arc<PeerStatuses>,
     /// Writes up to this number are durable.
     pub persisted: Arc<AtomicU64>,
-    pub writer: Sender<PendingWrite>,
+    pub writer: UnboundedSender<PendingWrite>,
     pub writer_stats: Arc<WriterStats>,
     /// The writer's count of syncs at the last tick.
     pub syncs: u64,

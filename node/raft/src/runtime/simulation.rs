@@ -6,9 +6,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crossbeam_channel::Receiver;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::sync::mpsc::UnboundedReceiver;
 use warren_env::time::Instant;
 use warren_files::simulation::Disk;
 
@@ -176,7 +176,7 @@ impl<M: StateMachine> Drop for Shard<M> {
 
 struct Log {
     writer: Writer,
-    queue: Receiver<PendingWrite>,
+    queue: UnboundedReceiver<PendingWrite>,
     /// When the batches that wait are written.
     write_at: Option<Instant>,
     /// The write itself takes no time, so the wait for it is what the disk is measured by.
@@ -203,7 +203,7 @@ impl Log {
 
     /// False if nothing waits.
     fn write(&mut self) -> bool {
-        self.queue.try_recv().map(|first| self.writer.step(first, &self.queue)).is_ok()
+        self.queue.try_recv().map(|first| self.writer.step(first, &mut self.queue)).is_ok()
     }
 
     fn flush(&mut self) {

@@ -3,8 +3,8 @@
 use std::io;
 use std::thread::JoinHandle;
 
-use crossbeam_channel::Receiver;
 use parking_lot::Mutex;
+use tokio::sync::mpsc::UnboundedReceiver;
 use warren_env::blocking::thread;
 
 use super::bulk::BulkWorker;
@@ -19,7 +19,7 @@ use crate::machine::StateMachine;
 pub(super) struct Workers<M: StateMachine> {
     pub shards: Vec<(Inbox<M>, SharedCore<M>)>,
     pub writer: Writer,
-    pub to_write: Receiver<PendingWrite>,
+    pub to_write: UnboundedReceiver<PendingWrite>,
     pub bulk: BulkWorker<M>,
 }
 

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crossbeam_channel::{Receiver, Select, Sender};
 use parking_lot::Mutex;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use warren_env::time::Instant;
 
 use super::mailbox::Waker;
@@ -62,8 +62,11 @@ impl WriterStats {
 /// A shard never waits for the writer, since it must go on replying and replicating while its disk stands still. The
 /// bytes in the queue are bounded where they come in: by the [backlog](super::backlog) for followers, and for leaders by
 /// their clients' windows and by what may be applied before it is synced.
-pub(super) fn channel() -> (Sender<PendingWrite>, Receiver<PendingWrite>) {
-    crossbeam_channel::unbounded()
+///
+/// The channel is tokio's, whose receiver parks without spinning and is woken with no lock held. Crossbeam's sender
+/// holds a lock meanwhile, on which a writer that preempts it has to sleep a second time.
+pub(super) fn channel() -> (UnboundedSender<PendingWrite>, UnboundedReceiver<PendingWrite>) {
+    unbounded_channel()
 }
 
 /// Makes the shards' batches durable. After a failed write it calls `fatal` and never reports anything durable again.
@@ -105,17 +108,14 @@ impl Writer {
     }
 
     /// Runs the writer's thread, until every sender is gone.
-    pub fn run(mut self, queue: Receiver<PendingWrite>) {
-        // Unlike `recv`, a `Select` parks at once. Spinning first costs four system calls for each write.
-        let mut arrival = Select::new();
-        arrival.recv(&queue);
-        while let Ok(first) = arrival.select().recv(&queue) {
-            self.step(first, &queue);
+    pub fn run(mut self, mut queue: UnboundedReceiver<PendingWrite>) {
+        while let Some(first) = queue.blocking_recv() {
+            self.step(first, &mut queue);
         }
     }
 
     /// Writes `first` and what waits behind it with one sync, and tells the shards.
-    pub fn step(&mut self, first: PendingWrite, queue: &Receiver<PendingWrite>) {
+    pub fn step(&mut self, first: PendingWrite, queue: &mut UnboundedReceiver<PendingWrite>) {
         if self.failed {
             // The batch is dropped, so that the queue does not grow.
             return;
