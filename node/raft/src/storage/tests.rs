@@ -164,6 +164,20 @@ fn small_writes_find_room_in_the_log_and_a_killed_process_leaves_it_behind() {
 }
 
 #[test]
+fn the_smallest_records_never_outgrow_the_room() {
+    let dir = TempDir::new().unwrap();
+    let store = RocksStore::open(dir.path(), StoreConfig { sync: false, ..StoreConfig::metadata() }).unwrap();
+    store.write(&[Write::Create(record(G))]).unwrap();
+    let wal = newest_wal(&dir);
+    for i in 1..=10_000 {
+        store.make_room();
+        let length = fs::metadata(&wal).unwrap().len();
+        append(&store, G, entries(i..=i, 1, 8));
+        assert_eq!(fs::metadata(&wal).unwrap().len(), length, "record {i} grew the file");
+    }
+}
+
+#[test]
 fn a_process_killed_during_a_flush_leaves_two_logs_with_room_and_lost_records_are_no_room() {
     let dir = TempDir::new().unwrap();
     let store = RocksStore::open(dir.path(), StoreConfig::queues()).unwrap();

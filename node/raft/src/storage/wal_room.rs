@@ -27,7 +27,7 @@ const PAGE: usize = 4 << 10;
 #[derive(Default)]
 pub(super) struct Room {
     file: Option<File>,
-    /// Bytes of records, without RocksDB's framing.
+    /// Bytes of records, with their headers.
     written: usize,
     /// Bytes of zeroes behind them.
     left: usize,
@@ -36,8 +36,10 @@ pub(super) struct Room {
 }
 
 impl Room {
-    /// Counts a record.
-    pub fn wrote(&mut self, bytes: usize) {
+    /// Counts a record with a payload of this size.
+    pub fn wrote(&mut self, payload: usize) {
+        // The headers of small records add up to more than the low-water mark.
+        let bytes = wal_tail::HEADER + payload;
         self.written += bytes;
         self.left = self.left.saturating_sub(bytes);
         self.typical = (self.typical * 7 + bytes) / 8;
