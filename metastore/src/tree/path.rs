@@ -1,18 +1,36 @@
 //! Components and paths.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
 /// Components in a path, at most.
 pub const MAX_DEPTH: usize = 32;
+/// Room for the components of a binding's path, so that decoding one does not reallocate.
+const TYPICAL_DEPTH: usize = 12;
 /// Bytes in a name, at most.
 pub const MAX_NAME: usize = 65_535;
 /// Bytes in a symbol, at most.
 const MAX_SYMBOL: usize = 64;
 
 /// A fixed word of the schema, such as `vhosts` or `queue`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Symbol(Arc<str>);
+
+impl Ord for Symbol {
+    /// Most comparisons are of the common beginning of two paths, whose words share their allocations.
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
+    }
+}
+
+impl PartialOrd for Symbol {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl Symbol {
     /// The symbol of this word, or `None` where it is not 1 to 64 bytes of `a-z`, `0-9` and `_`.
@@ -176,7 +194,7 @@ impl Path {
     }
 
     pub(crate) fn decode(mut input: &[u8]) -> Option<Self> {
-        let mut components = Vec::new();
+        let mut components = Vec::with_capacity(TYPICAL_DEPTH);
         while !input.is_empty() {
             if components.len() == MAX_DEPTH {
                 return None;
