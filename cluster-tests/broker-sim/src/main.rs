@@ -25,6 +25,7 @@ mod faults;
 mod forwarding;
 mod grey;
 mod health;
+mod idle;
 mod impact;
 mod interruptions;
 mod jobs;

@@ -1,5 +1,5 @@
-//! Bounds the peer frames and syncs of a message that shares them with no other. Processor time at ordinary rates
-//! follows these counts. The leader, the publisher and the consumer are on three nodes, which is the dearest case.
+//! Bounds the peer frames, syncs and log bytes of a message that shares them with no other. Processor time at ordinary
+//! rates follows these counts. The leader, the publisher and the consumer are on three nodes, which is the dearest case.
 
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ const QUEUE: &str = "orders";
 const MAX_FRAMES: f64 = 14.25;
 /// Two on each node.
 const MAX_SYNCS: f64 = 6.1;
+/// Two entries on each node, as the log writer counts them.
+const MAX_LOG_BYTES: f64 = 1080.0;
 
 pub async fn run(world: &World) -> Attempt {
     Queue::new(QUEUE, QueueKind::Quorum, 3).declare_at(0).await?;
@@ -43,6 +45,7 @@ pub async fn run(world: &World) -> Attempt {
     let after = Counts::of(world)?;
     check("peer frames", after.frames - before.frames, MAX_FRAMES);
     check("syncs", after.syncs - before.syncs, MAX_SYNCS);
+    check("bytes of log", after.log_bytes - before.log_bytes, MAX_LOG_BYTES);
 
     // However steady the traffic was, the last acknowledgement does not wait for another publish.
     assert_eq!(world.queue_stats(QUEUE).await?.unacknowledged, 0, "a crash would repeat a finished job");
@@ -77,18 +80,24 @@ async fn pass_one(sender: &mut Client, consumer: &mut Client) -> Attempt {
 
 /// Sums over all nodes, since they started.
 #[derive(Default)]
-struct Counts {
-    frames: u64,
-    syncs: u64,
+pub struct Counts {
+    pub frames: u64,
+    pub syncs: u64,
+    log_bytes: u64,
+    /// How often a node's runtime had nothing left to do, and waited for a timer or the end of the step.
+    pub wake_ups: u64,
 }
 
 impl Counts {
-    fn of(world: &World) -> Attempt<Self> {
+    pub fn of(world: &World) -> Attempt<Self> {
         let mut counts = Counts::default();
         for node in &world.nodes {
-            let (broker, _) = node.borrow().broker().ok_or("a node is not running")?;
+            let (broker, runtime) = node.borrow().broker().ok_or("a node is not running")?;
             counts.frames += broker.transport().traffic().iter().map(|peer| peer.received_frames).sum::<u64>();
             counts.syncs += broker.queues().stats().syncs;
+            counts.syncs += broker.metadata().host().map_or(0, |host| host.stats().syncs);
+            counts.log_bytes += broker.queues().stats().bytes;
+            counts.wake_ups += runtime.metrics().worker_park_count(0);
         }
         Ok(counts)
     }

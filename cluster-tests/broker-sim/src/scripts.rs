@@ -204,6 +204,8 @@ pub enum Script {
     FanOut,
     /// A message of a steady trickle takes thirteen peer frames, and two syncs on each node
     OneMessage,
+    /// A node whose queues are at rest syncs nothing, and wakes for little but heartbeats and its tick
+    Idle,
     /// A publisher on a node whose disk stalls waits for none of the declarations meanwhile
     DeclarationsInStall,
     /// A node that was paused or suspected routes the reply to a request that it has delivered
@@ -311,6 +313,7 @@ impl Script {
             Script::FiveToThreeAtOnce => careless::relocation::five_to_three(&world, 2).await,
             Script::Qos0ToSilentNode => absence::qos_0_to_silent_node(&world).await,
             Script::OneMessage => crate::one_message::run(&world).await,
+            Script::Idle => crate::idle::run(&world).await,
             Script::ReplicaAfterChange => crate::arguments::replica_after_change(&world).await,
             Script::LeaderWithoutMetadata => crate::arguments::leader_without_metadata(&world).await,
             Script::DivergedTables => crate::legacy::scripts::diverged_tables(&world).await,

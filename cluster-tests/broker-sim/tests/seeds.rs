@@ -529,6 +529,11 @@ fn a_message_takes_few_peer_frames_and_syncs() {
 }
 
 #[test]
+fn an_idle_node_seldom_wakes() {
+    passes("run 1 --script idle");
+}
+
+#[test]
 fn a_fan_out_crosses_the_network_once_for_each_node() {
     passes("run 1 --script fan-out");
 }
