@@ -17,6 +17,31 @@ fn access_rules_hold_and_clients_get_what_they_ask_for() {
 }
 
 #[test]
+fn the_configured_response_to_a_consumer_timeout_outranks_the_default() {
+    for (lines, expected) in [
+        ("consumer_timeout_response = close_channel", "406"),
+        ("consumer_timeout_response = notify_consumer\nrabbitmq_compatibility = 4.2", "cancelled"),
+    ] {
+        let cluster = Setup::new().line(lines).start(1);
+        let consume = format!(
+            "import pika
+channel = pika.BlockingConnection(pika.ConnectionParameters('127.0.0.1', {})).channel()
+channel.queue_declare('q', durable=True, arguments={{'x-queue-type': 'quorum', 'x-consumer-timeout': 100}})
+channel.basic_publish('', 'q', 'held')
+try:
+    channel.basic_consume('q', lambda *_: None)
+    channel.start_consuming()
+    channel.queue_declare('q', passive=True)
+    print('cancelled')
+except pika.exceptions.ChannelClosedByBroker as error:
+    print(error.reply_code)",
+            cluster[0].amqp_port()
+        );
+        assert_eq!(Program::paste(&consume).trim(), expected);
+    }
+}
+
+#[test]
 fn a_classic_queue_knows_the_keys_of_its_messages_after_a_crash() {
     let mut cluster = Setup::new().start(1);
     let publish = format!(
