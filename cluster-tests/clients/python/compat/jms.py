@@ -3,7 +3,7 @@
 import pytest
 from amqp10.case import Case
 from amqp10.raw import BODY, SETTLED, UNSETTLED, make, properties, section
-from proton import Described, byte, symbol, ulong
+from proton import Described, byte, symbol, uint, ulong
 
 COPY, TOPIC = symbol("copy"), symbol("topic")
 
@@ -138,3 +138,34 @@ def test_a_client_id_has_one_connection_in_the_cluster(amqp):
     first.send("close")
     first.expect("close")
     assert sole in list(connect(1)[1].offered)
+
+
+def test_a_sole_connection_replaces_only_its_own_users(amqp):
+    sole = symbol("sole-connection-for-container")
+    amqp.ctl("add_user", "stranger", "secret")
+    amqp.callback(amqp.ctl, "delete_user", "stranger")
+    amqp.permit("stranger")
+    queue = amqp.queue(messages=1)
+
+    def connect(node, credentials=b"\0guest\0guest"):
+        raw = amqp.socket(node)
+        raw.send_login(amqp.vhost, credentials, desired=sole, properties={symbol("sole-connection-enforcement-policy"): uint(1)})
+        opened = raw.expect_open()
+        assert sole in list(opened.offered) and opened.properties["sole-connection-detection-policy"] == 1
+        return raw
+
+    def take(raw):
+        raw.begin()
+        assert raw.bodies(raw.receiver(queue, credit=1), 1) == [0]
+        return raw
+
+    holder = take(connect(0))
+    for node in (0, 1):
+        assert connect(node, b"\0stranger\0secret").condition("close") == "invalid-field"
+
+    # Each successor gets the message that the replaced connection has left unsettled.
+    for node in (0, 1, 0):
+        successor = take(connect(node))
+        error = holder.expect("close").error
+        assert (error.condition, error.info) == ("amqp:resource-locked", {"sole-connection-enforcement": True})
+        holder = successor
