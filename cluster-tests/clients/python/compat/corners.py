@@ -4,11 +4,13 @@ import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pika
 import pytest
 import wire
 from amqp10.raw import Pair, make
 from mqtt.raw import PUBCOMP, PUBREC, PUBREL, packet, text
 from proton import Described, symbol, ulong
+from scenario import get_within
 
 from compat.api import call
 
@@ -97,3 +99,20 @@ def test_large_qos_2_messages_that_expire_wait_for_room_and_are_resent_in_order(
     raw.ack(PUBREC, brief.id)
     raw.expect(PUBREL)
     assert raw.message().payload == b"b" * 200_000
+
+
+def test_a_direct_reply_address_ends_with_its_consumer(amqp):
+    amqp.queue()
+    client = amqp.pika(0)
+    tag = client.basic_consume("amq.rabbitmq.reply-to", print, auto_ack=True)
+    client.basic_publish("", "q", b"request", pika.BasicProperties(reply_to="amq.rabbitmq.reply-to"))
+    address = get_within(client, "q", 60)[1].reply_to
+    servers = [amqp.pika(0), amqp.pika(1)]
+    assert [server.queue_declare(address, passive=True).method.consumer_count for server in servers] == [1, 1]
+
+    # The channel's next consumer has another address.
+    client.basic_cancel(tag)
+    client.basic_consume("amq.rabbitmq.reply-to", print, auto_ack=True)
+    for server in servers:
+        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="404"):
+            server.queue_declare(address, passive=True)
