@@ -107,6 +107,13 @@ def test_policymakers_cannot_lift_limits(case: Case) -> None:
     user.expect(201, "PUT policies/$/p", policy)
 
 
+def test_the_initial_data_show_only_what_the_user_may_see(case: Case) -> None:
+    seen = case.user("i", "management").get("init")
+    equal(([vhost["name"] for vhost in seen["vhosts"]], seen["nodes"]), ([case.vhost], None))
+    equal(seen["settings"]["cluster_name"], case.get("cluster-name")["name"])
+    equal(len(case.get("init")["nodes"]), len(case.nodes))
+
+
 def test_a_user_put_without_a_password_has_none(case: Case) -> None:
     user = case.user("u", "management")
     user.expect(200, "GET whoami")
