@@ -65,7 +65,7 @@ fn await_identical(cluster: &Cluster) {
 
 #[test]
 fn clients_of_all_protocols_publish_and_replay() {
-    suite("over_amqp091,over_amqp10,frames,over_http,lost_chunks,memory,over_rstream");
+    suite("over_amqp091,over_amqp10,frames,over_http,initial_offsets,lost_chunks,memory,over_rstream");
 }
 
 #[test]
@@ -187,6 +187,24 @@ fn blob_files_wait_for_the_feature_flag() {
     cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
     large_log(&cluster[0], 22, 44).pass();
     assert!(!blob_links(&cluster[0]).is_empty());
+}
+
+#[test]
+fn an_initial_offset_waits_for_the_feature_flag_and_outlasts_changes_of_an_empty_stream() {
+    let numbered = |node: &Node, from, to| log(node, from, to).arg("--initial-offset", 1000);
+    let mut cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.9.0").start(2);
+    numbered(&cluster[0], 0, 0).arg("--refusal", "warren_0.9.0").pass();
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.9.0"]);
+    numbered(&cluster[0], 0, 0).pass();
+
+    // The stream has no files yet, so only its snapshot can tell a new replica and a restarted one where it begins.
+    cluster[0].ctl_ok(&["delete_member", "log", cluster[1].name()]);
+    cluster[0].ctl_ok(&["force_checkpoint"]);
+    cluster[0].ctl_ok(&["add_member", "log", cluster[1].name()]);
+    cluster.kill_all();
+    cluster.start_all();
+    numbered(&cluster[1], 0, 3).pass();
+    numbered(&cluster[0], 3, 5).pass();
 }
 
 #[test]

@@ -108,7 +108,8 @@ async def fill_streams(site: Site) -> None:
     for number in range(10):
         site.publish("trimmed", [str(number) * 10_000])
     mixed(site, site.declare("stream", "stream"))
-    site.declare("events", "stream")
+    site.declare("unwritten", "stream", stream_initial_offset=500)
+    site.declare("events", "stream", stream_initial_offset=10)
     async with rstream.Producer(**stream_address(site)) as producer:
         for number in range(1, EVENTS + 1):
             await producer.send_batch("events", [rstream.RawMessage(b"%d" % number, publishing_id=number)], publisher_name="till")
@@ -119,6 +120,14 @@ async def fill_streams(site: Site) -> None:
         client = await producer.default_client
         await client.store_offset("events", "reader", 41)
         assert await client.query_offset("events", "reader") == 41
+
+
+def check_unwritten_stream(site: Site) -> None:
+    site.publish("unwritten", ["first"])
+    with site.channel.connection.channel() as channel:
+        channel.basic_qos(prefetch_count=1)
+        _, properties, _ = next(channel.consume("unwritten", arguments={"x-stream-offset": "first"}, inactivity_timeout=WAIT))
+    assert properties.headers["x-stream-offset"] == 500
 
 
 async def read_events(site: Site) -> list[tuple[int, int, bytes]]:

@@ -63,7 +63,7 @@ def test_a_cluster_is_backed_up_under_load(site: Site) -> None:
     for name in ("held-classic", "held-quorum"):
         assert [line["state"] for line in lines["/", name]] == ["unacknowledged", "ready", "ready"]
     assert lines["/", "trimmed"][0]["offset"] > 0
-    assert [name for (_, name), found in lines.items() if not found] == ["mqtt-subscription-workerqos1"]
+    assert [name for (_, name), found in lines.items() if not found] == ["mqtt-subscription-workerqos1", "unwritten"]
     with ThreadPoolExecutor() as pool:
         running = pool.submit(load.run)
         try:
@@ -131,6 +131,7 @@ def test_everything_is_restored(site: Site) -> None:
         assert found == seen[name], (name, [str(pair)[:600] for pair in zip(found, seen[name], strict=False) if pair[0] != pair[1]][:2])
     contents.check_mqtt(site)
     contents.check_job_queues(site)
+    contents.check_unwritten_stream(site)
     assert site.channel.basic_get("paused")[0] is None
     assert [site.channel.basic_get("groups")[2] for _ in range(2)] == [b"a", None]
     site.publish("trimmed", ["next"])

@@ -250,6 +250,22 @@ def test_an_undo_raises_stream_offsets(home: Site, peer: Site, begin: Command, c
     assert messages[stored_offset(peer)]["body"] == b"7"
 
 
+def test_a_copy_keeps_the_initial_offset(home: Site, peer: Site, begin: Command, cutover: Command) -> None:
+    """The stream is empty at the first pass. A RabbitMQ before 4.4 ignores the argument, and begins at 0."""
+    peer.queue("log", x_queue_type="stream", x_stream_initial_offset=1000)
+    begin()
+    peer.publish("log", range(10))
+    originals = read_log(peer, 10)
+    stored_offset(peer, min(originals) + 1)
+
+    assert "overtook" not in begin()
+    assert list(read_log(home, 10)) == list(range(1000, 1010)) and stored_offset(home) == 1001
+
+    stored_offset(home, 1007)
+    assert "only the target has" not in cutover("--undo", "federation")
+    assert originals[stored_offset(peer)]["body"] == b"7"
+
+
 def test_the_preflight_warns_of_direct_replies(peer: Site, begin: Command) -> None:
     peer.queue("q")
     peer.channel.basic_consume("q", lambda *_: None)

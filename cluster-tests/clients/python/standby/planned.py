@@ -141,6 +141,7 @@ def test_the_roles_are_swapped_under_load(east: Region, west: Region) -> None:
     assert asyncio.run(contents.read_events(west)) == events
     contents.check_mqtt(west)
     contents.check_job_queues(west)
+    contents.check_unwritten_stream(west)
     assert west.channel.basic_get("paused")[0] is None
     west.publish("from", ["shovelled"])
     west.await_depth("to", 1)

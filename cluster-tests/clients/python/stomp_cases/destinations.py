@@ -136,3 +136,10 @@ def test_a_stream_is_read_from_an_offset(case: Case) -> None:
             message = reader.get()
             equal((message.body, int(message.headers["x-stream-offset"])), (body, "abc".index(body)))
             reader.call("ack", message.headers["ack"])
+
+
+def test_a_stream_begins_at_its_initial_offset(case: Case) -> None:
+    case.client().send("/queue/log", "a", x_queue_type="stream", x_stream_initial_offset=1000)
+    reader = case.client()
+    reader.subscribe("/amq/queue/log", ack="client", prefetch_count=1, x_stream_offset="first")
+    equal(reader.get().headers["x-stream-offset"], "1000")

@@ -1,4 +1,5 @@
-"""Appends numbers to the stream `log` while reading it from the start: each offset must hold its own number."""
+"""Appends numbers to the stream `log` while reading it from the start: each offset must hold its own number,
+counted from the initial offset."""
 
 import argparse
 
@@ -11,6 +12,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--end", type=int, required=True)
     parser.add_argument("--size", type=int, default=1000)
     parser.add_argument("--segment-bytes", type=int, default=200_000)
+    parser.add_argument("--initial-offset", type=int, default=0, help="declared with the stream, if it is not 0")
     parser.add_argument("--refusal", help="part of the error that the declare must fail with")
 
 
@@ -20,6 +22,8 @@ def body(scenario: Scenario) -> None:
     try:
         if options.first == 0:
             declared = {"x-queue-type": "stream", "x-stream-max-segment-size-bytes": options.segment_bytes}
+            if options.initial_offset:
+                declared["x-stream-initial-offset"] = options.initial_offset
             channel.queue_declare("log", durable=True, arguments=declared)
     except AMQPError as error:
         scenario.check("the declare is refused", options.refusal and options.refusal in str(error), error)
@@ -27,7 +31,7 @@ def body(scenario: Scenario) -> None:
     scenario.check("the declare is accepted", not options.refusal)
 
     def take(_channel, _method, properties, content: bytes) -> None:
-        got.append((properties.headers["x-stream-offset"], int(content)))
+        got.append((properties.headers["x-stream-offset"] - options.initial_offset, int(content)))
 
     channel.basic_qos(prefetch_count=10_000)
     channel.basic_consume("log", take, arguments={"x-stream-offset": "first"})

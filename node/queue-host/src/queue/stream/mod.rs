@@ -282,3 +282,22 @@ impl Drop for StreamMachine {
         self.close_replica();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_record_gives_a_member_its_initial_offset() {
+        let declared = FieldTable::new().with("x-stream-initial-offset", 1000_i64).with(START_ARGUMENT, 1000_i64);
+        let start = |queue: &records::Queue| {
+            let arguments = FieldTable::decode_bare(&with_initial_offset(declared.to_bytes(), queue)).unwrap();
+            arguments.get(START_ARGUMENT).and_then(FieldValue::as_int)
+        };
+
+        let mut stream = records::Queue::default();
+        assert_eq!(start(&stream), Some(0));
+        stream.set_initial_offset(7);
+        assert_eq!(start(&stream), Some(7));
+    }
+}
