@@ -22,6 +22,7 @@ const LATER_FIELDS: &[(&str, &str)] = &[
     ("Command", "withhold"),
     ("Command", "cancel_scheduled"),
     ("Command", "commit"),
+    ("Command", "claim_deferred"),
 ];
 
 /// The messages of [`LATER_FIELDS`], and all that contain one of them.

@@ -25,6 +25,11 @@ pub const GROUP_ID: &str = "x-group-id";
 pub const SCHEDULE_ID: &str = "x-schedule-id";
 /// The id of a delayed message that this publish cancels.
 pub const SCHEDULE_CANCEL: &str = "x-schedule-cancel";
+/// The token by which a consumer can claim a message that it has requeued with a [`DELIVERY_TIME`].
+pub const DEFERRAL_TOKEN: &str = "x-opt-deferral-token";
+
+/// The length of the longest deferral token.
+pub const MAX_TOKEN_BYTES: usize = 256;
 
 /// The longest schedule id, and as much as is shown of a group's name.
 const MAX_ID_BYTES: usize = 255;
@@ -37,6 +42,14 @@ pub struct InvalidScheduleId;
 /// The digest of a schedule id that is given as text. Queues store digests, so the function must not change.
 pub fn schedule_digest(id: &[u8]) -> Result<[u8; 16], InvalidScheduleId> {
     Id::Field(ValueRef::LongStr(id)).schedule_digest().unwrap_or(Err(InvalidScheduleId))
+}
+
+/// The digest of a deferral token; `None` if it is too long. Queues store digests, so the function must not change.
+pub fn deferral_digest(token: &[u8]) -> Option<[u8; 16]> {
+    if token.len() > MAX_TOKEN_BYTES {
+        return None;
+    }
+    Sha256::digest(token).first_chunk().copied()
 }
 
 /// A number of any type or in a string.
@@ -114,6 +127,7 @@ pub struct Directives<'a> {
     delay: Option<ValueRef<'a>>,
     private_delay: Option<ValueRef<'a>>,
     cache_ttl: Option<ValueRef<'a>>,
+    deferral_token: Option<ValueRef<'a>>,
     deaths: Option<ValueRef<'a>>,
     move_id: u64,
     key: Option<Id<'a>>,
@@ -180,6 +194,7 @@ impl<'a> Directives<'a> {
             DELIVERY_DELAY => self.delivery_delay = self.delivery_delay.or(field),
             DELAY => self.delay = self.delay.or(field),
             CACHE_TTL => self.cache_ttl = self.cache_ttl.or(field),
+            DEFERRAL_TOKEN => self.deferral_token = self.deferral_token.or(field),
             "x-death" => self.deaths = self.deaths.or(field),
             _ => {}
         }
@@ -248,6 +263,12 @@ impl<'a> Directives<'a> {
     /// The digest of its [`SCHEDULE_CANCEL`].
     pub fn schedule_cancel(&self) -> Option<Result<[u8; 16], InvalidScheduleId>> {
         self.schedule_cancel?.schedule_digest()
+    }
+
+    /// The digest of its [`DEFERRAL_TOKEN`], which counts only beside a [`DELIVERY_TIME`].
+    pub fn deferral_token(&self) -> Option<[u8; 16]> {
+        let ValueRef::LongStr(token) = self.delivery_time.and(self.deferral_token)? else { return None };
+        deferral_digest(token)
     }
 
     /// Whether the broker has dead-lettered it.
