@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 use warren_proto::ids::{NodeId, Reference, SessionRef};
-use warren_queues::quorum::{Attach, Command, Config, Effect, Effects, Enqueue, MV2, Meta, Mode, Queue};
+use warren_queues::quorum::{
+    Attach, Command, Config, DelayedRetry, Effect, Effects, Enqueue, LATEST, Meta, Mode, Queue, RetryOn,
+};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, MsgIds, Origin, Reply, StoredMessage};
 
 /// Counts what this thread has allocated.
@@ -79,7 +81,7 @@ impl Log {
     fn apply(&mut self, command: Command) -> Reply<warren_queues::quorum::Delivered> {
         self.index += 1;
         let reference = Reference::new(1 + self.index / 50, (self.index % 50) as u16);
-        let meta = Meta { reference, term: 1, ts_ms: 1_900_000_000_000, version: MV2 };
+        let meta = Meta { reference, term: 1, ts_ms: 1_900_000_000_000, version: LATEST };
         self.fx.clear();
         self.queue.apply(&meta, command, &mut self.fx)
     }
@@ -147,6 +149,17 @@ fn messages_that_are_held_or_were_take_a_record_each() {
     per("held, beyond ready", count, 48.0 - ready + 0.5, &mut log, |log| key = log.attach(SESSION, 1, u32::MAX));
     let mut log = Log::new(Config::default());
     per("returned", count, 40.5, &mut log, |log| {
+        log.fill(count, None);
+        let key = log.attach(SESSION, 1, u32::MAX);
+        log.apply(Command::Remove { consumer: key.into() });
+    });
+}
+
+#[test]
+fn a_delayed_retry_without_a_deferral_token_takes_only_its_record() {
+    let count = 100_000;
+    let delayed_retry = Some(DelayedRetry { on: RetryOn::All, min_ms: 1000, max_ms: 1000 });
+    per("delayed retry", count, 112.0, &mut Log::new(Config { delayed_retry, ..Config::default() }), |log| {
         log.fill(count, None);
         let key = log.attach(SESSION, 1, u32::MAX);
         log.apply(Command::Remove { consumer: key.into() });

@@ -128,11 +128,11 @@ impl Consumer {
         }
     }
 
-    /// When a consumer that is cut off loses its messages. A single active consumer has this deadline even if it holds
+    /// When a consumer that is cut off loses its messages and claims. A single active consumer has this deadline even if it holds
     /// none, since it must make way for another.
-    pub fn disconnected_deadline(&self, timeout_ms: u64, single_active: bool) -> Option<u64> {
+    pub fn disconnected_deadline(&self, timeout_ms: u64, single_active: bool, has_claims: bool) -> Option<u64> {
         let since_ms = self.suspected?;
-        let waits = !self.held.is_empty() || (single_active && self.attached() && !self.waiting);
+        let waits = !self.held.is_empty() || has_claims || (single_active && self.attached() && !self.waiting);
         waits.then(|| since_ms.saturating_add(timeout_ms))
     }
 

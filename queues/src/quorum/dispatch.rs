@@ -18,6 +18,7 @@ impl Queue {
     /// Gives messages to consumers that can take one, in turn, until there are no more of either. No message is handed
     /// out that has expired. Takes from `budget` what it moves.
     pub(super) fn checkout(&mut self, meta: &Meta, budget: &mut usize, fx: &mut Effects) {
+        self.checkout_claimed(meta, budget, fx);
         while *budget > 0 && self.deliverable() > 0 {
             let Some(consumer) = self.consumers.next() else {
                 return;
@@ -66,7 +67,13 @@ impl Queue {
 
     /// Whether a message could be delivered and a consumer could take it.
     pub fn deliveries_owed(&self) -> bool {
-        self.deliverable() > 0 && !self.consumers.service().is_empty()
+        self.has_demand() && !self.is_stopped()
+    }
+
+    /// Whether a consumer could take a ready or claimed message, unless the queue holds deliveries back.
+    #[inline]
+    pub(super) fn has_demand(&self) -> bool {
+        (self.messages.ready() > 0 && !self.consumers.service().is_empty()) || self.next_claimed().is_some()
     }
 
     /// Where a consumer stands; `None` unless it is attached and grants credit.
@@ -76,7 +83,7 @@ impl Queue {
             next_msg_id: consumer.held.next_id(),
             delivery_count: consumer.delivery_count,
             credit: consumer.granted,
-            available: if consumer.waiting { 0 } else { self.deliverable() },
+            available: if consumer.waiting { 0 } else { self.deliverable_to(key) },
             active: !consumer.waiting,
         })
     }
@@ -103,7 +110,7 @@ impl Queue {
 
     /// After the deliveries of a grant: gives up what a draining consumer could not use, and tells where it stands.
     pub(super) fn report_credit(&mut self, key: ConsumerKey, fx: &mut Effects) {
-        let available = self.deliverable();
+        let available = self.deliverable_to(key);
         let Some(consumer) = self.consumers.get_mut(key) else {
             return;
         };
@@ -146,7 +153,7 @@ impl Queue {
 }
 
 #[inline]
-fn deliver(consumer: &mut Consumer, message: Message, deadline: When, fx: &mut Effects) {
+pub(super) fn deliver(consumer: &mut Consumer, message: Message, deadline: When, fx: &mut Effects) {
     let message = consumer.assign(message, deadline);
     let common = &mut consumer.common;
     fx.deliver(&mut common.slot, common.key, message, || (common.id.session, common.id.tag.clone()));

@@ -4,16 +4,17 @@ use warren_proto::batch::{BatchBuilder, MAX_COMMANDS, UnsupportedVersion};
 use warren_proto::ids::{GroupId, MachineVersion};
 
 use super::codec::{
-    MAX_ANNOTATIONS, PUT, Source, put_cancel_scheduled, put_delete, put_enqueue, put_features, put_handling,
-    put_mirroring, put_options, put_pause, put_publish, put_schedule,
+    MAX_ANNOTATIONS, PUT, Source, put_cancel_scheduled, put_claim, put_defer, put_delete, put_enqueue, put_features,
+    put_handling, put_mirroring, put_options, put_pause, put_publish, put_schedule,
 };
-use super::command::{Attributes, Command, Request};
+use super::command::{Attributes, Command, Modify, Request};
 use super::commit::Commit;
 use super::commit::codec::{RESULT_STEPS, put_stage};
+use super::deferral::Claim;
 use super::handling::{Handling, Operation};
 use super::options::{Scheduled, Via};
 use super::outbox::codec::{STEPS, is_too_long, put_close, put_stamp, put_steps};
-use super::version::{MV1, MV2, MV4, MV5, MV6, MV7, MV8};
+use super::version::{MV1, MV2, MV4, MV5, MV6, MV7, MV8, MV9};
 use crate::enqueuer::Origin;
 use crate::msg_ids::MsgIds;
 use crate::outbox::{Stamp, Step};
@@ -64,9 +65,7 @@ impl Encoder {
             | Command::Return { ids, .. }
             | Command::Discard { ids, .. }
             | Command::DlxSettle { ids, .. } => ids.runs().len() > MsgIds::MAX_RUNS,
-            Command::Modify(modify) => {
-                modify.ids.runs().len() > MsgIds::MAX_RUNS || modify.annotations.len() > MAX_ANNOTATIONS
-            }
+            Command::Modify(modify) => exceeds_command(modify),
             _ => false,
         };
         if too_long {
@@ -152,6 +151,16 @@ impl Encoder {
                 self.check_version(MV6, out)?;
                 Ok(out.push(MV6, |bytes| put_cancel_scheduled(bytes, id, *call))?)
             }
+            Operation::Defer(modify, _) if exceeds_command(modify) => Err(EncodeError::TooLong),
+            Operation::Defer(modify, token) => {
+                self.check_version(MV9, out)?;
+                Ok(out.push(MV9, |bytes| put_defer(bytes, modify, token))?)
+            }
+            Operation::Claim(claim) if claim.tokens.len() > Claim::MAX_TOKENS => Err(EncodeError::TooLong),
+            Operation::Claim(claim) => {
+                self.check_version(MV9, out)?;
+                Ok(out.push(MV9, |bytes| put_claim(bytes, claim))?)
+            }
         }
     }
 
@@ -193,10 +202,10 @@ impl Encoder {
 
     fn encode_scheduled(&self, publish: &Scheduled, out: &mut BatchBuilder) -> Result<u16, EncodeError> {
         let Scheduled { schedule, via, enqueue, handling } = publish;
-        self.check_version(MV6, out)?;
+        self.check_version(schedule.min_version(), out)?;
         let source = enqueue.origin.map_or(Source::Untracked, |origin| self.source(origin, out));
 
-        Ok(out.push(MV6, |bytes| {
+        Ok(out.push(schedule.min_version(), |bytes| {
             put_schedule(bytes, *schedule);
             match *via {
                 Via::Client => put_handling(bytes, handling),
@@ -296,4 +305,9 @@ impl Encoder {
         let source = self.source(origin, out);
         Ok(out.push(MV1, |bytes| put_publish(bytes, source, attributes, meta, body))?)
     }
+}
+
+/// Whether a modification has more ids or annotations than one command may carry.
+fn exceeds_command(modify: &Modify) -> bool {
+    modify.ids.runs().len() > MsgIds::MAX_RUNS || modify.annotations.len() > MAX_ANNOTATIONS
 }

@@ -82,7 +82,7 @@ impl Queue {
                 let carried = enqueue.delivery_count;
                 let priority = enqueue.priority.filter(|_| !self.forwards());
                 let pending = Pending { not_before_ms, reference: meta.reference, size, carried, expiry, priority };
-                self.messages.enqueue_gated(meta, pending, handling, schedule.and_then(Schedule::own_id));
+                self.messages.enqueue_gated(meta, pending, handling, schedule);
                 Reply::Ok
             }
             (None, None) => {
@@ -138,7 +138,7 @@ impl Queue {
             _ if is_duplicate => true,
             // A replacement takes the room of the message that it removes.
             Some(Schedule::Replace(id)) => self.messages.cancel_scheduled(&id),
-            Some(Schedule::Keep(_)) | None => false,
+            Some(Schedule::Keep(_) | Schedule::Deferred(_)) | None => false,
         };
         if has_room || !self.refuses_each_publish() || !self.is_full_for(size) {
             return None;

@@ -1,9 +1,9 @@
-//! The operations that versions 4 to 8 add to the log. They are separate from [`Command`], because users of this crate
+//! The operations that versions 4 to 9 add to the log. They are separate from [`Command`], because users of this crate
 //! match its variants and fields exhaustively.
 
 use bytes::BufMut;
 
-use super::command::{Command, Enqueue};
+use super::command::{Command, Enqueue, Modify};
 use crate::outbox::{SourceName, Step};
 use crate::pause::PauseEpoch;
 use crate::selection::Selection;
@@ -56,6 +56,12 @@ pub enum Operation {
     Commit(Box<super::Commit>),
     /// Changes the outbox of the queue's [results](super::Queue::results). From version 8.
     Results(Vec<Step>),
+    /// A [`Command::Modify`] whose messages can be claimed by the token with this digest until their delivery time. The
+    /// token means nothing unless that time is in the future. From version 9.
+    Defer(Box<Modify>, Key),
+    /// Gives a consumer the messages that are deferred under some tokens, as its credit allows. Returns `Ok`, also for
+    /// unknown tokens, or `NotFound` unless the consumer is attached. From version 9.
+    Claim(Box<super::Claim>),
 }
 
 /// The digest of a deduplication key.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use warren_proto::ids::{Reference, SessionRef};
 
 use super::consumer::{Kind, Lifecycle};
-use super::messages::{Gates, Message, Place, When};
+use super::messages::{Gates, Message, Place, Progress, When};
 use super::state::Queue;
 use crate::consumer::ConsumerKey;
 use crate::consumers::Schedulable;
@@ -58,6 +58,10 @@ enum Violation {
     UnknownSession(SessionRef),
     #[error("message {0:?} has left, but still has a key or heads a group")]
     StaleGate(Reference),
+    #[error("message {0:?} is not where its token or claim says")]
+    StaleDeferral(Reference),
+    #[error("consumer {0:?} has ended, but still claims")]
+    StaleClaimant(ConsumerKey),
 }
 
 impl Queue {
@@ -72,6 +76,7 @@ impl Queue {
         self.check_counts()?;
         self.check_gates()?;
         self.check_options()?;
+        self.check_deferrals()?;
         same("consistent outbox", self.outbox.is_consistent(), true)?;
         same("consistent results", self.results().is_consistent(), true)?;
         self.check_consumers()?;
@@ -123,11 +128,14 @@ impl Queue {
         let delayed = sorted(scheduled.chain(self.messages.delayed().values().map(|m| m.reference)));
         let offered = sorted(self.messages.bands().admitted().map(|(.., m)| m.reference));
         let held = sorted(self.held_by_consumers().map(|m| m.reference));
+        let deliverable = gates.deferrals.iter().filter(|(_, d)| matches!(d.claim, Some((_, Progress::Deliverable))));
+        let reserved = sorted(deliverable.map(|(reference, _)| reference));
         let is_elsewhere = |(reference, place): &(Reference, Place)| {
             let expected = match place {
                 Place::Delayed => &delayed,
                 Place::Offered => &offered,
                 Place::Held => &held,
+                Place::Reserved => &reserved,
             };
             expected.binary_search(reference).is_err()
         };
@@ -136,6 +144,29 @@ impl Queue {
         let pending = sorted(gates.never_ready().map(|pending| pending.reference));
         let stale = misplaced.or_else(|| state.ids.references().find(|named| pending.binary_search(named).is_err()));
         stale.map_or(Ok(()), |stale| Err(Violation::StaleGate(stale)))
+    }
+
+    /// A deferred message is delayed or blocked in an ordered group, and only an attached consumer has claimed it.
+    fn check_deferrals(&self) -> Result<(), Violation> {
+        let Some(gates) = self.messages.gates().filter(|gates| !gates.deferrals.is_unused()) else { return Ok(()) };
+        same("consistent deferrals", gates.deferrals.is_consistent(), true)?;
+
+        let blocked: BTreeSet<_> = gates.groups.messages().map(|p| (p.not_before_ms, p.reference)).collect();
+        let places: BTreeMap<_, _> = gates.optional.fair.members().collect();
+        for (reference, deferral) in gates.deferrals.iter() {
+            let progress = self.messages.progress(reference, deferral.due_ms);
+            let is_missing = progress == Progress::Blocked && !blocked.contains(&(deferral.due_ms, reference));
+            let is_misplaced = matches!(places.get(&reference), Some(Place::Offered | Place::Held));
+            if is_missing || is_misplaced || deferral.claim.is_some_and(|(_, noted)| noted != progress) {
+                return Err(Violation::StaleDeferral(reference));
+            }
+        }
+
+        let has_ended = |key: &ConsumerKey| match self.consumers.get(*key) {
+            Some(consumer) => !consumer.attached() && self.has_claims(*key),
+            None => true,
+        };
+        gates.deferrals.consumers().find(has_ended).map_or(Ok(()), |key| Err(Violation::StaleClaimant(key)))
     }
 
     /// The references of the dead letters that the queue keeps.

@@ -21,7 +21,7 @@ impl Queue {
         all.extend(self.messages.delayed().iter().map(|((at, _), m)| listed(m, Standing::Delayed, Some(*at))));
         if let Some(gates) = self.messages.gates() {
             all.extend(gates.optional.fair.messages().map(|message| listed(message, Standing::Ready, None)));
-            gates.never_ready().for_each(|pending| all.push(gated(pending)));
+            all.extend(gates.never_ready().map(|pending| gated(pending, &gates.groups.message(pending))));
         }
 
         debug_assert_eq!((all.len() - self.outbox.retained().len()) as u64, self.message_count());
@@ -29,10 +29,11 @@ impl Queue {
     }
 }
 
-fn gated(pending: &Pending) -> Listed {
+/// `message` has the counts and annotations that a requeued message keeps while its group blocks it.
+fn gated(pending: &Pending, message: &Message) -> Listed {
     match pending.not_before_ms {
-        0 => listed(&pending.message(), Standing::Ready, None),
-        at => listed(&pending.message(), Standing::Delayed, Some(at)),
+        0 => listed(message, Standing::Ready, None),
+        at => listed(message, Standing::Delayed, Some(at)),
     }
 }
 

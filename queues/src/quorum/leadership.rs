@@ -35,7 +35,7 @@ impl Queue {
         let timeout = self.config.consumer_disconnected_timeout_ms;
         let single = self.config.single_active;
         for consumer in self.consumers.iter() {
-            if let Some(at_ms) = consumer.disconnected_deadline(timeout, single) {
+            if let Some(at_ms) = consumer.disconnected_deadline(timeout, single, self.has_claims(consumer.common.key)) {
                 fx.push(Effect::Timer { key: TimerKey::ConsumerDisconnected(consumer.common.key), at_ms: Some(at_ms) });
             }
         }

@@ -14,7 +14,7 @@
 //! | [`MV6`] | [`Options`] let groups take turns without an order, limit the rate of deliveries, and dead-letter the publishes that a full queue refuses. A publish with a [`Schedule`] replaces or cancels a delayed message. A mirrored queue can [withhold](Mirroring::Withhold) deliveries. |
 //! | [`MV7`] | A fair queue that exceeds its limit in bytes drops from the group with the most bytes. A [retried](crate::Put::Retried) publish that is refused is not dead-lettered. |
 //! | [`MV8`] | After a change of leader, a mirrored queue does not mark its backlog as redelivered for a consumer with the [`EXACT_MARKS_ARGUMENT`]. A [`Commit`] settles deliveries and accepts their results in one entry. The [results](Queue::results) wait in a second outbox, which prevents expiry, and stops deliveries when it is full. |
-//! | [`MV9`] | A new [`Config::consumer_timeout_ms`] reaches the consumers that have no timeout of their own, and the messages that they hold. Consumers that attached at an earlier version keep their timeout. |
+//! | [`MV9`] | A new [`Config::consumer_timeout_ms`] reaches the consumers that have no timeout of their own, and the messages that they hold. Consumers that attached at an earlier version keep their timeout. A message can be [deferred](Operation::Defer) under a token, and a [`Claim`] delivers it before its time. |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 
@@ -25,6 +25,7 @@ mod commit;
 mod config;
 mod consumer;
 mod conversion;
+mod deferral;
 mod dispatch;
 mod dlx;
 mod effects;
@@ -62,6 +63,7 @@ pub use codec::{Decoder, stored_due_time, stored_message};
 pub use command::{Attach, Attributes, Command, Enqueue, Mode, Modify, Request, Traits};
 pub use commit::{Commit, MAX_WAITING_RESULT_BYTES, MAX_WAITING_RESULTS, Stage};
 pub use config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};
+pub use deferral::Claim;
 pub use effects::{CreditReply, DeadReason, Delivered, Effect, Effects, TimerKey};
 pub use encoder::{EncodeError, Encoder};
 pub use frozen::{FrozenQueue, SplitQueue};

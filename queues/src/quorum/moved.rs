@@ -10,6 +10,7 @@ use bytes::{BufMut, Bytes};
 use warren_proto::ids::Reference;
 use warren_proto::table::TableRef;
 
+use super::handling::Key;
 use super::messages::{Message, Messages, ReturnRule, When};
 use super::snapshot::{message, put_message};
 use super::state::{Meta, Queue};
@@ -21,6 +22,10 @@ use crate::wire::{DecodeError, Reader, option, put_option, put_varint};
 
 /// The argument by which a consumer says that it is a mover. Its value does not matter.
 pub const MOVER_ARGUMENT: &str = "x-warren-mover";
+
+const WITH_GROUP: u8 = 1;
+/// From version 9.
+const WITH_TOKEN: u8 = 2;
 
 /// What a queue knows of its movers.
 #[derive(Debug, Default)]
@@ -37,6 +42,8 @@ pub(super) struct Moved {
     message: Message,
     group: Option<u64>,
     not_before_ms: Option<u64>,
+    /// The digest of the token under which it was deferred.
+    token: Option<Key>,
     /// When it left, by the queue's clock.
     left_ms: u64,
 }
@@ -44,17 +51,16 @@ pub(super) struct Moved {
 impl Moved {
     fn new(messages: &Messages, message: Message, left_ms: u64) -> Self {
         let group = messages.gates().and_then(|gates| gates.group_of(message.reference));
-        Moved { message, group, not_before_ms: None, left_ms }
+        Moved { token: messages.token_of(message.reference), message, group, not_before_ms: None, left_ms }
     }
 
     /// For a message that no consumer holds, and that may so be delayed or blocked.
     fn waiting(messages: &Messages, message: Message, left_ms: u64) -> Self {
         match messages.gates().and_then(|gates| gates.groups.find_blocked(message.reference)) {
             Some((group, pending)) => Moved {
-                message,
                 group: Some(group),
                 not_before_ms: Some(pending.not_before_ms).filter(|at| *at > 0),
-                left_ms,
+                ..Moved::new(messages, message, left_ms)
             },
             None => {
                 Moved { not_before_ms: messages.due_at(message.reference), ..Moved::new(messages, message, left_ms) }
@@ -97,9 +103,12 @@ impl MovedMessages {
             put_message(&mut out, &mut last, &moved.message);
             put_varint(&mut out, moved.left_ms);
             put_option(&mut out, moved.not_before_ms);
-            out.put_u8(moved.group.is_some().into());
+            out.put_u8(moved.group.map_or(0, |_| WITH_GROUP) | moved.token.map_or(0, |_| WITH_TOKEN));
             if let Some(group) = moved.group {
                 out.put_u64_le(group);
+            }
+            if let Some(token) = moved.token {
+                out.put_slice(&token);
             }
         }
         out
@@ -116,8 +125,14 @@ impl MovedMessages {
             let message = message(&mut r, &bytes, &mut last)?;
             let left_ms = r.varint()?;
             let not_before_ms = option(&mut r)?;
-            let group = r.flag("group")?.then(|| r.u64_le()).transpose()?;
-            all.push_back((at_ms, Moved { message, group, not_before_ms, left_ms }));
+
+            let flags = r.u8()?;
+            if flags & !(WITH_GROUP | WITH_TOKEN) != 0 {
+                return Err(DecodeError::Value("flags of a moved message"));
+            }
+            let group = (flags & WITH_GROUP != 0).then(|| r.u64_le()).transpose()?;
+            let token = (flags & WITH_TOKEN != 0).then(|| r.array()).transpose()?;
+            all.push_back((at_ms, Moved { message, group, not_before_ms, token, left_ms }));
         }
         Ok(MovedMessages(all))
     }
@@ -177,14 +192,14 @@ impl Queue {
         moved.dedup_by_key(|moved| moved.message.reference);
 
         let shift = |at_ms: u64| at_ms.saturating_add_signed(shift_ms);
-        for Moved { mut message, group, not_before_ms, left_ms } in moved {
+        for Moved { mut message, group, not_before_ms, token, left_ms } in moved {
             // Give the message the time to live that it had when it was moved out, because it might not have expired in
             // its target queue.
             let extend = |at_ms: u64| rule.now_ms.saturating_add(at_ms.saturating_sub(left_ms).max(1));
             message.expiry = When::from(message.expiry.get().map(extend));
             self.messages.hold_again(&message, group);
 
-            let rule = ReturnRule { limit: None, deliver_at: not_before_ms.map(shift), ..*rule };
+            let rule = ReturnRule { limit: None, deliver_at: not_before_ms.map(shift), token, ..*rule };
             let dead = self.messages.requeue(message, &rule);
             debug_assert!(dead.is_none());
         }

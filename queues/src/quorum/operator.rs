@@ -11,8 +11,13 @@ impl Queue {
     /// How many messages consumers could be given now.
     #[inline]
     pub(super) fn deliverable(&self) -> u64 {
-        let is_stopped = self.messages.gates().is_some_and(|gates| !gates.allows_delivery());
-        if is_stopped || self.has_too_many_results() { 0 } else { self.messages.ready() }
+        if self.is_stopped() { 0 } else { self.messages.ready() }
+    }
+
+    /// Whether a pause, the delivery rate or a full outbox of results holds all deliveries back.
+    #[inline]
+    pub(super) fn is_stopped(&self) -> bool {
+        self.messages.gates().is_some_and(|gates| !gates.allows_delivery()) || self.has_too_many_results()
     }
 
     /// How many messages wait, ready or not, and an id above those of all messages so far.

@@ -7,7 +7,7 @@ use warren_proto::ids::MachineVersion;
 
 use super::command::Enqueue;
 use super::handling::{Handling, Key};
-use super::version::{MV6, MV8};
+use super::version::{MV6, MV8, MV9};
 use crate::outbox::Stamp;
 use crate::put::Put;
 use crate::wire::{DecodeError, Reader, put_varint};
@@ -58,6 +58,9 @@ pub enum Schedule {
     Cancel(Key),
     /// Its id is invalid, so it is refused with `NotFound`.
     Invalid,
+    /// It has no schedule id, but was [deferred](super::Operation::Defer) under the token with this digest in the queue
+    /// that it comes from. It can be claimed if it is delayed. From version 9.
+    Deferred(Key),
 }
 
 /// How a publish came to its queue.
@@ -175,8 +178,13 @@ impl Schedule {
     pub(super) fn own_id(self) -> Option<Key> {
         match self {
             Schedule::Replace(id) | Schedule::Keep(id) => Some(id),
-            Schedule::Cancel(_) | Schedule::Invalid => None,
+            Schedule::Cancel(_) | Schedule::Invalid | Schedule::Deferred(_) => None,
         }
+    }
+
+    /// The first machine version that has it.
+    pub(super) fn min_version(self) -> MachineVersion {
+        if matches!(self, Schedule::Deferred(_)) { MV9 } else { MV6 }
     }
 
     pub(super) fn encode(self, out: &mut impl BufMut) {
@@ -185,6 +193,7 @@ impl Schedule {
             Schedule::Keep(id) => (1, id),
             Schedule::Cancel(id) => (2, id),
             Schedule::Invalid => (3, Key::default()),
+            Schedule::Deferred(token) => (4, token),
         };
         out.put_u8(code);
         out.put_slice(&id);
@@ -196,6 +205,7 @@ impl Schedule {
             (1, id) => Ok(Schedule::Keep(id)),
             (2, id) => Ok(Schedule::Cancel(id)),
             (3, _) => Ok(Schedule::Invalid),
+            (4, token) => Ok(Schedule::Deferred(token)),
             _ => Err(DecodeError::Value("schedule")),
         }
     }

@@ -3,6 +3,7 @@
 use super::Reply;
 use super::command::Modify;
 use super::effects::{DeadReason, Effects};
+use super::handling::Key;
 use super::messages::{Message, Messages, ReturnRule};
 use super::state::{Meta, Queue};
 use super::version::MV2;
@@ -69,12 +70,17 @@ impl Queue {
     }
 
     pub(super) fn modify(&mut self, meta: &Meta, modify: &Modify, fx: &mut Effects) -> Reply {
+        self.modify_under(meta, modify, None, fx)
+    }
+
+    /// With a `token`, the messages can be claimed while they wait for their delivery time.
+    pub(super) fn modify_under(&mut self, meta: &Meta, modify: &Modify, token: Option<Key>, fx: &mut Effects) -> Reply {
         let Modify { consumer, ids, failed, undeliverable_here, deliver_at_ms, annotations } = modify;
         if *undeliverable_here {
             return self.discard(meta, consumer, ids, *failed, annotations, fx);
         }
         let deliver_at = deliver_at_ms.filter(|_| meta.version >= MV2);
-        let rule = ReturnRule { deliver_at, ..self.return_rule(meta, *failed) };
+        let rule = ReturnRule { deliver_at, token, ..self.return_rule(meta, *failed) };
         self.requeue(meta, consumer, ids, &rule, annotations, fx)
     }
 

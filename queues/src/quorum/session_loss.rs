@@ -99,7 +99,7 @@ impl Queue {
     fn disconnected_deadline(&self, key: ConsumerKey) -> Option<u64> {
         let timeout = self.config.consumer_disconnected_timeout_ms;
         let single = self.config.single_active;
-        self.consumers.get(key)?.disconnected_deadline(timeout, single)
+        self.consumers.get(key)?.disconnected_deadline(timeout, single, self.has_claims(key))
     }
 
     /// Single active: a consumer that was cut off leaves its turn to others.
@@ -158,6 +158,7 @@ impl Queue {
             }
             Some(_) => {
                 let rule = self.return_rule(meta, false);
+                self.messages.release_claims(key);
                 self.return_all(key, &rule, fx);
                 self.make_way(key, fx);
                 self.remove_if_finished(meta, key, fx);

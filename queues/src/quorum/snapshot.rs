@@ -29,8 +29,11 @@
 //! Format 20 is that of a queue that uses what machine version 6 added: its options, the last slot of its delivery rate,
 //! its fair groups and its schedule ids. It stands after the prefix of format 7, and before that of format 6.
 //!
+//! Format 22 is that of a queue with deferral tokens: each deferred message's reference, token, due time and claimant,
+//! and the number of each consumer's latest claim. It stands right after the prefix of format 20.
+//!
 //! Format 21 is that of a queue that has opted in to atomic commits: the outbox of its results, and the number of each
-//! session's last commit. It stands after the prefix of format 20, and before that of format 6.
+//! session's last commit. It stands after the prefixes of formats 20 and 22, and before that of format 6.
 //!
 //! Format 5 is that of a queue that is or was mirrored: its rules, custody, base of consumer keys, exclusive consumer,
 //! whether it has had a consumer, and rejected publishes, followed by a whole state of another format. A message
@@ -48,7 +51,8 @@ use super::consumer::{Consumer, Kind, Lifecycle, TimeoutSource};
 use super::dlx::{Dead, Dlx, Worker};
 use super::effects::DeadReason;
 use super::messages::{
-    Annotations, Bands, Cursor, Encoded, Gates, MAX_PRIORITY, Message, Messages, OptionalState, PackedFifo, When,
+    Annotations, Bands, Cursor, Deferrals, Encoded, Gates, MAX_PRIORITY, Message, Messages, OptionalState, PackedFifo,
+    When,
 };
 use super::mirror::Mirror;
 use super::moved::Moves;
@@ -74,6 +78,7 @@ const FORMAT_PUTS: u8 = 7;
 const FORMAT_DROPS: u8 = 8;
 const FORMAT_MOVES: u8 = 9;
 const FORMAT_OPTIONS: u8 = 20;
+const FORMAT_DEFERRALS: u8 = 22;
 
 /// Message ids stay below this, so that counting on from a decoded one cannot overflow.
 const MAX_MSG_ID: u64 = 1 << 62;
@@ -107,6 +112,10 @@ impl Queue {
         if let Some(optional) = self.messages.optional().filter(|optional| !optional.is_unused()) {
             out.put_u8(FORMAT_OPTIONS);
             optional.encode(&mut out);
+        }
+        if let Some(deferrals) = self.messages.deferrals().filter(|deferrals| !deferrals.is_unused()) {
+            out.put_u8(FORMAT_DEFERRALS);
+            deferrals.encode(&mut out);
         }
         CommitsPrefix::encode(self, &mut out);
         SnapshotPrefix::encode(self, &mut out);
@@ -202,6 +211,10 @@ impl Queue {
         };
         let optional = match state.get(r.position()) {
             Some(&FORMAT_OPTIONS) => Some(r.u8().and_then(|_| OptionalState::decode(&mut r, &bytes))?),
+            _ => None,
+        };
+        let deferrals = match state.get(r.position()) {
+            Some(&FORMAT_DEFERRALS) => Some(r.u8().and_then(|_| Deferrals::decode(&mut r))?),
             _ => None,
         };
         let commits = CommitsPrefix::decode(&mut r, state)?;
@@ -300,6 +313,9 @@ impl Queue {
         }
         if let Some(optional) = optional {
             messages.restore_optional(optional);
+        }
+        if let Some(deferrals) = &deferrals {
+            messages.restore_deferrals(deferrals);
         }
         r.end()?;
 

@@ -332,6 +332,7 @@ impl Queue {
             {
                 Reply::Unsupported
             }
+            Operation::Scheduled(publish) if meta.version < publish.schedule.min_version() => Reply::Unsupported,
             Operation::SetOptions(options) if meta.version < options.min_version() => Reply::Unsupported,
             Operation::SetOptions(options) => self.apply_mv4(meta, fx, |queue, _| {
                 queue.messages.reclaimed(OTHER_BYTES);
@@ -354,6 +355,15 @@ impl Queue {
             Operation::Results(steps) => {
                 self.apply_mv4(meta, fx, |queue, _| queue.apply_steps(OutboxKind::Results, &steps))
             }
+            Operation::Defer(..) | Operation::Claim(_) if meta.version < MV9 => Reply::Unsupported,
+            Operation::Defer(modify, token) => self.apply_mv4(meta, fx, |queue, fx| {
+                queue.messages.reclaimed(MODIFY_BYTES);
+                queue.defer(meta, &modify, token, fx)
+            }),
+            Operation::Claim(claim) => self.apply_mv4(meta, fx, |queue, _| {
+                queue.messages.reclaimed(OUTCOME_BYTES + size_of_val(&claim.tokens[..]) as u64);
+                queue.claim(meta, &claim)
+            }),
         }
     }
 
@@ -502,6 +512,7 @@ impl Queue {
             compare: if new { Compare::Deliveries } else { Compare::Acquired },
             retry: self.config.delayed_retry.filter(|_| new),
             deliver_at: None,
+            token: None,
             to_back: false,
             now_ms: meta.ts_ms,
         }

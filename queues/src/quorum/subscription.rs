@@ -155,6 +155,7 @@ impl Queue {
 
         let key = consumer.common.key;
         let num_checked_out = consumer.held.len();
+        self.messages.release_claims(key);
         self.consumers.reschedule(key);
         self.remove_if_finished(meta, key, fx);
         Reply::Cancelled { key, num_checked_out }
@@ -184,6 +185,7 @@ impl Queue {
             return;
         };
         debug_assert!(consumer.held.is_empty());
+        self.messages.forget_claimant(key);
         if consumer.suspected.is_some() {
             fx.push(Effect::Timer { key: TimerKey::ConsumerDisconnected(key), at_ms: None });
         }

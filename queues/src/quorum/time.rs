@@ -75,8 +75,7 @@ impl Queue {
     #[inline]
     pub fn throttled_until(&self) -> Option<u64> {
         let at_ms = self.messages.optional()?.next_delivery_at()?;
-        let has_demand = self.messages.ready() > 0 && !self.consumers.service().is_empty();
-        (has_demand && !self.features().pause.is_paused() && !self.has_too_many_results()).then_some(at_ms)
+        (self.has_demand() && !self.features().pause.is_paused() && !self.has_too_many_results()).then_some(at_ms)
     }
 
     /// Sets the timer of expiry, if it has to go off earlier than it is set to. One that goes off too early is set

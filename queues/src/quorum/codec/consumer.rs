@@ -114,7 +114,7 @@ pub(in crate::quorum) fn consumer_id(r: &mut Reader<'_>, bytes: &Bytes) -> Resul
     Ok(ConsumerId { session: r.session()?, tag: bytes.slice(r.bytes()?) })
 }
 
-pub(super) fn put_consumer_ref(out: &mut BytesMut, consumer: &ConsumerRef) {
+pub(in crate::quorum) fn put_consumer_ref(out: &mut BytesMut, consumer: &ConsumerRef) {
     match consumer {
         ConsumerRef::Key(key) => {
             out.put_u8(BY_KEY);
@@ -127,7 +127,7 @@ pub(super) fn put_consumer_ref(out: &mut BytesMut, consumer: &ConsumerRef) {
     }
 }
 
-pub(super) fn consumer_ref(r: &mut Reader<'_>, bytes: &Bytes) -> Result<ConsumerRef, DecodeError> {
+pub(in crate::quorum) fn consumer_ref(r: &mut Reader<'_>, bytes: &Bytes) -> Result<ConsumerRef, DecodeError> {
     match r.u8()? {
         BY_KEY => Ok(ConsumerRef::Key(ConsumerKey(r.varint()?))),
         BY_ID => Ok(ConsumerRef::Id(consumer_id(r, bytes)?)),

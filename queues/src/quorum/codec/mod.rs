@@ -39,11 +39,13 @@
 //! | 62 | Close; from version 5 | virtual host, name |
 //! | 70 | Put; from version 5 | how it meets the limits, then a whole enqueue with handling, with its tag |
 //! | 80 | SetOptions; from version 6 | flags (1 = rate, 2 = schedule ids, 4 = dead-letters rejected publishes, 8 = requeues to the back, 16 = from version 8: atomic commits), group concurrency, [messages, period] |
-//! | 81 | Scheduled; from version 6 | 0 = replace, 1 = keep, 2 = cancel or 3 = invalid; the id, 16 bytes; then a whole command 32, 61 or 70 |
+//! | 81 | Scheduled; from version 6 | 0 = replace, 1 = keep, 2 = cancel, 3 = invalid or, from version 9, 4 = deferred; the id or token, 16 bytes; then a whole command 32, 61 or 70 |
 //! | 82 | CancelScheduled; from version 6 | the id, 16 bytes; the call, 8 bytes |
 //! | 90 | Stage; from version 8 | count, targets (8 bytes each), meta size, container to the end |
 //! | 91 | Commit; from version 8 | session, number, epoch (8 bytes), count of stages, count of settlements, then each as its length and a whole command 6 to 9 or 20 |
 //! | 92 | Steps of the outbox of results; from version 8 | as for 60 |
+//! | 100 | Defer; from version 9 | the token, 16 bytes; then a whole command 20 |
+//! | 101 | Claim; from version 9 | consumer ref, serial number, count, tokens (16 bytes each) |
 //!
 //! An enqueue with the flag *follows* omits its origin. It has the session of the previous enqueue with an origin in
 //! the same log entry, and the next sequence number. Most publishes of an entry qualify, and each saves some twenty
@@ -65,12 +67,13 @@ mod write;
 
 pub(super) use configuration::{config, priority_mode, put_config, put_priority_mode};
 pub(super) use consumer::{
-    MAX_ANNOTATIONS, attach, consumer_id, ids, meta, mode, put_attach, put_consumer_id, put_ids, put_meta, put_mode,
+    MAX_ANNOTATIONS, attach, consumer_id, consumer_ref, ids, meta, mode, put_attach, put_consumer_id, put_consumer_ref,
+    put_ids, put_meta, put_mode,
 };
 pub(super) use enqueue::{Source, put_enqueue, put_publish};
 pub use read::{Decoder, stored_due_time, stored_message};
 pub(super) use tags::PUT;
 pub(super) use write::{
-    encode, put_cancel_scheduled, put_delete, put_features, put_handling, put_mirroring, put_options, put_pause,
-    put_schedule,
+    encode, put_cancel_scheduled, put_claim, put_defer, put_delete, put_features, put_handling, put_mirroring,
+    put_options, put_pause, put_schedule,
 };

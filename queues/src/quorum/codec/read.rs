@@ -16,13 +16,14 @@ use crate::put::Put;
 use crate::quorum::command::{Attributes, Command, Enqueue};
 use crate::quorum::commit::Commit;
 use crate::quorum::commit::codec::{COMMIT, RESULT_STEPS, STAGE, stage};
+use crate::quorum::deferral::Claim;
 use crate::quorum::effects::TimerKey;
-use crate::quorum::handling::{Features, Handling, Operation};
+use crate::quorum::handling::{Features, Handling, Key, Operation};
 use crate::quorum::mirror::Mirroring;
 use crate::quorum::options::{Options, Schedule, Scheduled, Via};
 use crate::quorum::outbox::Stamped;
 use crate::quorum::outbox::codec::{self as outbox, CLOSE, STAMPED, STEPS};
-use crate::quorum::version::{MV2, MV3, MV4, MV5, MV6, MV7, MV8};
+use crate::quorum::version::{MV2, MV3, MV4, MV5, MV6, MV7, MV8, MV9};
 use crate::selection::Selection;
 use crate::session::SessionLoss;
 use crate::wire::{DecodeError, Reader, option};
@@ -110,13 +111,29 @@ impl Decoder {
             Some(STAGE) => Ok(Operation::Stage(Box::new(stage(&bytes)?))),
             Some(COMMIT) => Ok(Operation::Commit(Box::new(Commit::decode(self.version, &bytes)?))),
             Some(RESULT_STEPS) => outbox::operation(&bytes),
+            Some(tag @ (DEFER | CLAIM)) if self.version < MV9 => {
+                Err(DecodeError::NotInVersion { tag, version: self.version })
+            }
+            Some(DEFER) => self.deferred(&bytes),
+            Some(CLAIM) => Ok(Operation::Claim(Box::new(Claim::decode(&bytes.slice(1..))?))),
             _ => self.decode(bytes).map(Operation::Command),
+        }
+    }
+
+    fn deferred(&self, bytes: &Bytes) -> Result<Operation, DecodeError> {
+        let token: Key = Reader::new(&bytes[1..]).array()?;
+        match decode(self.version, bytes.slice(1 + token.len()..))? {
+            Command::Modify(modify) => Ok(Operation::Defer(modify, token)),
+            _ => Err(DecodeError::Value("command with a token")),
         }
     }
 
     fn scheduled(&mut self, bytes: &Bytes) -> Result<Operation, DecodeError> {
         const NO_PUBLISH: DecodeError = DecodeError::Value("command with a schedule");
         let schedule = Schedule::decode(&mut Reader::new(&bytes[1..]))?;
+        if self.version < schedule.min_version() {
+            return Err(DecodeError::NotInVersion { tag: SCHEDULED, version: self.version });
+        }
 
         let (via, enqueue, handling) = match self.decode_operation(behind_schedule(bytes).ok_or(NO_PUBLISH)?)? {
             Operation::Enqueue(enqueue, handling) => (Via::Client, enqueue, handling),

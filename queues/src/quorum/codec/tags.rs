@@ -40,3 +40,5 @@ pub(in crate::quorum) const PUT: u8 = 70;
 pub(super) const SET_OPTIONS: u8 = 80;
 pub(super) const SCHEDULED: u8 = 81;
 pub(super) const CANCEL_SCHEDULED: u8 = 82;
+pub(super) const DEFER: u8 = 100;
+pub(super) const CLAIM: u8 = 101;

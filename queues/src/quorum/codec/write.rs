@@ -8,7 +8,8 @@ use super::consumer::{put_attach, put_consumer_id, put_consumer_ref, put_ids, pu
 use super::enqueue::{Source, put_enqueue};
 use super::tags::*;
 use crate::pause::PauseEpoch;
-use crate::quorum::command::Command;
+use crate::quorum::command::{Command, Modify};
+use crate::quorum::deferral::Claim;
 use crate::quorum::effects::TimerKey;
 use crate::quorum::handling::{Features, Handling, Key};
 use crate::quorum::mirror::Mirroring;
@@ -157,4 +158,15 @@ pub(in crate::quorum) fn put_cancel_scheduled(out: &mut BytesMut, id: &Key, call
     out.put_u8(CANCEL_SCHEDULED);
     out.put_slice(id);
     out.put_u64_le(call);
+}
+
+pub(in crate::quorum) fn put_defer(out: &mut BytesMut, modify: &Modify, token: &Key) {
+    out.put_u8(DEFER);
+    out.put_slice(token);
+    put_modify(out, modify);
+}
+
+pub(in crate::quorum) fn put_claim(out: &mut BytesMut, claim: &Claim) {
+    out.put_u8(CLAIM);
+    claim.encode(out);
 }

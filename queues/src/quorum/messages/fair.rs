@@ -4,7 +4,7 @@
 //! When a consumer takes that message, the line offers its next one at the end of the band. The band thus is the round
 //! robin, and dispatch never has to skip a message. All other messages of a line are *blocked* in its backlog.
 //!
-//! Offered and held messages are *active*, and a group has no more of them than its concurrency. A delayed message is
+//! Offered, reserved and held messages are *active*, and a group has no more of them than its concurrency. A delayed message is
 //! neither active nor blocked, and a requeued one goes back into its line, so neither holds up its group or others.
 
 #![allow(clippy::disallowed_types, reason = "clients choose the keys, so the maps need a seed; listings are sorted")]
@@ -47,6 +47,8 @@ pub(in crate::quorum) enum Place {
     Offered = 1,
     /// A consumer has it.
     Held = 2,
+    /// It is deferred, and waits only for the consumer that has claimed it. From version 9.
+    Reserved = 3,
 }
 
 #[derive(Debug)]
@@ -216,6 +218,29 @@ impl FairGroups {
         *place = Place::Held;
         self.by_id.get_mut(&line.group)?.line_or_insert(line.band).has_offer = false;
         Some(line.group)
+    }
+
+    /// The group of a message that is [delayed](Place::Delayed).
+    pub fn group_of_delayed(&self, reference: Reference) -> Option<u64> {
+        self.members.get(&reference).filter(|(_, place)| *place == Place::Delayed).map(|(line, _)| line.group)
+    }
+
+    /// Makes a delayed message active if its group has room, and returns whether it did.
+    pub fn reserve(&mut self, reference: Reference, concurrency: u32) -> bool {
+        let Some(&(line, Place::Delayed)) = self.members.get(&reference) else { return false };
+        let has_room = concurrency == 0 || self.by_id.get(&line.group).is_none_or(|group| group.active < concurrency);
+        if has_room {
+            self.add(reference, line, Place::Reserved);
+        }
+        has_room
+    }
+
+    /// A consumer has taken a reserved message.
+    pub fn hold_reserved(&mut self, reference: Reference) {
+        if let Some((_, place)) = self.members.get_mut(&reference) {
+            debug_assert_eq!(*place, Place::Reserved);
+            *place = Place::Held;
+        }
     }
 
     /// A message that the caller has to put at the end of this band. Once there is none, the group's idle lines are
@@ -408,7 +433,7 @@ impl FairGroups {
         for _ in 0..r.count(11)? {
             reference.0 = reference.0.saturating_add(r.varint()?);
             let line = LineId::decode(r)?;
-            let places = [Place::Delayed, Place::Offered, Place::Held];
+            let places = [Place::Delayed, Place::Offered, Place::Held, Place::Reserved];
             let place = *places.get(usize::from(r.u8()?)).ok_or(DecodeError::Value("place in a group"))?;
             groups.add(reference, line, place);
         }

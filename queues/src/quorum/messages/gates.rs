@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use warren_proto::ids::Reference;
 
+use super::deferrals::{Deferral, Deferrals};
 use super::fair::{LineId, Place};
 use super::groups::Groups;
 use super::keys::Keys;
@@ -13,18 +14,20 @@ use super::optional::OptionalState;
 use super::schedule_ids::Named;
 use super::{ENQUEUE_OVERHEAD, Message, Messages, Pending, When};
 use crate::quorum::handling::{Deduplication, Features, Handling, Key};
+use crate::quorum::options::Schedule;
 use crate::quorum::state::Meta;
 use crate::quorum::version::MV5;
 use crate::selection::{Page, Selection};
 use crate::wire::{DecodeError, Reader};
 
-/// The state of versions 4 and 6. A queue has none until it uses one of the gates.
+/// The state of versions 4, 6 and 9. A queue has none until it uses one of the gates.
 #[derive(Debug, Default)]
 pub(in crate::quorum) struct Gates {
     pub features: Features,
     pub keys: Keys,
     pub groups: Groups,
     pub optional: OptionalState,
+    pub deferrals: Deferrals,
     /// Waiting only for their time.
     pub scheduled: BTreeSet<Pending>,
     pub scheduled_bytes: u64,
@@ -87,12 +90,13 @@ impl Gates {
         self.message_memory() + (self.keys.len() * Deduplication::KEY_BYTES) as usize
     }
 
-    /// The memory of the scheduled messages, their ids and the groups, without the deduplication keys.
+    /// The memory of the scheduled messages, their ids, the deferral tokens and the groups, without the deduplication keys.
     pub fn message_memory(&self) -> usize {
         // Count each scheduled message twice, because a B-tree's nodes stay half empty when keys are inserted in
         // ascending order.
         let scheduled = self.scheduled.len() * 2 * size_of::<Pending>() + self.scheduled_index.memory();
-        scheduled + self.groups.memory() + self.optional.fair.memory() + self.optional.ids.memory()
+        let names = self.optional.ids.memory() + self.deferrals.memory();
+        scheduled + names + self.groups.memory() + self.optional.fair.memory()
     }
 
     pub fn next_due(&self) -> Option<u64> {
@@ -210,8 +214,8 @@ impl Messages {
     }
 
     /// Passes a new message through the gates: it is dropped as a duplicate, blocked, scheduled or made ready. A delayed
-    /// one gets the schedule `id`, unless another message waits under that.
-    pub fn enqueue_gated(&mut self, meta: &Meta, pending: Pending, handling: &Handling, id: Option<Key>) {
+    /// one gets the token of its `schedule`, or its id unless another message waits under that.
+    pub fn enqueue_gated(&mut self, meta: &Meta, pending: Pending, handling: &Handling, schedule: Option<Schedule>) {
         let Pending { reference, size, carried, expiry, priority, not_before_ms } = pending;
         let is_delayed = not_before_ms > meta.ts_ms;
         let band = self.bands.band_of(priority);
@@ -225,6 +229,10 @@ impl Messages {
             gates.keys.evict_beyond(deduplication.max_keys);
         }
 
+        if let Some(Schedule::Deferred(token)) = schedule.filter(|_| is_delayed) {
+            gates.deferrals.insert(reference, Deferral { token, due_ms: not_before_ms, claim: None });
+        }
+        let id = schedule.and_then(Schedule::own_id);
         if let Some(id) = id.filter(|id| is_delayed && gates.optional.ids.waiting(id, meta.ts_ms).is_none()) {
             let named = Named { id, due_ms: not_before_ms, group: handling.group.unwrap_or(0) };
             gates.optional.ids.insert(reference, named);
@@ -245,9 +253,19 @@ impl Messages {
         }
 
         if is_delayed {
-            gates.schedule(pending);
+            self.delay(pending);
         } else {
             self.enqueue(priority, meta.version, reference, size, carried, expiry);
+        }
+    }
+
+    /// Keeps a message that was never ready until its time. One that another queue had deferred waits among the delayed
+    /// retries, as it did there.
+    fn delay(&mut self, pending: Pending) {
+        if self.token_of(pending.reference).is_some() {
+            self.push_returned_at(Some(pending.not_before_ms), pending.message());
+        } else if let Some(gates) = &mut self.gates {
+            gates.schedule(pending);
         }
     }
 
@@ -281,12 +299,13 @@ impl Messages {
         self.bands.admit(band, position, message);
     }
 
-    /// A message has left the queue, consumed or not: its key may expire, its id is free, and its group goes on.
+    /// A message has left the queue, consumed or not: its key may expire, its id and token are free, and its group goes on.
     #[inline]
     pub fn depart(&mut self, reference: Reference) {
         let Some(gates) = &mut self.gates else { return };
         gates.keys.depart(reference, gates.now_ms);
         gates.optional.ids.remove(reference);
+        gates.deferrals.remove(reference);
         match gates.optional.fair.remove(reference) {
             Some(line) => self.admit_offers(line.group),
             None => self.advance_group(reference),
@@ -300,11 +319,12 @@ impl Messages {
         let due = Some(next.not_before_ms).filter(|due| *due > gates.now_ms);
         if due.is_none() {
             gates.optional.ids.remove(next.reference);
+            gates.deferrals.remove(next.reference);
         }
 
         match gates.groups.requeued.remove(&next.reference) {
             Some(message) => self.push_returned_at(due, message),
-            None if due.is_some() => gates.schedule(next),
+            None if due.is_some() => self.delay(next),
             // The group's next message goes behind all ready messages, so groups take turns however long one of them
             // is.
             None => self.admit(self.bands.band_of(next.priority), position, next.message()),
@@ -345,6 +365,7 @@ impl Messages {
         let gates = self.gates.as_mut().filter(|gates| gates.allows_delivery())?;
         let message = gates.groups.take_follower(group, gates.now_ms)?.message();
         gates.optional.ids.remove(message.reference);
+        gates.deferrals.remove(message.reference);
         gates.optional.count_delivery(gates.now_ms);
         self.restore_held(&message);
         Some(message)
@@ -363,6 +384,7 @@ impl Messages {
         gates.groups.purge(|head| held.contains(head));
         gates.optional.fair.purge();
         gates.optional.ids.clear();
+        gates.deferrals = gates.deferrals.without_messages();
 
         let purged: Vec<Reference> = gates.keys.references().filter(|reference| !held.contains(reference)).collect();
         purged.into_iter().for_each(|reference| gates.keys.depart(reference, gates.now_ms));

@@ -6,7 +6,9 @@
 mod ascending;
 mod bands;
 mod block;
+mod claims;
 mod classic_order;
+mod deferrals;
 mod fair;
 mod fifo;
 mod gates;
@@ -27,12 +29,15 @@ use std::collections::{BTreeMap, VecDeque};
 use warren_proto::ids::{MachineVersion, Reference};
 
 use super::config::{DelayedRetry, PriorityMode, RetryOn};
+use super::handling::Key;
 use crate::defect::{Defect, broken};
 
 pub(super) use bands::{Bands, MAX_PRIORITY};
 pub use block::Block;
 pub(super) use block::Cursor;
 use block::RecordTotals;
+use deferrals::Deferral;
+pub(super) use deferrals::{Deferrals, Progress};
 pub(super) use fair::Place;
 use fifo::IndexedFifo;
 pub(super) use gates::Gates;
@@ -61,6 +66,8 @@ pub(super) struct ReturnRule {
     pub retry: Option<DelayedRetry>,
     /// When the consumer wants it to be ready again; wins over `retry`.
     pub deliver_at: Option<u64>,
+    /// The digest of the token by which it can be claimed until `deliver_at`. The queue must have its gates.
+    pub token: Option<Key>,
     /// See [`Options::requeues_to_back`](super::Options::requeues_to_back).
     pub to_back: bool,
     pub now_ms: u64,
@@ -290,6 +297,9 @@ impl Messages {
     fn remove_delayed(&mut self, key: (u64, Reference)) -> Option<Message> {
         let message = self.delayed.remove(&key)?;
         self.delayed_index.remove(message.reference);
+        if let Some(gates) = &mut self.gates {
+            gates.deferrals.remove(message.reference);
+        }
         self.totals.delayed_bytes -= u64::from(message.size);
         Some(message)
     }
@@ -347,6 +357,12 @@ impl Messages {
         }
 
         let ready_at = rule.ready_at(&message);
+        if let Some((token, due_ms)) = rule.token.zip(rule.deliver_at.and(ready_at))
+            && let Some(gates) = &mut self.gates
+        {
+            gates.deferrals.insert(message.reference, Deferral { token, due_ms, claim: None });
+        }
+
         if rule.to_back
             && ready_at.is_none()
             && let Some(gates) = self.gates().filter(|gates| gates.group_of(message.reference).is_none())
@@ -361,10 +377,12 @@ impl Messages {
     fn push_returned_at(&mut self, ready_at: Option<u64>, message: Message) {
         match ready_at {
             Some(at) => {
-                self.leave_line_for_retry(message.reference);
+                let reference = message.reference;
+                self.leave_line_for_retry(reference);
                 self.totals.delayed_bytes += u64::from(message.size);
-                self.delayed_index.insert(message.reference, || at);
-                self.delayed.insert((at, message.reference), message);
+                self.delayed_index.insert(reference, || at);
+                self.delayed.insert((at, reference), message);
+                self.resume_claim(reference);
             }
             None => self.push_returned(message),
         }

@@ -94,8 +94,11 @@ impl Messages {
         }
     }
 
-    /// Puts what a fair group has to offer at the end of the bands.
+    /// Puts what a fair group has to offer at the end of the bands, once its claimed messages have their places.
     pub(super) fn admit_offers(&mut self, group: u64) {
+        if let Some(gates) = &mut self.gates {
+            gates.reserve_for_claims(group);
+        }
         while let Some(gates) = &mut self.gates
             && let Some((band, message)) =
                 gates.optional.fair.next_offer(group, gates.optional.options.group_concurrency)

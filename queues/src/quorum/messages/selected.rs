@@ -81,10 +81,12 @@ impl Messages {
             return false;
         }
 
+        let tokens: BTreeMap<u64, _> = due.keys().map(|head| (*head, self.token_of(Reference(*head)))).collect();
         let mut heads = self.take_selected(&due.keys().copied().collect());
         heads.sort_unstable_by_key(|head| head.reference);
         for head in heads {
-            let rule = ReturnRule { limit: None, deliver_at: due[&head.reference.0], ..*rule };
+            let id = head.reference.0;
+            let rule = ReturnRule { limit: None, deliver_at: due[&id], token: tokens[&id], ..*rule };
             self.restore_held(&head);
             let dead = self.requeue(head, &rule);
             debug_assert!(dead.is_none());

@@ -8,6 +8,7 @@ mod conversion;
 mod counts;
 mod credit;
 mod dead_letters;
+mod deferral;
 mod delayed_retry;
 mod delivering;
 mod expiry;
