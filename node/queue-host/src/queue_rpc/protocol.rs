@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_proto::amqp10::Value;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
+use warren_proto::message::directives::{DEFERRAL_TOKEN, deferral_digest};
 pub use warren_queues::quorum::{Attributes, ConsumerStatus};
 use warren_queues::{CreditState, MsgIds, PauseEpoch, Selection};
 use warren_raft::machine::EntryReader;
@@ -195,6 +197,16 @@ pub enum QueueRequest {
         /// The outcome.
         modification: Box<Modification>,
     },
+    /// Deliver the messages that are deferred under some tokens to a consumer. Only quorum queues support it, and it
+    /// needs `warren_0.9.0` and machine version 9.
+    Claim {
+        /// The consumer's tag. Its key is unknown until the attach has been answered, which a claim need not await.
+        tag: Bytes,
+        /// Grows with each claim of the consumer, so that the queue recognises a resend.
+        serial: u64,
+        /// The digests of the tokens.
+        tokens: Vec<warren_queues::quorum::Key>,
+    },
     /// End a subscription and requeue what it holds.
     Remove {
         /// The consumer's tag.
@@ -249,6 +261,16 @@ pub struct Modification {
     pub deliver_at_ms: Option<u64>,
     /// Names with encoded AMQP 1.0 values.
     pub annotations: Vec<(Bytes, Bytes)>,
+}
+
+impl Modification {
+    /// The digest of the token by which the messages can be claimed until their delivery time, if they have both.
+    pub(crate) fn deferral_token(&self) -> Option<warren_queues::quorum::Key> {
+        self.deliver_at_ms.filter(|_| !self.undeliverable_here)?;
+        let (_, encoded) = self.annotations.iter().find(|(name, _)| name[..] == *DEFERRAL_TOKEN.as_bytes())?;
+        let Value::String(token) = Value::read(&mut &encoded[..]).ok()? else { return None };
+        deferral_digest(token)
+    }
 }
 
 /// How a client settles deliveries.

@@ -431,6 +431,11 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
             deliver_at_ms: modification.deliver_at_ms,
             annotations: modification.annotations.into_iter().flat_map(<[Bytes; 2]>::from).collect(),
         }),
+        QueueRequest::Claim { tag, serial, tokens } => Wire::ClaimDeferred(peer::ClaimDeferred {
+            tag,
+            serial,
+            tokens: Bytes::copy_from_slice(tokens.as_flattened()),
+        }),
         QueueRequest::Purge => Wire::Purge(peer::Purge {}),
         QueueRequest::PurgeOnce { id } => Wire::PurgeOnce(peer::PurgeOnce { id }),
         QueueRequest::Delete(selection) => {
@@ -488,6 +493,11 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
             let annotations = annotations.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
             let modification = Box::new(Modification { failed, undeliverable_here, deliver_at_ms, annotations });
             QueueRequest::Modify { key: Reference(key), ids: decode_runs(&runs), modification }
+        }
+        Wire::ClaimDeferred(peer::ClaimDeferred { tag, serial, tokens }) => {
+            let tokens =
+                tokens.chunks(16).map(|token| <[u8; 16]>::try_from(token).map_err(|_| WireError("deferral token")));
+            QueueRequest::Claim { tag, serial, tokens: tokens.collect::<Result<_, _>>()? }
         }
         Wire::Purge(_) => QueueRequest::Purge,
         Wire::PurgeOnce(p) => QueueRequest::PurgeOnce { id: p.id },

@@ -36,6 +36,8 @@ enum Stop {
     End,
     Begin,
     Saturated(u16),
+    /// The session on this channel waits for the replies to its claims of deferred messages.
+    Claims(u16),
     /// The next frame is a transfer on this channel, and the node's routes are out of date.
     Behind(u16),
     /// The latest transfer on this channel waits for an authorisation backend.
@@ -73,8 +75,8 @@ impl Running {
                     admitted.map_err(|error| self.cx.fault(error))?;
                 }
                 Stop::Yield | Stop::Undecided(_) => self.io.transport.cooperate().await,
-                Stop::Saturated(_) if self.has_hung_up => {}
-                Stop::Saturated(channel) | Stop::Behind(channel) => {
+                Stop::Saturated(_) | Stop::Claims(_) if self.has_hung_up => {}
+                Stop::Saturated(channel) | Stop::Claims(channel) | Stop::Behind(channel) => {
                     self.unhandled = Some(Box::new(Unhandled {
                         buffer: buffer.slice_ref(rest),
                         framing,
@@ -103,7 +105,7 @@ impl Running {
     }
 
     fn is_saturated(&self, channel: u16) -> bool {
-        matches!(self.sessions.get(&channel), Some(Some(session)) if session.is_saturated())
+        matches!(self.sessions.get(&channel), Some(Some(session)) if session.is_saturated() || session.has_too_many_claims())
     }
 
     fn handle_some(&mut self, rest: &mut &[u8], buffer: &Bytes) -> Result<Stop, End> {
@@ -143,6 +145,8 @@ impl Running {
                             stop = Some(Stop::Undecided(channel));
                         } else if matches!(performative, Performative::Transfer(_)) && session.is_saturated() {
                             stop = Some(Stop::Saturated(channel));
+                        } else if session.is_held_by_claims(&performative) {
+                            stop = Some(Stop::Claims(channel));
                         }
                         handled
                     });

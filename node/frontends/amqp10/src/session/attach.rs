@@ -14,6 +14,7 @@ use warren_proto::amqp10::{
 use warren_proto::table::FieldTable;
 
 use super::browse::Browser;
+use super::deferral::{DEFERRAL_TOKENS, Digest};
 use super::incoming::Incoming;
 use super::outgoing::{Grant, Outgoing, consumer_tag};
 use super::{Completion, Io, Link, LinkId, Session, filters};
@@ -30,6 +31,8 @@ pub struct Attaching {
     request: Encoded,
     /// The latest credit that the client has sent ahead.
     pub grant: Option<Grant>,
+    /// The digests of the deferral tokens that the client has claimed ahead.
+    pub tokens: Vec<Digest>,
 }
 
 impl Attaching {
@@ -70,7 +73,8 @@ impl Session {
         self.last_serial = self.last_serial.wrapping_add(1);
         let id = LinkId { handle, serial: self.last_serial };
         let request = Encoded::new(attach);
-        self.links.insert(handle, Link::Attaching(Box::new(Attaching { id, request: request.clone(), grant: None })));
+        let attaching = Attaching { id, request: request.clone(), grant: None, tokens: Vec::new() };
+        self.links.insert(handle, Link::Attaching(Box::new(attaching)));
 
         if self.operations > self.cx.settings.tuning.max_links {
             return self.fail(
@@ -110,8 +114,10 @@ impl Session {
     }
 
     pub(super) fn resolved(&mut self, id: LinkId, terminus: Result<Terminus, Fault>, io: &mut Io) -> Result<(), Fault> {
-        let (request, grant) = match self.links.get(&id.handle) {
-            Some(Link::Attaching(link)) if link.id == id => (link.request.clone(), link.grant),
+        let (request, grant, tokens) = match self.links.get_mut(&id.handle) {
+            Some(Link::Attaching(link)) if link.id == id => {
+                (link.request.clone(), link.grant, std::mem::take(&mut link.tokens))
+            }
             _ => return Ok(()),
         };
         let attach = decoded(&request);
@@ -124,6 +130,10 @@ impl Session {
             Err(fault) => return self.fail(id.handle, fault, io),
         };
         self.links_changed(io);
+
+        if let Err(fault) = self.claim(id.handle, tokens) {
+            return self.fail(id.handle, fault, io);
+        }
         if let Some(Link::Incoming(link)) = self.links.get(&id.handle) {
             self.windows.write_flow(Some(link.flow()), io);
         } else if let Some(grant) = grant {
@@ -185,7 +195,6 @@ impl Session {
             Origin::Queue(queue) if queue.kind == QueueKind::Stream => Some(&**queue),
             _ => None,
         };
-        let offered = stream.map(filters::capabilities).unwrap_or_default();
         let (options, accepted) = stream.map(|_| filters::accept(requested.filter, &self.cx.broker)).unzip();
         // Never browse a queue that was created for this link. It holds the link's own copies of the messages, and
         // would grow for ever if they were not consumed.
@@ -194,6 +203,10 @@ impl Session {
         let is_subscriber = terminus::jms::is_topic(requested.capabilities) && requested.durable.unwrap_or(0) > 0;
         let browses = is_shared_queue && !is_subscriber && requested.distribution_mode == Some(COPY);
         let mode = if browses || stream.is_some() { COPY } else { Symbol("move") };
+        let offered = match &origin {
+            Origin::Queue(queue) if !browses && self.offers_deferral(queue) => Encoded::symbols([DEFERRAL_TOKENS]),
+            _ => stream.map(filters::capabilities).unwrap_or_default(),
+        };
         let source = actual_source(&requested, &origin, mode, accepted.as_ref());
         let reply = Attach {
             offered_capabilities: offered.value(),

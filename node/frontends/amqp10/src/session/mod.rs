@@ -5,6 +5,7 @@
 mod attach;
 mod browse;
 mod confirms;
+mod deferral;
 mod deliver;
 mod detach;
 mod events;
@@ -226,6 +227,14 @@ impl Session {
             }
             return Ok(());
         };
+
+        // Claim before the frame's credit applies, so that the credit is not spent on the queue's backlog.
+        if !flow.properties.is_empty()
+            && let Err(fault) = self.claim_deferred(handle, flow.properties)
+        {
+            return self.fail(handle, fault, io);
+        }
+
         match self.links.get_mut(&handle).ok_or_else(|| unattached(handle))? {
             Link::Attaching(link) => link.grant = Some(flow.into()),
             Link::Incoming(link) if flow.echo => self.windows.write_flow(Some(link.flow()), io),

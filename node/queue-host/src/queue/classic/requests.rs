@@ -216,9 +216,10 @@ fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRe
         // Deleting by position is only for this node's cursors. Positions may be reused after a restart, so a request
         // could name the wrong messages.
         QueueRequest::Delete(_) => Response::Unsupported,
-        QueueRequest::Stream(_) | QueueRequest::CancelScheduled { .. } | QueueRequest::Commit(_) => {
-            Response::Unsupported
-        }
+        QueueRequest::Stream(_)
+        | QueueRequest::CancelScheduled { .. }
+        | QueueRequest::Claim { .. }
+        | QueueRequest::Commit(_) => Response::Unsupported,
         // `accept` handles it, because the machine has no response for it.
         QueueRequest::Withhold { .. } => Response::Unsupported,
     }

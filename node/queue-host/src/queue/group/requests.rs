@@ -121,6 +121,7 @@ pub(crate) fn command(from: SessionRef, request: QueueRequest) -> Command {
         | QueueRequest::Delete(_)
         | QueueRequest::Commit(_)
         | QueueRequest::CancelScheduled { .. }
+        | QueueRequest::Claim { .. }
         | QueueRequest::Pause(_) => Command::Continue,
         QueueRequest::SessionGone { session } => Command::SessionDown { session, loss: SessionLoss::Gone },
     }

@@ -7,6 +7,7 @@ use warren_cluster::feature_flags::Feature;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::peer::StreamTracked;
+use warren_queues::quorum::Key;
 use warren_queues::stream::Operation;
 
 use crate::error::{BrokerError, Precondition, not_for_streams};
@@ -14,6 +15,7 @@ use crate::queue_rpc::protocol::{Modification, QueueRequest, Settlement};
 use crate::session::barrier::Barrier;
 use crate::session::consume::deliver::Delivered;
 use crate::session::consume::feed::Demand;
+use crate::session::consume::flow::claims::MAX_CLAIM_BYTES;
 use crate::session::consume::flow::credit::CreditGrant;
 use crate::session::consume::unacked::UnknownTag;
 use crate::session::report::events::is_traced;
@@ -108,6 +110,20 @@ impl Session {
     /// Replaces a consumer's credit. The next flush tells its queue.
     pub fn grant(&mut self, tag: &[u8], grant: CreditGrant) {
         self.consuming.grant(tag, grant);
+    }
+
+    /// Claims the deferred messages of a quorum queue for a consumer that grants credit, by the digests of their tokens.
+    /// The next flush sends the claim ahead of any new credit. [`Output::Failed`] follows if the queue's machine version
+    /// has no claims. The caller must have checked that `warren_0.9.0` is enabled.
+    ///
+    /// [`Output::Failed`]: crate::session::Output::Failed
+    pub fn claim(&mut self, tag: &[u8], tokens: Vec<Key>) {
+        self.consuming.claim(&mut self.driver, tag, tokens);
+    }
+
+    /// Whether the client has to wait for the replies to its claims before it may send another.
+    pub fn has_too_many_claims(&self) -> bool {
+        self.driver.streams.load().claim_bytes >= MAX_CLAIM_BYTES
     }
 
     /// Cancels a consumer; its deliveries can still be settled. `None` for an unknown tag.

@@ -74,6 +74,7 @@ impl Consuming {
         self.on_withhold_reply(driver, group, correlation, leader, reply);
         self.on_attach_reply(driver, group, correlation, leader, reply, out);
         self.credit_replied(driver, group, correlation, leader, reply, out);
+        self.claim_replied(group, correlation, reply, out);
     }
 
     /// Ends the consumers of a deleted queue.

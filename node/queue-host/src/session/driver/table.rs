@@ -33,6 +33,8 @@ pub(in crate::session) struct Load {
     pub memory: usize,
     /// The part of `memory` for publishes that were sent and await a reply, a refusal or a timeout.
     pub memory_in_flight: usize,
+    /// The memory of the claims of deferred messages that have no reply, in bytes.
+    pub claim_bytes: usize,
 }
 
 impl Load {
@@ -47,6 +49,7 @@ impl Load {
             publishes: pending.publishes(),
             memory: pending.memory(),
             memory_in_flight: pending.memory_in_flight(),
+            claim_bytes: pending.commands.claim_bytes(),
         }
     }
 
@@ -59,6 +62,7 @@ impl Load {
             publishes: operation(self.publishes, other.publishes),
             memory: operation(self.memory, other.memory),
             memory_in_flight: operation(self.memory_in_flight, other.memory_in_flight),
+            claim_bytes: operation(self.claim_bytes, other.claim_bytes),
         }
     }
 }

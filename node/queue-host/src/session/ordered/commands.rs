@@ -36,6 +36,12 @@ impl PendingCommand {
         if let QueueRequest::Commit(commit) = &self.request { commit.bytes() } else { 0 }
     }
 
+    /// The memory that the command takes if it is a claim, and otherwise 0.
+    fn claim_bytes(&self) -> usize {
+        let QueueRequest::Claim { tokens, .. } = &self.request else { return 0 };
+        size_of::<Self>() + size_of_val(&tokens[..])
+    }
+
     pub(super) fn is_settlement(&self) -> bool {
         matches!(self.request, QueueRequest::Settle { .. } | QueueRequest::Modify { .. })
     }
@@ -50,6 +56,7 @@ pub(in crate::session) struct Commands {
     sent: u64,
     /// Commands up to this number must not change, since a copy of them was sent.
     sealed: u64,
+    claim_bytes: usize,
 }
 
 impl Commands {
@@ -59,6 +66,11 @@ impl Commands {
 
     pub fn iter(&self) -> impl Iterator<Item = &PendingCommand> {
         self.list.iter()
+    }
+
+    /// The memory of the claims among the commands.
+    pub fn claim_bytes(&self) -> usize {
+        self.claim_bytes
     }
 
     /// The number of the newest command, with or without a reply.
@@ -75,7 +87,9 @@ impl Commands {
         }
 
         self.last_number += 1;
-        self.list.push_back(PendingCommand { number: self.last_number, place, request });
+        let command = PendingCommand { number: self.last_number, place, request };
+        self.claim_bytes += command.claim_bytes();
+        self.list.push_back(command);
         self.last_number
     }
 
@@ -121,6 +135,7 @@ impl Commands {
         let Ok(at) = self.list.binary_search_by_key(&number, |command| command.number) else { return false };
         let Some(command) = self.list.remove(at) else { return false };
         debug_assert!(number <= self.sealed, "a reply to a command that was never sent");
+        self.claim_bytes -= command.claim_bytes();
 
         // Drop earlier pending commands that store an offset under the same name. Their replies are late or lost, and
         // resending one would overwrite the newer offset.
@@ -145,6 +160,7 @@ impl Commands {
 
     pub(super) fn clear(&mut self) {
         self.list.clear();
+        self.claim_bytes = 0;
         self.seal();
     }
 }

@@ -195,7 +195,7 @@ impl Broker {
     }
 
     /// The newest machine version that all of a queue's nodes support. Its record has only the founding version.
-    fn supported_version(&self, queue: &Queue) -> u16 {
+    pub fn supported_version(&self, queue: &Queue) -> u16 {
         let nodes = self.metadata.nodes();
         let hosts = nodes.iter().filter(|node| queue.members.iter().any(|member| member.node == node.id));
         hosts.map(|node| node.machine_version).min().unwrap_or(0).max(queue.machine_version)

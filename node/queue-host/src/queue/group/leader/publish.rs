@@ -8,7 +8,7 @@ use warren_proto::ids::MachineVersion;
 use warren_proto::message::directives::Directives;
 use warren_queues::outbox::Stamp;
 use warren_queues::quorum::{
-    Attributes, EncodeError, Encoder, Enqueue, Handling, MV4, MV5, MV6, MV7, Operation, Schedule, Scheduled, Via,
+    Attributes, EncodeError, Encoder, Enqueue, Handling, MV4, MV5, MV6, MV7, MV9, Operation, Schedule, Scheduled, Via,
 };
 use warren_queues::{Origin, Put, StoredMessage};
 use warren_raft::defect::Defect;
@@ -18,7 +18,7 @@ use warren_raft::runtime::clock::{cluster_offset_ms, local_ms, max_lag_ms};
 use super::{Leader, legacy_put};
 use crate::queue::group::replica::Replica;
 use crate::queue::protocol::QueuedMessage;
-use crate::queue::put::Mark;
+use crate::queue::put::{Mark, is_put};
 
 impl Leader {
     /// Appends a publish with the command that its prefix, its headers and the machine version call for.
@@ -33,6 +33,12 @@ impl Leader {
     ) -> Result<u16, EncodeError> {
         let encoder = Encoder::for_group(out.effective());
         let QueuedMessage { head, body, attributes } = message;
+        if is_put(head)
+            && out.effective() >= MV9
+            && let Some(operation) = self.deferred(replica, origin, message, cx)
+        {
+            return encoder.encode_operation(&operation, out);
+        }
         if replica.declared.options.schedule_ids
             && out.effective() >= MV6
             && let Some(operation) = self.scheduled(replica, origin, message, out.effective(), cx)
@@ -108,6 +114,26 @@ impl Leader {
         (handling != Handling::default() && !Defect::IgnoreHandling.is_injected()).then_some(handling)
     }
 
+    /// The operation for a restored or moved message that is still delayed, and has a deferral token among its
+    /// annotations. `None` for any other.
+    fn deferred(
+        &self,
+        replica: &Replica,
+        origin: Origin,
+        message: &QueuedMessage,
+        cx: &GroupCx<'_>,
+    ) -> Option<Operation> {
+        let (Mark { due_at_ms, put }, head) = Mark::split(&message.head)?;
+        if due_at_ms == 0 || replica.declared.hold.is_some() || replica.kind() != QueueKind::Quorum {
+            return None;
+        }
+
+        let schedule = Schedule::Deferred(Directives::of(head)?.deferral_token()?);
+        let handling = self.put_handling(replica, head, due_at_ms, cx);
+        let enqueue = enqueue(origin, message.attributes, stored(head, &message.body)?);
+        Some(Operation::Scheduled(Box::new(Scheduled { schedule, via: Via::Put(put?), enqueue, handling })))
+    }
+
     /// The operation for a publish that names a schedule id, in a queue that has opted in. `None` for any other.
     fn scheduled(
         &self,
@@ -150,12 +176,20 @@ impl Leader {
 
         let stored = match schedule {
             Schedule::Cancel(_) | Schedule::Invalid => StoredMessage::new(0, Bytes::new())?,
-            _ => StoredMessage::new(u32::try_from(head.len()).ok()?, [head, &message.body[..]].concat().into())?,
+            _ => stored(head, &message.body)?,
         };
-        let Attributes { delivery_count, priority, ttl_ms } = message.attributes;
-        let enqueue = Enqueue { origin: Some(origin), delivery_count, priority, ttl_ms, message: stored };
+        let enqueue = enqueue(origin, message.attributes, stored);
         Some(Operation::Scheduled(Box::new(Scheduled { schedule, via, enqueue, handling })))
     }
+}
+
+fn stored(head: &[u8], body: &[u8]) -> Option<StoredMessage> {
+    StoredMessage::new(u32::try_from(head.len()).ok()?, [head, body].concat().into())
+}
+
+fn enqueue(origin: Origin, attributes: Attributes, message: StoredMessage) -> Enqueue {
+    let Attributes { delivery_count, priority, ttl_ms } = attributes;
+    Enqueue { origin: Some(origin), delivery_count, priority, ttl_ms, message }
 }
 
 /// Converts a cluster time. A queue's own time is ahead of that if a boot has set cluster time back.

@@ -2,8 +2,8 @@
 
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::SessionRef;
-use warren_queues::quorum::{Command, EncodeError, Encoder, MV3, Mirroring, Operation};
-use warren_queues::{ConsumerKey, Origin, SessionLoss};
+use warren_queues::quorum::{Claim, Command, EncodeError, Encoder, MV3, MV9, Mirroring, Operation};
+use warren_queues::{ConsumerId, ConsumerKey, ConsumerRef, Origin, SessionLoss};
 use warren_raft::machine::{GroupCx, Refusal};
 
 use super::pending::{Awaited, Awaits, Staged};
@@ -148,6 +148,10 @@ impl Leader {
             QueueItem::Command { correlation, request: QueueRequest::CancelScheduled { id, call } } => {
                 self.append_operation(replica, &Operation::CancelScheduled { id, call }, (from, correlation), out, cx);
             }
+            QueueItem::Command { correlation, request: QueueRequest::Claim { tag, serial, tokens } } => {
+                let claim = Claim::new(ConsumerRef::Id(ConsumerId { session: from, tag }), serial, tokens);
+                self.append_operation(replica, &Operation::Claim(Box::new(claim)), (from, correlation), out, cx);
+            }
             QueueItem::Command { correlation, request } => {
                 if let QueueRequest::Settle { ids, .. } = &request {
                     self.pending.count_settled(ids);
@@ -157,11 +161,24 @@ impl Leader {
                     _ if idempotent => Awaits::Reply,
                     _ => Awaits::ReplyWithoutRetry,
                 };
+                // Before machine version 9, a message with a deferral token is only delayed.
+                let token = match &request {
+                    QueueRequest::Modify { modification, .. } if out.effective() >= MV9 => {
+                        modification.deferral_token()
+                    }
+                    _ => None,
+                };
+
                 let mut command = command(from, request);
                 if let Command::Modify(modify) = &mut command {
                     modify.deliver_at_ms = modify.deliver_at_ms.map(|at| super::publish::in_group_time(at, cx));
                 }
-                self.append_awaited(replica, &command, (from, correlation), awaits, out, cx);
+                match (command, token) {
+                    (Command::Modify(modify), Some(token)) => {
+                        self.append_operation(replica, &Operation::Defer(modify, token), (from, correlation), out, cx);
+                    }
+                    (command, _) => self.append_awaited(replica, &command, (from, correlation), awaits, out, cx),
+                }
             }
             QueueItem::Stat { correlation, renew: true } if out.effective() >= MV3 && self.may_expire(replica) => {
                 self.append_awaited(replica, &Command::Renew, (from, correlation), Awaits::Stats, out, cx);

@@ -10,6 +10,7 @@ use warren_env::time::Instant;
 use warren_proto::ids::{NodeId, Reference};
 use warren_queues::CreditState;
 
+use super::claims::Claims;
 use super::stall::StallTimer;
 use crate::queue_rpc::protocol::QueueRequest;
 
@@ -68,6 +69,7 @@ pub(in crate::session) struct Credit {
     pub attaching_since: Option<Instant>,
     /// Set if the session enforces the consumer timeout in place of the queue.
     pub stall_timer: Option<StallTimer>,
+    pub claims: Claims,
     /// The most credit that the queue holds at a time.
     batch: u32,
     /// Whether the queue has a single active consumer.

@@ -1,5 +1,6 @@
 //! Limits on what consumers are given: link credit, the shared prefetch window, and the node's memory.
 
+pub(in crate::session) mod claims;
 pub(in crate::session) mod credit;
 mod credited;
 pub(super) mod overdraft;
