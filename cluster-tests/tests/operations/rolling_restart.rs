@@ -167,7 +167,7 @@ fn a_lone_node_restarts_with_consent_and_names_the_flags_to_enable() {
 
     assert_fails(&cluster[0], &["--dry-run"], 69, "--accept-pause");
     let done: Value = cluster[0].ctl_ok(&["rolling_restart", "--accept-pause", "--formatter", "json"]).parse().unwrap();
-    assert_eq!(done["feature_flags"], json!(["warren_0.7.0", "warren_0.8.0", "warren_0.9.0"]));
+    assert_eq!(done["feature_flags"], json!(["rabbitmq_4.4.0", "warren_0.7.0", "warren_0.8.0", "warren_0.9.0"]));
     assert!(done["warnings"].to_string().contains("queue 'lone'"), "{done}");
     assert_eq!(boots(&cluster), [2]);
 

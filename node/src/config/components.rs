@@ -74,6 +74,7 @@ pub fn node_config_of(node: &NodeName, settings: &Settings, node_dir: &Path, sec
             definitions: settings.flags.test_definitions.clone(),
             version: settings.flags.test_product_version.clone(),
             recreate: None,
+            keeps_client_version: settings.handshake.compatibility != warren_amqp091::Compatibility::None,
         },
         loads_definitions: !settings.definitions.paths.is_empty(),
         target_cluster_size: usize::try_from(settings.cluster.target_size_hint).unwrap_or(usize::MAX),

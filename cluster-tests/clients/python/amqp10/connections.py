@@ -46,7 +46,7 @@ def test_an_impersonator_may_name_another_user_and_gains_no_permission(case: Cas
 
 def test_both_protocols_are_in_one_listing(case):
     remote = case.proton(allowed_mechs="ANONYMOUS").conn
-    equal([remote.remote_properties[key] for key in ["product", "version"]], ["RabbitMQ", "4.3.0"])
+    equal([remote.remote_properties[key] for key in ["product", "version"]], ["RabbitMQ", "4.4.0"])
     equal(list(remote.remote_offered_capabilities), ["LINK_PAIR_V1_0", "ANONYMOUS-RELAY"])
     case.raw().receiver(case.queue())
     columns = ["vhost", "protocol", "auth_mechanism", "user", "container_id", "channels"]

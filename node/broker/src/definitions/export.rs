@@ -154,10 +154,16 @@ pub enum ExportError {
 }
 
 /// Writes the cluster's definitions, as `view` has them, into `sink`. The sink returns false to end the export.
-pub fn export(view: &View, cipher: &UriCipher, sink: impl FnMut(String) -> bool) -> Result<(), ExportError> {
+/// `version` is the RabbitMQ version that the node reports.
+pub fn export(
+    view: &View,
+    cipher: &UriCipher,
+    version: &str,
+    sink: impl FnMut(String) -> bool,
+) -> Result<(), ExportError> {
     let tree = view.tree();
     let name = Cluster::name(tree)?.unwrap_or_default();
-    let mut out = Out::new(Format::Cluster, sink);
+    let mut out = Out::new(Format::Cluster, version, sink);
     out.field("original_cluster_name", &json!(name));
     out.field("explanation", &json!(format!("Definitions of cluster '{name}'")));
 
@@ -208,10 +214,11 @@ pub fn export_vhost(
     view: &View,
     cipher: &UriCipher,
     vhost: &Vhost,
+    version: &str,
     sink: impl FnMut(String) -> bool,
 ) -> Result<(), ExportError> {
     let VhostOut { name, description, metadata, limits, .. } = vhost_out(vhost);
-    let mut out = Out::new(Format::SingleVirtualHost, sink);
+    let mut out = Out::new(Format::SingleVirtualHost, version, sink);
     out.field("original_vhost_name", &json!(name));
     out.field("explanation", &json!(format!("Definitions of virtual host '{name}'")));
     out.field("description", &json!(description));
@@ -412,10 +419,10 @@ struct Out<S> {
 }
 
 impl<S: FnMut(String) -> bool> Out<S> {
-    fn new(format: Format, sink: S) -> Self {
+    fn new(format: Format, version: &str, sink: S) -> Self {
         let mut out = Out { format, text: String::from("{"), sink };
-        out.field("rabbit_version", &json!(identity::CLIENT_VERSION));
-        out.field("rabbitmq_version", &json!(identity::CLIENT_VERSION));
+        out.field("rabbit_version", &json!(version));
+        out.field("rabbitmq_version", &json!(version));
         out.field("product_name", &json!(identity::PRODUCT));
         out.field("product_version", &json!(identity::VERSION));
         out.field("rabbitmq_definition_format", &json!(format));

@@ -103,6 +103,9 @@ const DEPRECATED: &[(&str, Phase, &str)] = &[
 /// The metadata store as a replicated tree.
 pub const KHEPRI_DB: &str = "khepri_db";
 
+/// Nodes report the version 4.4.0 to clients, several of which use that release's features only then.
+pub const RABBITMQ_4_4: &str = "rabbitmq_4.4.0";
+
 /// Stored formats and peer messages that Warren 0.1 cannot read.
 pub const WARREN_0_2: &str = "warren_0.2.0";
 
@@ -166,6 +169,13 @@ pub fn core() -> Vec<Entry> {
         doc_url: DOCS.to_owned(),
         ..Properties::flag(name, Stability::Stable, desc)
     }));
+    // The features of 4.4 wait for `warren_0.9.0`. The dependency also keeps this flag, which Warren 0.8 does not know,
+    // off in a cluster that is formed without that one.
+    all.push(Properties {
+        depends_on: needs(&["rabbitmq_4.3.0", WARREN_0_9]),
+        doc_url: DOCS.to_owned(),
+        ..Properties::flag(RABBITMQ_4_4, Stability::Stable, "Feature flags of RabbitMQ 4.4.0")
+    });
 
     all.extend(RELEASES.iter().enumerate().map(|(index, name)| {
         let version = name.trim_start_matches("warren_").trim_end_matches(".0");

@@ -258,6 +258,23 @@ mod tests {
     }
 
     #[test]
+    fn the_flag_of_rabbitmq_4_4_is_on_only_where_the_features_of_that_release_are() {
+        use super::super::catalogue::{RABBITMQ_4_4, WARREN_0_9, core};
+        let registry = Registry::new(core(), []).unwrap();
+        let flags = |list: &str| initial(&registry, &Forced::parse(list).unwrap(), |_| true).unwrap();
+
+        for list in ["rabbitmq_4.4.0", "rabbitmq_4.4.0,warren_0.1.0", "+rabbitmq_4.4.0", "-khepri_db"] {
+            assert!(
+                [RABBITMQ_4_4, WARREN_0_9, "rabbitmq_4.3.0"].iter().all(|name| flags(list).contains(*name)),
+                "{list}"
+            );
+        }
+        for list in ["rabbitmq_4.3.0", "-rabbitmq_4.3.0", "-warren_0.9.0"] {
+            assert!(!flags(list).contains(RABBITMQ_4_4), "{list}");
+        }
+    }
+
+    #[test]
     fn flags_that_a_node_cannot_have_stay_off_at_first() {
         let names = initial(&registry(), &Forced::No, |name| name != "a").unwrap();
         assert_eq!(names.into_iter().collect::<Vec<_>>(), ["hard", "soft"]);

@@ -25,6 +25,7 @@ use super::inventory::Inventory;
 use super::member::{Description, Host, Member};
 use super::registry::{FlagId, Registry};
 use super::{Release, catalogue, definitions};
+use crate::identity;
 use crate::metadata::Metadata;
 use crate::peer_calls::ReplyStream;
 use deprecations::FeatureIds;
@@ -55,6 +56,8 @@ pub struct FlagSettings {
     pub version: Option<String>,
     /// `--recreate-feature-flags`: what was enabled when the file was lost.
     pub recreate: Option<Vec<String>>,
+    /// `rabbitmq_compatibility` selects an earlier release, so no flag changes the version that clients see.
+    pub keeps_client_version: bool,
 }
 
 /// Why a node does not start with its flags.
@@ -90,6 +93,8 @@ pub struct FeatureFlags {
     /// The flag of each release, in the order of [`Release::ALL`].
     releases: [Option<FlagId>; Release::ALL.len()],
     feature_ids: FeatureIds,
+    /// The flag that raises the version for clients, unless the configuration keeps that version.
+    raises_client_version: Option<FlagId>,
     /// Flags of a new cluster that wait for their callbacks.
     wanted: Mutex<BTreeSet<String>>,
     /// The open call that keeps the cluster's flags locked while this node joins.
@@ -132,7 +137,7 @@ impl FeatureFlags {
 
         // Validated even if this node founds no cluster, so that a mistake in the list shows at once.
         first_start::initial(&registry, &settings.forced, |_| true)?;
-        let version = settings.version.clone().unwrap_or_else(|| crate::identity::VERSION.to_owned());
+        let version = settings.version.clone().unwrap_or_else(|| identity::VERSION.to_owned());
         let description = Description {
             node: node.to_owned(),
             version: version.clone(),
@@ -165,6 +170,7 @@ impl FeatureFlags {
             controller: Arc::new(Controller::new(Arc::clone(&member), nodes, random::id())),
             releases: Release::ALL.map(|release| registry.id(release.flag())),
             feature_ids: FeatureIds::new(&registry),
+            raises_client_version: registry.id(catalogue::RABBITMQ_4_4).filter(|_| !settings.keeps_client_version),
             member,
             cluster,
             permits: settings.permits.clone(),
@@ -212,6 +218,12 @@ impl FeatureFlags {
     /// Refuses `feature` while a node that is older than `release` may be in the cluster.
     pub fn require(&self, release: Release, feature: &str) -> Result<(), FlagRequired> {
         if self.has(release) { Ok(()) } else { Err(FlagRequired { feature: feature.to_owned(), flag: release.flag() }) }
+    }
+
+    /// The RabbitMQ version that this node reports, in every protocol and API.
+    pub fn client_version(&self) -> &'static str {
+        let is_raised = self.raises_client_version.is_some_and(|id| self.member.states().is_on(id));
+        if is_raised { identity::CLIENT_VERSION_4_4 } else { identity::CLIENT_VERSION }
     }
 
     // --- Forming a cluster.

@@ -59,9 +59,10 @@ const MEMORY_NAMES: &[(&str, &str)] = &[
 
 /// The series that dashboards join all others with.
 pub fn write_identity(page: &mut Page, broker: &Broker, registry: Registry) {
+    let version = broker.feature_flags().client_version();
     let build = labels(&[
-        ("rabbitmq_version", identity::CLIENT_VERSION),
-        ("prometheus_plugin_version", identity::CLIENT_VERSION),
+        ("rabbitmq_version", version),
+        ("prometheus_plugin_version", version),
         ("prometheus_client_version", NOT_APPLICABLE),
         ("erlang_version", NOT_APPLICABLE),
         ("product_name", identity::PRODUCT),

@@ -187,7 +187,8 @@ impl Stomp {
             if !self.settings.hide_server_info {
                 // Name RabbitMQ first. Client libraries choose their dialect, such as the name of the prefetch header,
                 // by the first product.
-                frame.header("server", format!("RabbitMQ/{} Warren/{}", identity::CLIENT_VERSION, identity::VERSION));
+                let version = self.broker.feature_flags().client_version();
+                frame.header("server", format!("RabbitMQ/{version} Warren/{}", identity::VERSION));
             }
             frame.header("session", &state.session_id).header("heart-beat", format!("{send},{receive}"));
             frame.header("version", state.version.name());

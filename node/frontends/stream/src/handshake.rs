@@ -100,7 +100,7 @@ impl Handshake<'_> {
             ("information", "Licensed under the Apache License 2.0"),
             ("platform", identity::PRODUCT),
             ("product", identity::CLIENT_PRODUCT),
-            ("version", identity::CLIENT_VERSION),
+            ("version", self.broker.feature_flags().client_version()),
             ("warren_version", identity::VERSION),
         ]);
         all.extend(self.settings.server_properties.iter().map(|(name, value)| (name.as_str(), value.as_str())));

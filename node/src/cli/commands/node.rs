@@ -1,6 +1,5 @@
 //! Commands that inspect, configure, start and stop one node.
 
-use warren_broker::identity;
 use warren_management::{self as management, App, Code, lifecycle, maintenance};
 
 use super::{Command, DIAGNOSTICS, DryRun, Kind, Own, command, query};
@@ -49,7 +48,7 @@ pub const COMMANDS: &[Command] = &[
         .within(60)
         .of(DIAGNOSTICS)
         .about("Prints the RabbitMQ version that the node reports to clients")
-        .runs_anytime(&async |_| text(identity::CLIENT_VERSION)),
+        .runs_anytime(&async |c| text(management::node::client_version(c.state))),
     query("await_startup", &[], "Awaiting startup of node {node} ...", Kind::Own(Own::AwaitStartup))
         .within(300)
         .about("Waits until the node has booted"),

@@ -123,7 +123,7 @@ async fn negotiate(
 ) -> Result<Opened, Failed> {
     let peer = framed.transport.peer();
     let offered = Mechanism::offered(settings, peer.certificate().is_some());
-    framed.send(0, &start_method(settings, &offered).into());
+    framed.send(0, &start_method(settings, broker.feature_flags().client_version(), &offered).into());
     framed.flush().await?;
     let start_ok = match read_method(framed).await? {
         Method::ConnectionStartOk(start_ok) => start_ok,
@@ -221,7 +221,7 @@ fn not_admitted(refusal: Refusal) -> ProtocolError {
     error.in_method(ConnectionOpen::IDS)
 }
 
-fn start_method(settings: &Settings, mechanisms: &[Mechanism]) -> ConnectionStart {
+fn start_method(settings: &Settings, version: &str, mechanisms: &[Mechanism]) -> ConnectionStart {
     let mut capabilities = FieldTable::new();
     for name in [
         "publisher_confirms",
@@ -244,7 +244,7 @@ fn start_method(settings: &Settings, mechanisms: &[Mechanism]) -> ConnectionStar
         .with("information", "Licensed under the Apache License 2.0")
         .with("platform", identity::PRODUCT)
         .with("product", identity::CLIENT_PRODUCT)
-        .with("version", identity::CLIENT_VERSION)
+        .with("version", version)
         // Some clients cannot read a 64-bit field. The largest setting, 512 MiB, fits into 32 bits.
         .with("warren_max_message_size", FieldValue::I32(i32::try_from(settings.max_message_size).unwrap_or(i32::MAX)))
         .with("warren_version", identity::VERSION);
@@ -283,7 +283,7 @@ mod tests {
         let mut settings = Settings::default();
         settings.server_properties.push("product", "Custom");
         settings.server_properties.push("site", "here");
-        let start = start_method(&settings, &[]);
+        let start = start_method(&settings, identity::CLIENT_VERSION, &[]);
         let table = start.server_properties;
         assert_eq!(table.get("capabilities").and_then(|c| c.as_table()).map(FieldTable::len), Some(9));
         assert_eq!(table.get("product").and_then(|p| p.as_str()), Some("Custom"));

@@ -188,7 +188,7 @@ fn write_open(out: &mut BytesMut, opened: Option<&Opened>, offers_sole: bool, br
         .with("information", "Licensed under the Apache License 2.0")
         .with("platform", identity::PRODUCT)
         .with("product", identity::CLIENT_PRODUCT)
-        .with("version", identity::CLIENT_VERSION)
+        .with("version", broker.feature_flags().client_version())
         .with("warren_version", identity::VERSION);
     settings.server_properties.iter().for_each(|(name, value)| properties.set(name, value.clone()));
     if opened.is_none() {

@@ -32,8 +32,8 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::new("GET /overview", Management, "Versions, totals and rates", overview).query(rates::PARAMETERS),
         Route::new("GET /init", Management, "Settings, virtual hosts and nodes in one reply", init),
-        Route::new("GET /version", Management, "The RabbitMQ version served", |_| async {
-            ok(identity::CLIENT_VERSION.into())
+        Route::new("GET /version", Management, "The RabbitMQ version served", |call: Call| async move {
+            ok(call.broker.feature_flags().client_version().into())
         }),
         Route::new("GET /extensions", Management, "Scripts of UI plugins; Warren has none", |_| async {
             ok(json!([]))
@@ -114,6 +114,7 @@ pub fn exchange_types() -> Value {
 
 fn facts(call: &Call) -> Result<Value> {
     let tree = call.broker.metadata().tree();
+    let version = call.broker.feature_flags().client_version();
     Ok(json!({
         "cluster_name": Cluster::name(&tree)?.unwrap_or_default(),
         "cluster_tags": Cluster::tags(&tree).unwrap_or_default(),
@@ -121,8 +122,8 @@ fn facts(call: &Call) -> Result<Value> {
         "node_tags": call.broker.config().node_tags,
         "product_name": identity::PRODUCT,
         "product_version": identity::VERSION,
-        "rabbitmq_version": identity::CLIENT_VERSION,
-        "management_version": identity::CLIENT_VERSION,
+        "rabbitmq_version": version,
+        "management_version": version,
         "erlang_version": NOT_APPLICABLE,
         "erlang_full_version": NOT_APPLICABLE,
         "release_series_support_status": "supported",

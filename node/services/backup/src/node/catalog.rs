@@ -38,7 +38,9 @@ pub fn read(broker: Arc<Broker>, scope: Scope) -> Result<Parts> {
         let send = |part, page| parts.blocking_send(Ok(Some((part, page)))).is_ok();
         let piece = |definitions| send(CatalogPart { definitions, ..CatalogPart::default() }, Bytes::new());
         let exported = match scope {
-            Scope::All => export(&view, broker.parameters().uri_cipher(), piece),
+            Scope::All => {
+                export(&view, broker.parameters().uri_cipher(), broker.feature_flags().client_version(), piece)
+            }
             Scope::Queues => Ok(()),
         };
         for some in queues(&broker, &view).chunks(QUEUES_PER_REPLY) {

@@ -56,12 +56,13 @@ pub fn export(broker: &Broker, actor: &Actor, vhost: Option<&str>) -> Result<mps
     };
     let vhost = vhost.map(find).transpose()?;
     let cipher = Arc::clone(broker.parameters().uri_cipher());
+    let version = broker.feature_flags().client_version();
     let (chunks, out) = mpsc::channel(BUFFERED_CHUNKS);
     warren_env::blocking::spawn(move || {
         let sink = |chunk| chunks.blocking_send(Ok(chunk)).is_ok();
         let sent = match vhost {
-            Some(vhost) => export::export_vhost(&view, &cipher, &vhost, sink),
-            None => export::export(&view, &cipher, sink),
+            Some(vhost) => export::export_vhost(&view, &cipher, &vhost, version, sink),
+            None => export::export(&view, &cipher, version, sink),
         };
         match sent {
             Ok(()) | Err(ExportError::Unwanted) => {}

@@ -94,7 +94,7 @@ pub async fn local_facts(process: &dyn Process) -> NodeFacts {
     NodeFacts {
         cpu_cores: warren_env::blocking::cores(),
         listeners: node::listeners(process),
-        rabbitmq_version: identity::CLIENT_VERSION.to_owned(),
+        rabbitmq_version: node::client_version(process).to_owned(),
         product_version: Some(identity::VERSION.to_owned()),
         ready: process.is_ready(),
         partitions: process.broker().map(|broker| broker.legacy().partitions()).unwrap_or_default(),

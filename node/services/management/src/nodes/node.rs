@@ -102,6 +102,11 @@ pub struct MemoryTotal {
     pub allocations: u64,
 }
 
+/// The RabbitMQ version that this node reports. Without a running broker, it is the one that needs no feature flag.
+pub fn client_version(process: &dyn Process) -> &'static str {
+    process.broker().map_or(identity::CLIENT_VERSION, |broker| broker.feature_flags().client_version())
+}
+
 /// The status of this node.
 #[warren_env::boxed]
 pub async fn status(process: &dyn Process) -> NodeStatus {
@@ -116,7 +121,7 @@ pub async fn status(process: &dyn Process) -> NodeStatus {
         node: process.own().name,
         product_name: identity::PRODUCT,
         product_version: identity::VERSION,
-        rabbitmq_version: identity::CLIENT_VERSION,
+        rabbitmq_version: client_version(process),
         state: if process.is_ready() { "running".to_owned() } else { process.phase() },
         is_under_maintenance: broker.is_some_and(|broker| broker.maintenance().is_in_maintenance()),
         listeners: listeners(process),

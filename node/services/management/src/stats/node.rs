@@ -23,13 +23,14 @@ pub fn row(process: &dyn Process, broker: &Broker, query: &Query) -> Row {
             "port": open.port, "tls": open.tls.is_some(), "socket_opts": [],
         })
     };
+    let version = broker.feature_flags().client_version();
     let identity = json!({
         "product_version": identity::VERSION,
-        "rabbitmq_version": identity::CLIENT_VERSION,
+        "rabbitmq_version": version,
         "erlang_version": NOT_APPLICABLE,
         "erlang_full_version": NOT_APPLICABLE,
         "crypto_lib_version": "rustls",
-        "applications": [{"name": "rabbit", "description": identity::PRODUCT, "version": identity::CLIENT_VERSION}],
+        "applications": [{"name": "rabbit", "description": identity::PRODUCT, "version": version}],
         "enabled_plugins": broker.plugins().names(),
         "listeners": process.listeners().iter().map(listener).collect::<Value>(),
         "os_pid": info.pid.to_string(),
