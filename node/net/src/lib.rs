@@ -28,5 +28,5 @@ pub use listener::{Handler, Listener, ListenerOptions, TcpOptions};
 pub use socket::{Socket, is_reset};
 pub use tls::{
     Applied, Certificate, CertificateFile, HandshakeError, LoginFrom, PeerTls, SanType, TlsAcceptor, TlsConnector,
-    TlsError, TlsInfo, TlsOptions, http_agent,
+    TlsError, TlsInfo, TlsOptions, forward_proxy, http_agent,
 };

@@ -5,10 +5,12 @@ use std::io::{self, Read, Write};
 
 use rustls::{ClientConnection, StreamOwned};
 use ureq::config::ConfigBuilder;
+use ureq::http::Uri;
 use ureq::typestate::AgentScope;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{
-    Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, TcpConnector, Transport, TransportAdapter,
+    Buffers, ConnectProxyConnector, ConnectionDetails, Connector, LazyBuffers, NextTimeout, TcpConnector, Transport,
+    TransportAdapter,
 };
 
 use super::TlsConnector;
@@ -17,10 +19,21 @@ use super::TlsConnector;
 const BUFFER: usize = 64 << 10;
 
 /// An HTTP client that secures `https` URLs with `tls`, which is `None` only if it gets no such URL.
+///
+/// If `config` has a proxy, the client tunnels through it with CONNECT, so that TLS still ends at the server.
 pub fn http_agent(config: ConfigBuilder<AgentScope>, tls: Option<TlsConnector>) -> ureq::Agent {
     let config = config.input_buffer_size(BUFFER).output_buffer_size(BUFFER).build();
-    let connector = ().chain(TcpConnector::default()).chain(Https(tls));
+    let connector = ().chain(ConnectProxyConnector::default()).chain(TcpConnector::default()).chain(Https(tls));
     ureq::Agent::with_parts(config, connector, DefaultResolver::default())
+}
+
+/// Parses the address of a forward proxy, which has the form `http://[USER:PASSWORD@]HOST:PORT`.
+pub fn forward_proxy(text: &str) -> Option<ureq::Proxy> {
+    let uri: Uri = text.parse().ok()?;
+    let has_server = uri.host().is_some_and(|host| !host.is_empty()) && uri.port_u16().is_some();
+    // A password with an unescaped delimiter would otherwise be taken for the host and a path.
+    let ends_there = uri.path() == "/" && !text.contains(['?', '#']);
+    ureq::Proxy::new(text).ok().filter(|_| uri.scheme_str() == Some("http") && has_server && ends_there)
 }
 
 #[derive(Debug)]
@@ -71,5 +84,19 @@ impl Transport for Encrypted {
         let Encrypted(stream, buffers) = self;
         stream.sock.set_timeout(timeout);
         Ok(stream.read(buffers.input_append_buf()).inspect(|length| buffers.input_appended(*length))? != 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_is_an_http_server_with_a_port() {
+        let proxy = forward_proxy("http://user:a%2Fb@proxy.invalid:3128").unwrap();
+        assert_eq!((proxy.host(), proxy.port(), proxy.password()), ("proxy.invalid", 3128, Some("a/b")));
+        for text in ["", "p:3128", "http://p", "http://:1", "https://p:1", "socks5://p:1", "http://user:1/b@p:1"] {
+            assert!(forward_proxy(text).is_none(), "{text}");
+        }
     }
 }

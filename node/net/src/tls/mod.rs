@@ -27,7 +27,7 @@ pub use certificate::{Certificate, LoginFrom, SanType};
 pub use connector::TlsConnector;
 pub use error::{HandshakeError, TlsError};
 pub use files::CertificateFile;
-pub use https::http_agent;
+pub use https::{forward_proxy, http_agent};
 pub use options::{Applied, TlsOptions};
 pub use peer::PeerTls;
 pub(crate) use session::Session;
