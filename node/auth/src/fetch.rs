@@ -1,7 +1,9 @@
-//! The backends' HTTP client. It follows no redirect and uses no proxy: credentials go to the configured host only.
+//! The backends' HTTP client. It follows no redirect, and takes no proxy from the environment: credentials go to the
+//! configured host only.
 
 use std::time::Duration;
 
+use ureq::Proxy;
 use ureq::http::header::LOCATION;
 use ureq::http::{Response, StatusCode};
 use url::{Position, Url};
@@ -20,16 +22,22 @@ pub struct Fetcher(ureq::Agent);
 
 impl Fetcher {
     pub fn new(tls: Option<&TlsOptions>, connect: Duration, request: Duration) -> Result<Self, SettingError> {
-        Self::with_pool(tls, connect, request, IDLE_CONNECTIONS)
+        Self::with_pool(tls, None, connect, request, IDLE_CONNECTIONS)
+    }
+
+    /// For an identity provider, which may be behind a forward proxy.
+    pub fn through(proxy: Option<&Proxy>, tls: Option<&TlsOptions>) -> Result<Self, SettingError> {
+        Self::with_pool(tls, proxy, TIMEOUT, TIMEOUT, IDLE_CONNECTIONS)
     }
 
     /// For [`post_once`](Self::post_once), which would fail on a connection that the server has just closed.
-    pub fn unpooled(tls: Option<&TlsOptions>) -> Result<Self, SettingError> {
-        Self::with_pool(tls, TIMEOUT, 2 * TIMEOUT, 0)
+    pub fn unpooled(proxy: Option<&Proxy>, tls: Option<&TlsOptions>) -> Result<Self, SettingError> {
+        Self::with_pool(tls, proxy, TIMEOUT, 2 * TIMEOUT, 0)
     }
 
     fn with_pool(
         tls: Option<&TlsOptions>,
+        proxy: Option<&Proxy>,
         connect: Duration,
         request: Duration,
         idle: usize,
@@ -39,7 +47,7 @@ impl Fetcher {
             .timeout_global(Some(request))
             .http_status_as_error(false)
             .max_redirects(0)
-            .proxy(None)
+            .proxy(proxy.cloned())
             .user_agent("warren")
             .max_idle_connections(idle)
             .max_idle_connections_per_host(idle);
@@ -48,6 +56,7 @@ impl Fetcher {
 
     /// POSTs the form if there is one, else GETs. Blocks the thread.
     pub fn fetch(&self, url: &Url, form: Option<&str>) -> Result<String, AuthError> {
+        self.check_tunnel(url)?;
         let send = || match form {
             Some(form) => self.0.post(url.as_str()).content_type(FORM).send(form),
             None => self.0.get(url.as_str()).call(),
@@ -57,7 +66,7 @@ impl Fetcher {
             Err(ureq::Error::Io(_)) => send(),
             response => response,
         };
-        let response = response.map_err(|error| unavailable(url, error))?;
+        let response = response.map_err(|error| self.failed(url, error))?;
         if !response.status().is_success() {
             return Err(unsuccessful(url, &response));
         }
@@ -71,10 +80,26 @@ impl Fetcher {
         headers: &[(&str, String)],
         form: &str,
     ) -> Result<(StatusCode, String), AuthError> {
+        self.check_tunnel(url)?;
         let request = self.0.post(url.as_str()).content_type(FORM);
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
-        let response = request.send(form).map_err(|error| unavailable(url, error))?;
+        let response = request.send(form).map_err(|error| self.failed(url, error))?;
         Ok((response.status(), read(url, response.into_body())?))
+    }
+
+    /// Plain HTTP is trusted only because it stays on loopback, which it would leave on its way to a proxy.
+    fn check_tunnel(&self, url: &Url) -> Result<(), AuthError> {
+        if self.0.config().proxy().is_some() && url.scheme() != "https" {
+            return Err(unavailable(url, "only https URLs are requested through a proxy"));
+        }
+        Ok(())
+    }
+
+    fn failed(&self, url: &Url, error: ureq::Error) -> AuthError {
+        match self.0.config().proxy() {
+            Some(proxy) => unavailable(url, format!("through the proxy {}:{}: {error}", proxy.host(), proxy.port())),
+            None => unavailable(url, error),
+        }
     }
 }
 

@@ -138,6 +138,8 @@ impl KeySet {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader, Write};
+
     use super::*;
 
     #[test]
@@ -149,6 +151,32 @@ mod tests {
         assert!(matches!(keys.key(Some("k"), Algorithm::RS256), Err(AuthError::Unavailable { .. })));
         let _downloading = keys.last_download.lock();
         assert_eq!(keys.key(Some("k"), Algorithm::RS256).err(), Some(UNKNOWN_KEY));
+    }
+
+    #[test]
+    fn keys_are_requested_through_the_proxy_and_only_over_https() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let proxy = warren_net::forward_proxy(&format!("http://user:zz@{}", listener.local_addr().unwrap()));
+        let seen = std::thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            let lines = BufReader::new(&socket).lines().map(Result::unwrap);
+            let request = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+            socket.write_all(b"HTTP/1.1 403 Forbidden\r\n\r\n").unwrap();
+            request
+        });
+
+        let failure = |url: &str| {
+            let fetcher = Fetcher::through(proxy.as_ref(), None).unwrap();
+            let keys = KeySet::new(Location::Jwks(value::url(url).unwrap()), fetcher);
+            keys.key(Some("k"), Algorithm::RS256).err().unwrap().to_string()
+        };
+        assert!(failure("http://localhost/keys").contains("only https"));
+        let text = failure("https://login.invalid/keys");
+        assert!(text.contains("through the proxy") && text.contains("403") && !text.contains("zz"), "{text}");
+
+        let request = seen.join().unwrap();
+        assert_eq!(request[0], "CONNECT login.invalid:443 HTTP/1.1");
+        assert!(request.contains(&"Proxy-Authorization: Basic dXNlcjp6eg==".to_owned()), "{request:?}");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::MALFORMED;
 use super::jwk::SigningKey;
 use super::keys::{KeySet, Location, UNKNOWN_KEY};
 use super::sign_in::EndpointSettings;
-use crate::fetch::{Fetcher, TIMEOUT};
+use crate::fetch::Fetcher;
 use crate::{AuthError, SettingError, tls, value};
 
 #[derive(Clone, Default)]
@@ -29,6 +29,7 @@ pub struct ProviderSettings {
     default_key: Option<String>,
     algorithms: BTreeMap<String, Algorithm>,
     pub(super) tls: TlsOptions,
+    pub(super) proxy: Option<ureq::Proxy>,
     pub(super) endpoints: EndpointSettings,
 }
 
@@ -53,6 +54,10 @@ impl ProviderSettings {
             ["algorithms", index] => {
                 let algorithm = text.parse().map_err(|_| SettingError::Expected("an algorithm such as RS256"))?;
                 self.algorithms.insert(index.to_owned(), algorithm);
+            }
+            ["proxy"] => {
+                let proxy = warren_net::forward_proxy(text);
+                self.proxy = Some(proxy.ok_or(SettingError::Expected("http://[USER:PASSWORD@]HOST:PORT"))?);
             }
             ["https", ..] => return tls::set_option(&mut self.tls, &key[1..], text),
             [name @ ("token_endpoint" | "authorization_endpoint" | "end_session_endpoint")] => {
@@ -79,7 +84,7 @@ impl ProviderSettings {
             "discovery_endpoint_path" | "discovery_endpoint_params" if !discovers => {
                 Some("discovery needs issuer, and jwks_uri replaces it")
             }
-            "https" if !discovers && !downloads => Some("no keys are downloaded without issuer or jwks_uri"),
+            "https" | "proxy" if !discovers && !downloads => Some("no keys are downloaded without issuer or jwks_uri"),
             _ if self.endpoints.contains_key(option) => Some("the web UI does not sign in at this provider"),
             _ => None,
         }
@@ -99,7 +104,11 @@ impl ProviderSettings {
             (None, None) => return Ok(Provider::new(self, prefix, None)),
         };
         let (Location::Jwks(url) | Location::Discovery(url)) = &location;
-        let fetcher = Fetcher::new((url.scheme() == "https").then_some(&self.tls), TIMEOUT, TIMEOUT)?;
+        let is_secure = url.scheme() == "https";
+        if self.proxy.is_some() && !is_secure {
+            return Err(SettingError::Unsupported("a proxy for a provider without https"));
+        }
+        let fetcher = Fetcher::through(self.proxy.as_ref(), is_secure.then_some(&self.tls))?;
         Ok(Provider::new(self, prefix, Some(KeySet::new(location, fetcher))))
     }
 

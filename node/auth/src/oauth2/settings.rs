@@ -227,6 +227,10 @@ mod tests {
     fn a_restriction_that_cannot_apply_is_an_error() {
         for (line, expected) in [
             ("verify_issuer = true", "oauth_providers.p.issuer must be set"),
+            (
+                "oauth_providers.p.issuer = http://localhost\noauth_providers.p.proxy = http://localhost:1",
+                "without https",
+            ),
             ("oauth_providers.misspelt.algorithms.1 = RS256", "oauth_providers.misspelt.issuer, jwks_uri"),
             ("oauth_providers.p.issuer = https://login.invalid\nhttps.crl_check = true", "crl_check needs crlfile"),
         ] {
