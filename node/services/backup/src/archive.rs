@@ -13,12 +13,15 @@ use crate::error::at;
 use crate::format::manifest::{
     self, CHECKSUM, DEFINITIONS, FORMAT_FILES, FORMAT_OBJECTS, MANIFEST, Manifest, PageFile, QueueEntry,
 };
-use crate::format::page::{CONCURRENT_PAGES, Page};
+use crate::format::page::{CONCURRENT_PAGES, PAGE_BYTES, Page};
 use crate::format::pages::{Corruption, Reader, Summary};
 use crate::store::Store;
+use crate::window::{Slot, Window};
 use crate::{Error, Progress, QueueName, Result};
 
 const READ_AHEAD_PAGES: usize = 2;
+/// The largest object that is read ahead. A page exceeds it only if it has a message that is larger than a page.
+const READ_AHEAD_BYTES: usize = 2 * PAGE_BYTES;
 
 /// A backup whose manifest is intact.
 pub struct Archive {
@@ -127,7 +130,7 @@ impl Archive {
                 lanes.push(lane);
                 scope.spawn(move || {
                     for number in (first..count).step_by(CONCURRENT_PAGES) {
-                        let object = self.whole(&file.object_name(number));
+                        let object = self.store.get_up_to(&file.object_name(number), READ_AHEAD_BYTES);
                         let is_last = object.is_err();
                         if sender.send(object).is_err() || is_last {
                             break;
@@ -138,8 +141,11 @@ impl Archive {
 
             let mut seen = Summary::default();
             for (number, object) in (0..count).zip(lanes.iter().cycle().map_while(|lane| lane.recv().ok())) {
-                let page = seen.unframe(&object?.into());
-                each(number, page.map_err(|cause| self.corrupt(&file.object_name(number), cause))?)?;
+                // A large page is fetched only now, so that no two are in memory.
+                let name = file.object_name(number);
+                let object = object?.map_or_else(|| self.whole(&name), Ok)?;
+                let page = seen.unframe(&object.into()).map_err(|cause| self.corrupt(&name, cause))?;
+                each(number, page)?;
             }
             if seen == file.summary { Ok(()) } else { Err(self.corrupt(&file.name, Corruption::Checksum)) }
         })
@@ -154,21 +160,25 @@ impl Archive {
         let name = &file.name;
         let path = directory.join(name);
         let mut reader = Reader::new(File::open(&path).map_err(at(&path))?, file.summary);
+        let window = &Window::default();
         std::thread::scope(|scope| {
             // A second thread reads and checks the next pages while the caller works. It stops when the receiver is
-            // dropped.
-            let (sender, pages) = mpsc::sync_channel::<Result<Bytes, Corruption>>(READ_AHEAD_PAGES);
+            // dropped, which also frees the slots of the waiting pages.
+            let (sender, pages) = mpsc::sync_channel::<(Result<Bytes, Corruption>, Slot<'_>)>(READ_AHEAD_PAGES);
             scope.spawn(move || {
-                while let Some(page) = reader.read().transpose() {
+                loop {
+                    let mut slot = window.reserve();
+                    let Some(page) = reader.read().transpose() else { break };
+                    slot.fill(page.as_ref().map_or(0, Bytes::len));
                     let is_last = page.is_err();
-                    if sender.send(page).is_err() || is_last {
+                    if sender.send((page, slot)).is_err() || is_last {
                         break;
                     }
                 }
             });
             (0..)
                 .zip(pages)
-                .try_for_each(|(number, page)| each(number, page.map_err(|cause| self.corrupt(name, cause))?))
+                .try_for_each(|(number, (page, _slot))| each(number, page.map_err(|cause| self.corrupt(name, cause))?))
         })
     }
 

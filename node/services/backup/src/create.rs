@@ -23,6 +23,7 @@ use crate::format::manifest::{self, CHECKSUM, MANIFEST, Manifest, QueueEntry, Ru
 use crate::protocol::Operation;
 use crate::protocol::answers::CatalogPart;
 use crate::store::Store;
+use crate::window::Window;
 use crate::{Error, Link, Progress, Result, stored};
 
 /// What to back up, and how.
@@ -64,7 +65,8 @@ pub fn create_for(
             ..Manifest::default()
         };
 
-        let backup = Backup { link, writer, options, progress, scans: OpenScans::new(link, progress) };
+        let scans = OpenScans::new(link, progress);
+        let backup = Backup { link, writer, options, progress, scans, window: Window::default() };
         backup.write(&mut manifest).inspect_err(|error| {
             // The deletion has a progress of its own, because a cancelled backup cleans up too.
             if error.is_store_unreachable() || stored::delete(store, &Progress::default()).is_err() {
@@ -84,6 +86,7 @@ struct Backup<'a> {
     options: &'a CreateOptions,
     progress: &'a Progress,
     scans: OpenScans<'a>,
+    window: Window,
 }
 
 impl Backup<'_> {

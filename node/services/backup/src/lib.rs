@@ -2,8 +2,8 @@
 //!
 //! The work has two sides. A *tool* ([`create`], [`restore`], [`export`], [`import`]) owns the files and blocks its
 //! thread. It sends [`Request`]s over a [`Link`] to one [`Node`], which passes them on to the queues' leaders. Messages
-//! travel and are stored in *pages* of about 2 MiB, and a tool has only a few under way: that bounds memory on all
-//! sides.
+//! travel and are stored in *pages* of about 2 MiB, and a tool has only a few under way, or one if its message is
+//! large: that bounds memory on all sides.
 //!
 //! The [command line](cli) runs a tool in its own process, and the HTTP API runs one as a [job](jobs) inside the node.
 //! The [`schedule`] runs one at fixed intervals. A backup is kept in a [`Store`], which is a directory or a bucket.
@@ -37,6 +37,7 @@ mod salvage;
 pub mod schedule;
 mod store;
 mod stored;
+mod window;
 
 pub use archive::Archive;
 pub use create::{CreateOptions, create};

@@ -10,6 +10,7 @@ use crate::format::manifest::{PageFile, QueueEntry};
 use crate::format::page::CONCURRENT_PAGES;
 use crate::leases::Gap;
 use crate::protocol::{Cursor, Operation, Purpose, retry};
+use crate::window::Slot;
 use crate::{Error, QueueName, Result};
 
 /// One queue while it is copied.
@@ -73,30 +74,46 @@ impl Backup<'_> {
             Some(copy)
         };
         let worker = |_| -> Result<()> {
-            while let Some(copy) = next() {
-                self.copy_page(copy).or_else(|error| copy.postpone(error)).inspect_err(|_| turns.lock().clear())?;
+            loop {
+                // Wait for room before taking a queue, so that no further page is read after another thread has failed.
+                let mut slot = self.window.reserve();
+                let Some(copy) = next() else { return Ok(()) };
+                let copied = self.copy_page_in(&mut slot, copy).or_else(|error| copy.postpone(error));
+                copied.inspect_err(|_| turns.lock().clear())?;
             }
-            Ok(())
         };
         warren_env::blocking::map_in_parallel((0..CONCURRENT_PAGES).collect(), worker).into_iter().collect()
     }
 
     pub(super) fn start(&self, copy: &QueueCopy) -> Result<()> {
+        let mut slot = self.window.reserve();
         let mut scan = copy.scan.lock();
         scan.moment = now();
         let queue = copy.queue.clone();
         let defer_stream = !self.writer.has_room();
-        self.fetch(copy, scan, Operation::Scan { queue, purpose: Purpose::Backup, only_open: true, defer_stream })
+        let open = Operation::Scan { queue, purpose: Purpose::Backup, only_open: true, defer_stream };
+        self.fetch(&mut slot, copy, scan, open)
     }
 
     pub(super) fn copy_page(&self, copy: &QueueCopy) -> Result<()> {
-        let mut scan = copy.scan.lock();
-        let Some(cursor) = scan.cursor.take() else { return Ok(()) };
-        self.fetch(copy, scan, Operation::Read(cursor))
+        self.copy_page_in(&mut self.window.reserve(), copy)
     }
 
-    fn fetch(&self, copy: &QueueCopy, mut scan: MutexGuard<'_, ScanState>, operation: Operation) -> Result<()> {
+    fn copy_page_in(&self, slot: &mut Slot<'_>, copy: &QueueCopy) -> Result<()> {
+        let mut scan = copy.scan.lock();
+        let Some(cursor) = scan.cursor.take() else { return Ok(()) };
+        self.fetch(slot, copy, scan, Operation::Read(cursor))
+    }
+
+    fn fetch(
+        &self,
+        slot: &mut Slot<'_>,
+        copy: &QueueCopy,
+        mut scan: MutexGuard<'_, ScanState>,
+        operation: Operation,
+    ) -> Result<()> {
         let (part, page) = self.scans.read(operation)?;
+        slot.fill(page.len());
         scan.cursor = part.cursor;
         scan.is_complete = part.cursor.is_none();
         scan.found = scan.found.or(part.found);

@@ -2,14 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_management::Code;
 
 use super::*;
-use crate::format::manifest::DEFINITIONS;
+use crate::format::manifest::{DEFINITIONS, FORMAT_FILES, FORMAT_OBJECTS};
+use crate::protocol::Cursor;
 use crate::protocol::answers::{Done, Drains, Leased, Moves, QueuePart, Survey};
 use crate::store::Directory;
+use crate::window::WINDOW_BYTES;
 use crate::{Archive, QueueName, Reply, Request, Status};
 
 /// The reply of a cluster that has leases, and neither shovels nor deleted queues.
@@ -164,4 +168,56 @@ fn the_deletion_of_a_queue_draws_a_warning_only_if_others_can_pass_messages_to_i
 fn a_backup_warns_if_new_sources_never_stop_coming() {
     let (_, has_warned) = back_up((1..1000).collect(), 0);
     assert!(has_warned);
+}
+
+/// Four queues with one page each, which alone fills the window.
+struct LargePages<'a> {
+    store: &'a dyn Store,
+    page: Bytes,
+    /// For each page that was read, how many had been stored by then.
+    stored_before: Mutex<Vec<usize>>,
+}
+
+impl Link for LargePages<'_> {
+    fn call(&self, request: Request) -> Result<Reply, warren_management::Error> {
+        Ok(match request.operation {
+            Operation::Catalog | Operation::Queues => {
+                let queues = (0..4).map(|index| QueueEntry { name: index.to_string(), ..QueueEntry::default() });
+                Reply::new(CatalogPart { queues: queues.collect(), ..CatalogPart::default() })
+            }
+            Operation::Scan { .. } => {
+                let cursor = Some(Cursor { node: 1, id: 1, is_export: false });
+                Reply::new(QueuePart { cursor, ..QueuePart::default() })
+            }
+            Operation::Read(_) => {
+                let files = fs::read_dir(self.store.address()).unwrap().flatten();
+                let pages = files.filter(|file| file.metadata().unwrap().len() > self.page.len() as u64);
+                self.stored_before.lock().push(pages.count());
+                Reply::with_page(QueuePart::default(), self.page.clone())
+            }
+            other => idle(&other),
+        })
+    }
+}
+
+#[test]
+fn a_large_page_is_stored_before_the_next_is_read_and_comes_back_whole() {
+    for format in [FORMAT_FILES, FORMAT_OBJECTS] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Directory::at(directory.path());
+        let cluster =
+            LargePages { store: &*store, page: vec![7; WINDOW_BYTES].into(), stored_before: Mutex::default() };
+        let options = CreateOptions { format: Some(format), ..CreateOptions::default() };
+        create(&cluster, &*store, &options, &Progress::default()).unwrap();
+        assert_eq!(*cluster.stored_before.lock(), [0, 1, 2, 3]);
+
+        let archive = Archive::open(Arc::clone(&store)).unwrap();
+        let mut pages = Vec::new();
+        let mut keep = |_: u64, page: Bytes| {
+            pages.push(page);
+            Ok(())
+        };
+        archive.read(&archive.manifest.queues[0].pages(), &mut keep).unwrap();
+        assert!(pages == [cluster.page.clone()]);
+    }
 }

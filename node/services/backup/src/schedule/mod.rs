@@ -22,7 +22,7 @@ use warren_management::backup_schedule::{Plan, Status};
 use self::claim::Claim;
 pub use self::settings::Settings;
 use self::work::{Outcome, Work};
-use crate::format::page::{CONCURRENT_PAGES, PAGE_BYTES};
+use crate::window::WINDOW_BYTES;
 use crate::{Address, Error, Node, Progress};
 
 /// Interval between looks at the record, and during a run at the nodes' disks.
@@ -91,7 +91,8 @@ impl Scheduler {
     }
 
     async fn back_up(&self, claim: Claim<'_>) {
-        let _pages = self.broker.sessions().budget().forwarding.charge(CONCURRENT_PAGES * PAGE_BYTES);
+        // One page may exceed this charge. The watermark leaves room beside the budget for the largest message.
+        let _pages = self.broker.sessions().budget().forwarding.charge(WINDOW_BYTES);
         let progress = Arc::new(Progress::default());
         let work = Work {
             settings: self.settings.clone(),

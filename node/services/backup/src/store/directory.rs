@@ -69,6 +69,11 @@ impl Store for Directory {
         }
     }
 
+    fn get_up_to(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>> {
+        let is_large = fs::metadata(self.0.join(name)).is_ok_and(|file| file.len() > max_bytes as u64);
+        if is_large { Ok(None) } else { self.get(name) }
+    }
+
     fn delete(&self, name: &str) -> Result<()> {
         let path = self.0.join(name);
         match fs::remove_file(&path) {

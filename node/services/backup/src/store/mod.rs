@@ -36,6 +36,9 @@ pub trait Store: Send + Sync {
     /// Reads an object. Returns `None` if there is none.
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>>;
 
+    /// Like `get`, but also returns `None` for an object above `max_bytes`, without loading it.
+    fn get_up_to(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>>;
+
     /// Deletes an object, if it exists.
     fn delete(&self, name: &str) -> Result<()>;
 

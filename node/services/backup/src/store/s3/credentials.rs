@@ -86,7 +86,7 @@ impl WebIdentity {
             .append_pair("WebIdentityToken", token.trim())
             .finish();
         let headers = [("content-type", "application/x-www-form-urlencoded")];
-        let reply = http.send(Method::Post, &self.service, &headers, form.as_bytes())?;
+        let reply = http.send(Method::Post, &self.service, &headers, form.as_bytes(), super::http::MAX_BODY_BYTES)?;
 
         let fields = xml::fields(&reply, ["AccessKeyId", "SecretAccessKey", "SessionToken", "Expiration"]);
         let [Some(key), Some(secret), Some(token), Some(expires)] = fields else { return Err(S3Error::Malformed) };

@@ -23,6 +23,8 @@ pub enum S3Error {
     OtherRegion { region: String },
     #[error("the connection to {server} failed: {cause}")]
     Connection { server: String, cause: Box<ureq::Error> },
+    #[error("the reply has more than {0} bytes")]
+    TooLarge(u64),
     #[error("the reply is not one of S3: check the endpoint")]
     Malformed,
     #[error(

@@ -19,7 +19,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1
 /// Enough for a restore, which reads four pages of each of four queues at a time.
 const IDLE_CONNECTIONS: usize = 16;
 /// Above the size of any page.
-const MAX_BODY_BYTES: u64 = 1 << 30;
+pub const MAX_BODY_BYTES: u64 = 1 << 30;
 const MAX_ERROR_BYTES: u64 = 64 << 10;
 const MAX_ERROR_CHARS: usize = 300;
 
@@ -46,7 +46,14 @@ impl Http {
     }
 
     /// Makes one attempt, and returns the body of a successful reply.
-    pub fn send(&self, method: Method, url: &Url, headers: Pairs<'_>, body: &[u8]) -> Result<Vec<u8>, S3Error> {
+    pub fn send(
+        &self,
+        method: Method,
+        url: &Url,
+        headers: Pairs<'_>,
+        body: &[u8],
+        max_bytes: u64,
+    ) -> Result<Vec<u8>, S3Error> {
         let failed = |cause: ureq::Error| match cause {
             // This error quotes the signed URL.
             ureq::Error::BadUri(_) => S3Error::InvalidEndpoint,
@@ -64,11 +71,14 @@ impl Http {
             return Err(refusal(response));
         }
 
-        let mut content =
-            Vec::with_capacity(response.body().content_length().unwrap_or(0).min(MAX_BODY_BYTES) as usize);
-        let mut reader = response.body_mut().with_config().limit(MAX_BODY_BYTES).reader();
+        let announced = response.body().content_length().unwrap_or(0);
+        if announced > max_bytes {
+            return Err(S3Error::TooLarge(max_bytes));
+        }
+        let mut content = Vec::with_capacity(announced as usize);
+        let mut reader = response.body_mut().as_reader().take(max_bytes + 1);
         reader.read_to_end(&mut content).map_err(|error| failed(error.into()))?;
-        Ok(content)
+        if content.len() as u64 > max_bytes { Err(S3Error::TooLarge(max_bytes)) } else { Ok(content) }
     }
 }
 

@@ -46,6 +46,7 @@ impl Client {
         query: Pairs<'_>,
         headers: Pairs<'_>,
         body: &[u8],
+        max_bytes: u64,
     ) -> Result<Vec<u8>, S3Error> {
         debug_assert!(query.is_sorted() && headers.is_sorted());
         http::retry(|| {
@@ -62,7 +63,7 @@ impl Client {
                 query.iter().copied(),
                 headers.iter().copied(),
             );
-            self.http.send(method, &url, headers, body)
+            self.http.send(method, &url, headers, body, max_bytes)
         })
     }
 }
@@ -82,7 +83,8 @@ impl Prefix {
     }
 
     fn send(&self, method: Method, name: &str, headers: Pairs<'_>, body: &[u8]) -> Result<Vec<u8>> {
-        let reply = self.client.send(method, &format!("{}{name}", self.prefix), &[], headers, body);
+        let reply =
+            self.client.send(method, &format!("{}{name}", self.prefix), &[], headers, body, http::MAX_BODY_BYTES);
         reply.map_err(|cause| Error::Bucket { path: self.address().join(name), cause })
     }
 
@@ -92,7 +94,7 @@ impl Prefix {
         query.extend(token.map(|token| ("continuation-token", token)));
         query.sort_unstable();
 
-        let keys = self.client.send(Method::Get, "", &query, &[], &[]).and_then(|body| {
+        let keys = self.client.send(Method::Get, "", &query, &[], &[], http::MAX_BODY_BYTES).and_then(|body| {
             let advances = |keys: &xml::Keys| token.is_none() || keys.next.as_deref() != token;
             xml::keys(&body).filter(advances).ok_or(S3Error::Malformed)
         });
@@ -160,6 +162,13 @@ impl Store for Prefix {
 
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
         if_present(self.send(Method::Get, name, &[], &[]))
+    }
+
+    fn get_up_to(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>> {
+        match self.client.send(Method::Get, &format!("{}{name}", self.prefix), &[], &[], &[], max_bytes as u64) {
+            Err(S3Error::TooLarge(_)) => Ok(None),
+            reply => if_present(reply.map_err(|cause| Error::Bucket { path: self.address().join(name), cause })),
+        }
     }
 
     fn delete(&self, name: &str) -> Result<()> {

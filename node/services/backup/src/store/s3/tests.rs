@@ -85,6 +85,14 @@ fn transient_errors_and_broken_replies_are_retried() {
 }
 
 #[test]
+fn a_large_object_is_not_read_ahead() {
+    let without_length = "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\nlarge".to_owned();
+    let server = Server::start(vec![reply(200, "tiny"), reply(200, "large"), without_length]);
+    let found = [(); 3].map(|()| server.store().get_up_to("page", 4).unwrap());
+    assert_eq!(found, [Some(b"tiny".to_vec()), None, None]);
+}
+
+#[test]
 fn an_error_names_its_cause_and_never_the_signature() {
     for (answer, cause, attempts) in [
         (error(403, "AccessDenied"), "403 AccessDenied: why", 1),
