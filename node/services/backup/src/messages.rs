@@ -56,7 +56,7 @@ pub fn export(link: &dyn Link, queue: &QueueName, out: &mut dyn Write, progress:
     link.logged_in(Some(&queue.vhost), "export", queue, progress, &mut || {
         link.export(queue, &mut |part, page| {
             progress.account(|balance| balance.find(part.found.unwrap_or(0)));
-            part.notices.into_iter().for_each(|notice| progress.warn(notice));
+            part.notices.into_iter().for_each(|notice| progress.notify(notice));
             lines.write_page(&Page::decode(page).map_err(warren_management::Error::internal)?)
         })?;
         let balance = progress.status().balance;

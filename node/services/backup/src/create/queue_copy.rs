@@ -118,7 +118,7 @@ impl Backup<'_> {
         scan.is_complete = part.cursor.is_none();
         scan.found = scan.found.or(part.found);
         scan.messages += part.messages;
-        scan.warnings.extend(part.notices.iter().map(|notice| format!("{}: {notice}", copy.queue)));
+        part.notices.iter().for_each(|notice| self.progress.notify(format!("{}: {notice}", copy.queue)));
         self.progress.update(|status| status.queues_done += usize::from(scan.is_complete));
 
         // The file is locked before the next page can be asked for, which keeps the pages in order.

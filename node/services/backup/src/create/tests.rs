@@ -221,3 +221,31 @@ fn a_large_page_is_stored_before_the_next_is_read_and_comes_back_whole() {
         assert!(pages == [cluster.page.clone()]);
     }
 }
+
+/// A stream whose retention overtakes its copy.
+struct Trimmed;
+
+impl Link for Trimmed {
+    fn call(&self, request: Request) -> Result<Reply, warren_management::Error> {
+        Ok(match request.operation {
+            Operation::Catalog | Operation::Queues => {
+                Reply::new(CatalogPart { queues: vec![QueueEntry::default()], ..CatalogPart::default() })
+            }
+            Operation::Scan { .. } => {
+                Reply::new(QueuePart { notices: vec!["gone".to_owned()], ..QueuePart::default() })
+            }
+            other => idle(&other),
+        })
+    }
+}
+
+#[test]
+fn what_a_streams_retention_removes_is_a_notice() {
+    let directory = tempfile::tempdir().unwrap();
+    let progress = Progress::default();
+    create(&Trimmed, &*Directory::at(directory.path()), &CreateOptions::default(), &progress).unwrap();
+    crate::export(&Trimmed, &QueueName::default(), &mut std::io::sink(), &progress).unwrap();
+
+    let Status { notices, warnings, .. } = progress.status();
+    assert_eq!((notices.len(), warnings.len()), (2, 0));
+}

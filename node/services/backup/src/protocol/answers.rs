@@ -69,6 +69,7 @@ pub struct QueuePart {
     pub found: Option<u64>,
     /// The messages in the page.
     pub messages: u64,
+    /// What a stream's retention or an operator has removed since the scan began. That is no fault of the copy.
     pub notices: Vec<String>,
 }
 

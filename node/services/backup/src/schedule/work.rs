@@ -91,6 +91,9 @@ impl Work {
         // Take the warnings now, since the verification repeats them.
         let status = self.progress.status();
         let count = status.warnings.len() + status.more_warnings;
+        for notice in &status.notices {
+            tracing::info!(address = %store.address().display(), notice, "backup notice");
+        }
 
         let archive = Archive::open(Arc::clone(store))?;
         archive.verify_queues(&archive.manifest.queues, rate, &self.progress)?;
