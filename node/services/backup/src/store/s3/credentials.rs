@@ -5,14 +5,22 @@ use std::path::PathBuf;
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use rusty_s3::{Credentials, Method};
+use ureq::http::Method;
 use url::{Url, form_urlencoded};
 
-use super::http::Http;
+use super::http::{Http, Request};
 use super::{S3Error, S3Settings, xml};
 
 /// A temporary key is replaced this long before it expires.
 const RENEWAL_MARGIN_SECONDS: i64 = 300;
+
+#[derive(Clone)]
+pub struct Credentials {
+    pub key_id: String,
+    pub secret: String,
+    /// Only a temporary key has one.
+    pub token: Option<String>,
+}
 
 pub enum Identity {
     Key(Credentials),
@@ -36,9 +44,10 @@ impl Identity {
     pub fn new(settings: &S3Settings) -> Result<Self, S3Error> {
         match settings {
             S3Settings { access_key_id: Some(key), secret_access_key: Some(secret), session_token, .. } => {
-                Ok(Identity::Key(match session_token {
-                    Some(token) => Credentials::new_with_token(key, secret, token),
-                    None => Credentials::new(key, secret),
+                Ok(Identity::Key(Credentials {
+                    key_id: key.clone(),
+                    secret: secret.clone(),
+                    token: session_token.clone(),
                 }))
             }
             S3Settings { role_arn: Some(role), web_identity_token_file: Some(file), .. } => {
@@ -85,12 +94,12 @@ impl WebIdentity {
             .append_pair("RoleSessionName", "warren-backup")
             .append_pair("WebIdentityToken", token.trim())
             .finish();
-        let headers = [("content-type", "application/x-www-form-urlencoded")];
-        let reply = http.send(Method::Post, &self.service, &headers, form.as_bytes(), super::http::MAX_BODY_BYTES)?;
+        let request = Request { body: form.as_bytes(), ..Request::new(Method::POST, self.service.clone()) };
+        let reply = http.send(request.with_header("content-type", "application/x-www-form-urlencoded"))?;
 
         let fields = xml::fields(&reply, ["AccessKeyId", "SecretAccessKey", "SessionToken", "Expiration"]);
-        let [Some(key), Some(secret), Some(token), Some(expires)] = fields else { return Err(S3Error::Malformed) };
+        let [Some(key_id), Some(secret), Some(token), Some(expires)] = fields else { return Err(S3Error::Malformed) };
         let expires = expires.parse().map_err(|_| S3Error::Malformed)?;
-        Ok(Session { credentials: Credentials::new_with_token(key, secret, token), expires })
+        Ok(Session { credentials: Credentials { key_id, secret, token: Some(token) }, expires })
     }
 }

@@ -36,6 +36,8 @@ pub enum S3Error {
     Unpaired(&'static str, &'static str),
     #[error("an endpoint must be an http:// or https:// URL without a user or a query")]
     InvalidEndpoint,
+    #[error("the request cannot be sent: a credential has a control character, or the address is too long")]
+    Unsendable,
     #[error("a region has only letters, digits, '-' and '_'")]
     InvalidRegion,
     #[error("failed to read the web identity token {path}: {cause}")]

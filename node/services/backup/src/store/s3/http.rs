@@ -3,15 +3,14 @@
 use std::io::Read;
 use std::time::{Duration, Instant};
 
-use rusty_s3::Method;
-use ureq::http::{Request, Response};
+use ureq::http::{Method, Response};
 use url::Url;
-use warren_net::{TlsConnector, TlsError, TlsOptions};
+use warren_net::TlsConnector;
 
-use super::{Pairs, S3Error, S3Settings, xml};
+use super::{S3Error, xml};
 
 /// A request fails after this time without progress, and is not retried once it is this old.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pauses between the attempts double, and add up to between 6 and 13 seconds.
 const ATTEMPTS: u32 = 8;
@@ -19,22 +18,42 @@ const FIRST_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1
 /// Enough for a restore, which reads four pages of each of four queues at a time.
 const IDLE_CONNECTIONS: usize = 16;
 /// Above the size of any page.
-pub const MAX_BODY_BYTES: u64 = 1 << 30;
+const MAX_BODY_BYTES: u64 = 1 << 30;
 const MAX_ERROR_BYTES: u64 = 64 << 10;
 const MAX_ERROR_CHARS: usize = 300;
+
+#[derive(Clone)]
+pub struct Request<'a> {
+    pub method: Method,
+    pub url: Url,
+    /// The names are in lower case.
+    pub headers: Vec<(&'static str, String)>,
+    pub body: &'a [u8],
+    /// A larger reply is an error.
+    pub max_bytes: u64,
+}
+
+impl Request<'_> {
+    pub fn new(method: Method, url: Url) -> Self {
+        Request { method, url, headers: Vec::new(), body: &[], max_bytes: MAX_BODY_BYTES }
+    }
+
+    pub fn with_header(mut self, name: &'static str, value: &str) -> Self {
+        self.headers.push((name, value.to_owned()));
+        self
+    }
+}
 
 pub struct Http(ureq::Agent);
 
 impl Http {
-    pub fn new(settings: &S3Settings) -> Result<Self, S3Error> {
-        let tls = settings.needs_tls().then(|| connector(settings)).transpose();
-        let tls = tls.map_err(|error| S3Error::Tls(error.into()))?;
-
+    /// `tls` is `None` only if no URL needs it. An attempt fails after `stall_timeout` without progress.
+    pub fn new(tls: Option<TlsConnector>, stall_timeout: Duration) -> Self {
         let config = ureq::Agent::config_builder()
             .timeout_resolve(Some(CONNECT_TIMEOUT))
             .timeout_connect(Some(CONNECT_TIMEOUT))
-            .timeout_per_read(Some(STALL_TIMEOUT))
-            .timeout_per_write(Some(STALL_TIMEOUT))
+            .timeout_per_read(Some(stall_timeout))
+            .timeout_per_write(Some(stall_timeout))
             .max_idle_connections(IDLE_CONNECTIONS)
             .max_idle_connections_per_host(IDLE_CONNECTIONS)
             .http_status_as_error(false)
@@ -42,31 +61,24 @@ impl Http {
             .max_redirects(0)
             .proxy(None)
             .user_agent("warren");
-        Ok(Http(warren_net::http_agent(config, tls)))
+        Http(warren_net::http_agent(config, tls))
     }
 
     /// Makes one attempt, and returns the body of a successful reply.
-    pub fn send(
-        &self,
-        method: Method,
-        url: &Url,
-        headers: Pairs<'_>,
-        body: &[u8],
-        max_bytes: u64,
-    ) -> Result<Vec<u8>, S3Error> {
-        let failed = |cause: ureq::Error| match cause {
-            // This error quotes the signed URL.
-            ureq::Error::BadUri(_) => S3Error::InvalidEndpoint,
-            cause => S3Error::Connection { server: url.origin().ascii_serialization(), cause: cause.into() },
+    pub fn send(&self, Request { method, url, headers, body, max_bytes }: Request<'_>) -> Result<Vec<u8>, S3Error> {
+        let failed = |cause: ureq::Error| S3Error::Connection {
+            server: url.origin().ascii_serialization(),
+            cause: cause.into(),
         };
 
-        let request = Request::builder().method(method.to_str()).uri(url.as_str());
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        let sent = match method {
-            Method::Put | Method::Post => request.body(body).map(|request| self.0.run(request)),
-            _ => request.body(()).map(|request| self.0.run(request)),
+        let has_body = method == Method::PUT || method == Method::POST;
+        let request = ureq::http::Request::builder().method(method).uri(url.as_str());
+        let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+        let sent = match has_body {
+            true => request.body(body).map(|request| self.0.run(request)),
+            false => request.body(()).map(|request| self.0.run(request)),
         };
-        let mut response = sent.map_err(|_| S3Error::InvalidEndpoint)?.map_err(failed)?;
+        let mut response = sent.map_err(|_| S3Error::Unsendable)?.map_err(failed)?;
         if !response.status().is_success() {
             return Err(refusal(response));
         }
@@ -80,14 +92,6 @@ impl Http {
         reader.read_to_end(&mut content).map_err(|error| failed(error.into()))?;
         if content.len() as u64 > max_bytes { Err(S3Error::TooLarge(max_bytes)) } else { Ok(content) }
     }
-}
-
-fn connector(settings: &S3Settings) -> Result<TlsConnector, TlsError> {
-    let mut options = TlsOptions::default();
-    if let Some(path) = &settings.cacertfile {
-        let _ = options.set("cacertfile", path)?;
-    }
-    TlsConnector::new(&options)
 }
 
 fn refusal(mut response: Response<ureq::Body>) -> S3Error {

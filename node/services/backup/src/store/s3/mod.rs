@@ -1,11 +1,12 @@
 //! A prefix of an S3 bucket as a store. It uses PutObject, GetObject, DeleteObject and ListObjectsV2.
 //!
-//! The signature is part of a request's URL, and lets anybody repeat the request. No error or log line may show a URL.
+//! A request's headers let anybody repeat it, so no error or log line may show them.
 
 mod credentials;
 mod error;
 mod http;
 mod settings;
+mod signature;
 #[cfg(test)]
 mod tests;
 mod xml;
@@ -16,54 +17,41 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest, Md5};
-use rusty_s3::{Bucket, Method};
+use ureq::http::Method;
+use url::Url;
 
 use self::credentials::Identity;
 pub use self::error::S3Error;
-use self::http::Http;
+use self::http::{Http, Request};
 pub use self::settings::S3Settings;
 use super::address::is_segment;
 use super::{Address, Listing, Store};
 use crate::{Error, Result};
 
-/// A request is sent as soon as it is signed. This is the difference between clocks that S3 tolerates.
-const SIGNATURE_SECONDS: u64 = 900;
-
-/// Query parameters or headers. The signature needs them sorted by name.
-type Pairs<'a> = &'a [(&'a str, &'a str)];
-
 struct Client {
-    bucket: Bucket,
+    bucket: String,
+    /// Ends with a slash.
+    url: Url,
+    region: String,
     identity: Identity,
     http: Http,
 }
 
 impl Client {
-    fn send(
-        &self,
-        method: Method,
-        key: &str,
-        query: Pairs<'_>,
-        headers: Pairs<'_>,
-        body: &[u8],
-        max_bytes: u64,
-    ) -> Result<Vec<u8>, S3Error> {
-        debug_assert!(query.is_sorted() && headers.is_sorted());
+    fn request(&self, method: Method, key: &str) -> Request<'static> {
+        let mut url = self.url.clone();
+        url.set_path(&format!("{}{}", self.url.path(), signature::canonical_path(key)));
+        Request::new(method, url)
+    }
+
+    fn send(&self, request: &Request<'_>) -> Result<Vec<u8>, S3Error> {
+        let body_hash = signature::sha256(request.body);
         http::retry(|| {
+            // Sign each attempt anew, since both a signature and a temporary key expire.
+            let mut attempt = request.clone();
             let credentials = self.identity.credentials(&self.http)?;
-            let url = rusty_s3::signing::sign(
-                &jiff::Timestamp::now(),
-                method,
-                self.bucket.object_url(key),
-                credentials.key(),
-                credentials.secret(),
-                credentials.token(),
-                self.bucket.region(),
-                SIGNATURE_SECONDS,
-                query.iter().copied(),
-                headers.iter().copied(),
-            );
-            self.http.send(method, &url, headers, body, max_bytes)
+            signature::sign(&mut attempt, &body_hash, &credentials, &self.region, jiff::Timestamp::now());
+            self.http.send(attempt)
         })
     }
 }
@@ -77,24 +65,38 @@ pub struct Prefix {
 impl Prefix {
     pub fn new(bucket: &str, prefix: &str, settings: &S3Settings) -> Result<Self, S3Error> {
         settings.check()?;
-        let client =
-            Client { bucket: settings.bucket(bucket)?, identity: Identity::new(settings)?, http: Http::new(settings)? };
+        let client = Client {
+            bucket: bucket.to_owned(),
+            url: settings.bucket_url(bucket)?,
+            region: settings.region().to_owned(),
+            identity: Identity::new(settings)?,
+            http: settings.http()?,
+        };
         Ok(Prefix { client: Arc::new(client), prefix: prefix.to_owned() })
     }
 
-    fn send(&self, method: Method, name: &str, headers: Pairs<'_>, body: &[u8]) -> Result<Vec<u8>> {
-        let reply =
-            self.client.send(method, &format!("{}{name}", self.prefix), &[], headers, body, http::MAX_BODY_BYTES);
-        reply.map_err(|cause| Error::Bucket { path: self.address().join(name), cause })
+    fn request(&self, method: Method, name: &str) -> Request<'static> {
+        self.client.request(method, &format!("{}{name}", self.prefix))
+    }
+
+    fn upload<'a>(&self, name: &str, body: &'a [u8]) -> Request<'a> {
+        // The store checks an upload by this header. A bucket with Object Lock takes none without it.
+        let request = self.request(Method::PUT, name).with_header("content-md5", &STANDARD.encode(Md5::digest(body)));
+        Request { body, ..request }
+    }
+
+    fn send(&self, name: &str, request: &Request<'_>) -> Result<Vec<u8>> {
+        self.client.send(request).map_err(|cause| Error::Bucket { path: self.address().join(name), cause })
     }
 
     /// Lists one page. Only the lack of a token ends a listing, since S3 may return short and even empty pages.
     fn list_page(&self, token: Option<&str>, option: (&str, &str)) -> Result<xml::Keys> {
         let mut query = vec![("encoding-type", "url"), ("list-type", "2"), ("prefix", self.prefix.as_str()), option];
         query.extend(token.map(|token| ("continuation-token", token)));
-        query.sort_unstable();
+        let mut request = self.client.request(Method::GET, "");
+        request.url.set_query(Some(&signature::canonical_query(query)));
 
-        let keys = self.client.send(Method::Get, "", &query, &[], &[], http::MAX_BODY_BYTES).and_then(|body| {
+        let keys = self.client.send(&request).and_then(|body| {
             let advances = |keys: &xml::Keys| token.is_none() || keys.next.as_deref() != token;
             xml::keys(&body).filter(advances).ok_or(S3Error::Malformed)
         });
@@ -107,11 +109,6 @@ impl Prefix {
     }
 }
 
-/// The header by which the store checks an upload. A bucket with Object Lock takes none without it.
-fn content_md5(content: &[u8]) -> String {
-    STANDARD.encode(Md5::digest(content))
-}
-
 /// Tells a missing object from other errors, such as a missing bucket, which has the same status.
 fn if_present(reply: Result<Vec<u8>>) -> Result<Option<Vec<u8>>> {
     match reply {
@@ -122,7 +119,7 @@ fn if_present(reply: Result<Vec<u8>>) -> Result<Option<Vec<u8>>> {
 
 impl Store for Prefix {
     fn address(&self) -> PathBuf {
-        Address::Bucket { bucket: self.client.bucket.name().to_owned(), prefix: self.prefix.clone() }.to_path()
+        Address::Bucket { bucket: self.client.bucket.clone(), prefix: self.prefix.clone() }.to_path()
     }
 
     fn directory(&self) -> Option<&Path> {
@@ -147,11 +144,11 @@ impl Store for Prefix {
     }
 
     fn put(&self, name: &str, content: &[u8]) -> Result<()> {
-        self.send(Method::Put, name, &[("content-md5", &content_md5(content))], content).map(drop)
+        self.send(name, &self.upload(name, content)).map(drop)
     }
 
     fn put_new(&self, name: &str, content: &[u8]) -> Result<bool> {
-        match self.send(Method::Put, name, &[("content-md5", &content_md5(content)), ("if-none-match", "*")], content) {
+        match self.send(name, &self.upload(name, content).with_header("if-none-match", "*")) {
             // The object may be from an earlier attempt of this call, whose reply was lost.
             Err(Error::Bucket { cause: S3Error::Refused { status: 412, .. }, .. }) => {
                 Ok(self.get(name)?.is_some_and(|stored| stored == content))
@@ -161,18 +158,18 @@ impl Store for Prefix {
     }
 
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
-        if_present(self.send(Method::Get, name, &[], &[]))
+        if_present(self.send(name, &self.request(Method::GET, name)))
     }
 
     fn get_up_to(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>> {
-        match self.client.send(Method::Get, &format!("{}{name}", self.prefix), &[], &[], &[], max_bytes as u64) {
-            Err(S3Error::TooLarge(_)) => Ok(None),
-            reply => if_present(reply.map_err(|cause| Error::Bucket { path: self.address().join(name), cause })),
+        match self.send(name, &Request { max_bytes: max_bytes as u64, ..self.request(Method::GET, name) }) {
+            Err(Error::Bucket { cause: S3Error::TooLarge(_), .. }) => Ok(None),
+            reply => if_present(reply),
         }
     }
 
     fn delete(&self, name: &str) -> Result<()> {
-        if_present(self.send(Method::Delete, name, &[], &[])).map(drop)
+        if_present(self.send(name, &self.request(Method::DELETE, name))).map(drop)
     }
 
     fn list(&self, each: &mut dyn FnMut(Listing) -> Result<()>) -> Result<()> {

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
-use rusty_s3::{Bucket, UrlStyle};
 use url::Url;
+use warren_net::{TlsConnector, TlsError, TlsOptions};
 
 use super::S3Error;
+use super::http::{Http, STALL_TIMEOUT};
 
 const DEFAULT_REGION: &str = "us-east-1";
 
@@ -75,19 +76,43 @@ impl S3Settings {
         self.endpoint.iter().chain(&self.sts_endpoint).try_for_each(|endpoint| parse_endpoint(endpoint).map(drop))
     }
 
-    pub(super) fn bucket(&self, name: &str) -> Result<Bucket, S3Error> {
+    /// The URL to which an object's key is appended.
+    pub(super) fn bucket_url(&self, name: &str) -> Result<Url, S3Error> {
+        let mut url = self.url_of("s3", self.endpoint.as_deref())?;
+        let base = url.path().strip_suffix('/').unwrap_or(url.path()).to_owned();
+
         // AWS's certificates do not cover a bucket's host name if the bucket has a dot.
         let is_label = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
-        let style = if self.endpoint.is_none() && is_label { UrlStyle::VirtualHost } else { UrlStyle::Path };
-        let endpoint = self.url_of("s3", self.endpoint.as_deref())?;
-        Bucket::new(endpoint, style, name.to_owned(), self.region().to_owned()).map_err(|_| S3Error::InvalidEndpoint)
+        if self.endpoint.is_some() || !is_label {
+            url.set_path(&format!("{base}/{name}/"));
+            return Ok(url);
+        }
+
+        let host = format!("{name}.{}", url.host_str().unwrap_or_default());
+        url.set_host(Some(&host)).map_err(|_| S3Error::InvalidEndpoint)?;
+        url.set_path(&format!("{base}/"));
+        Ok(url)
+    }
+
+    /// The client for the store and the token service.
+    pub(super) fn http(&self) -> Result<Http, S3Error> {
+        Ok(Http::new(self.needs_tls().then(|| self.connector()).transpose()?, STALL_TIMEOUT))
+    }
+
+    pub(super) fn connector(&self) -> Result<TlsConnector, S3Error> {
+        let failed = |error: TlsError| S3Error::Tls(error.into());
+        let mut options = TlsOptions::default();
+        if let Some(path) = &self.cacertfile {
+            let _ = options.set("cacertfile", path).map_err(failed)?;
+        }
+        TlsConnector::new(&options).map_err(failed)
     }
 
     pub(super) fn token_service(&self) -> Result<Url, S3Error> {
         self.url_of("sts", self.sts_endpoint.as_deref())
     }
 
-    pub(super) fn needs_tls(&self) -> bool {
+    fn needs_tls(&self) -> bool {
         let is_secure = |endpoint: &Option<String>| endpoint.as_ref().is_none_or(|url| !url.starts_with("http://"));
         is_secure(&self.endpoint) || (self.role_arn.is_some() && is_secure(&self.sts_endpoint))
     }
@@ -98,7 +123,7 @@ impl S3Settings {
         parse_endpoint(custom.unwrap_or(&format!("https://{service}.{region}.{domain}")))
     }
 
-    fn region(&self) -> &str {
+    pub(super) fn region(&self) -> &str {
         self.region.as_deref().unwrap_or(DEFAULT_REGION)
     }
 }

@@ -81,7 +81,7 @@ fn transient_errors_and_broken_replies_are_retried() {
         reply(200, "whole"),
     ]);
     assert_eq!(server.store().get("page").unwrap().unwrap(), b"whole");
-    assert!(server.requests().iter().all(|request| request.starts_with("GET /bucket/a%20b/page?")));
+    assert!(server.requests().iter().all(|request| request.starts_with("GET /bucket/a%20b/page HTTP")));
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_failed_backup_is_deleted_from_a_full_store_but_not_from_a_silent_one() {
         create(&EmptyCluster, &server.store(), &CreateOptions::default(), &Progress::default()).unwrap_err();
 
         let last = server.requests().pop().unwrap();
-        assert_eq!(last.starts_with("DELETE /bucket/a%20b/run.json?"), is_deleted, "{last}");
+        assert_eq!(last.starts_with("DELETE /bucket/a%20b/run.json "), is_deleted, "{last}");
     }
 }
 
@@ -196,7 +196,7 @@ fn an_expiring_key_is_renewed_with_the_current_token() {
     }
     let requests = server.requests();
     assert!(requests[0].ends_with("WebIdentityToken=first") && requests[2].ends_with("WebIdentityToken=second"));
-    assert!(requests[4].contains("X-Amz-Security-Token=t3000"));
+    assert!(requests[4].contains("x-amz-security-token: t3000"));
 }
 
 #[test]
