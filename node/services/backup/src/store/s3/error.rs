@@ -13,12 +13,17 @@ const RETRIED_CODES: [&str; 6] = [
     "Throttling",
 ];
 
+/// The codes with which MinIO and Ceph refuse an upload beyond a quota. A full disk has the status 507.
+pub const QUOTA_CODES: [&str; 2] = ["QuotaExceeded", "XMinioAdminBucketQuotaExceeded"];
+
 /// Why a bucket cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "each variant's text says what it is")]
 pub enum S3Error {
     #[error("the store answered {status} {code}: {message}")]
     Refused { status: u16, code: String, message: String },
+    #[error("the store is full, so make room or lower backup.keep: it answered {status} {code}: {message}")]
+    Full { status: u16, code: String, message: String },
     #[error("the bucket is in the region {region}: set backup.s3.region or AWS_REGION")]
     OtherRegion { region: String },
     #[error("the connection to {server} failed: {cause}")]

@@ -7,11 +7,15 @@ use ureq::http::{Method, Response};
 use url::Url;
 use warren_net::TlsConnector;
 
+use super::error::QUOTA_CODES;
 use super::{S3Error, xml};
 
 /// A request fails after this time without progress, and is not retried once it is this old.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an upload waits for `100 Continue`, if it has asked for that. A store that ignores the request then gets
+/// the body.
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pauses between the attempts double, and add up to between 6 and 13 seconds.
 const ATTEMPTS: u32 = 8;
 const FIRST_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 100 });
@@ -52,6 +56,7 @@ impl Http {
         let config = ureq::Agent::config_builder()
             .timeout_resolve(Some(CONNECT_TIMEOUT))
             .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_await_100(Some(CONTINUE_TIMEOUT))
             .timeout_per_read(Some(stall_timeout))
             .timeout_per_write(Some(stall_timeout))
             .max_idle_connections(IDLE_CONNECTIONS)
@@ -105,11 +110,13 @@ fn refusal(mut response: Response<ureq::Body>) -> S3Error {
     // Take only these two fields. Others, and the pages of proxies, may quote the signed request.
     let body = response.body_mut().with_config().limit(MAX_ERROR_BYTES).read_to_vec().unwrap_or_default();
     let [code, message] = xml::fields(&body, ["Code", "Message"]);
-    S3Error::Refused {
-        status: status.as_u16(),
-        code: printable(code.as_deref().or(status.canonical_reason()).unwrap_or_default()),
-        message: printable(message.as_deref().unwrap_or("it gave no reason")),
+    let code = printable(code.as_deref().or(status.canonical_reason()).unwrap_or_default());
+    let message = printable(message.as_deref().unwrap_or("it gave no reason"));
+    let status = status.as_u16();
+    if status == 507 || QUOTA_CODES.contains(&code.as_str()) {
+        return S3Error::Full { status, code, message };
     }
+    S3Error::Refused { status, code, message }
 }
 
 /// Repeats an idempotent request after transient errors, with exponential backoff and jitter.

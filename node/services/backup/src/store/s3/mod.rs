@@ -46,12 +46,19 @@ impl Client {
 
     fn send(&self, request: &Request<'_>) -> Result<Vec<u8>, S3Error> {
         let body_hash = signature::sha256(request.body);
+        let mut was_cut_off = false;
         http::retry(|| {
             // Sign each attempt anew, since both a signature and a temporary key expire.
             let mut attempt = request.clone();
             let credentials = self.identity.credentials(&self.http)?;
             signature::sign(&mut attempt, &body_hash, &credentials, &self.region, jiff::Timestamp::now());
-            self.http.send(attempt)
+
+            // A store may refuse an upload from its headers and close the connection, which loses its answer while the
+            // body is being written. Asking first costs a round trip, so only an upload that was cut off does it.
+            if was_cut_off && !attempt.body.is_empty() {
+                attempt = attempt.with_header("expect", "100-continue");
+            }
+            self.http.send(attempt).inspect_err(|error| was_cut_off |= matches!(error, S3Error::Connection { .. }))
         })
     }
 }

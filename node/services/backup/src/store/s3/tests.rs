@@ -10,6 +10,9 @@ use crate::protocol::Operation;
 use crate::protocol::answers::{CatalogPart, Done, Drains, Moves, Survey};
 use crate::{CreateOptions, Link, Progress, Reply, Request};
 
+/// A reply with this text is sent without reading the request's body.
+const EARLY: &str = "Quota";
+
 struct Server {
     /// Both of its endpoints are this server.
     settings: S3Settings,
@@ -28,10 +31,16 @@ impl Server {
                 let mut socket = BufReader::new(socket.unwrap());
                 let mut request = String::new();
                 while socket.read_line(&mut request).unwrap() > 2 {}
+                let reply = replies.next().unwrap_or_default();
+                let is_early = reply.contains(EARLY);
+                if request.contains("expect: 100-continue") && !is_early {
+                    socket.get_mut().write_all(b"HTTP/1.1 100 Continue\r\n\r\n").unwrap();
+                }
                 let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-                socket.by_ref().take(length.unwrap_or(0)).read_to_string(&mut request).unwrap();
+                let length: u64 = length.filter(|_| !is_early).unwrap_or(0);
+                socket.by_ref().take(length).read_to_string(&mut request).unwrap();
                 seen.send(request).unwrap();
-                socket.get_mut().write_all(replies.next().unwrap_or_default().as_bytes()).unwrap();
+                socket.get_mut().write_all(reply.as_bytes()).unwrap();
             }
         });
         Server { settings: S3Settings { sts_endpoint: endpoint.clone(), endpoint, ..S3Settings::default() }, requests }
@@ -97,7 +106,7 @@ fn an_error_names_its_cause_and_never_the_signature() {
     for (answer, cause, attempts) in [
         (error(403, "AccessDenied"), "403 AccessDenied: why", 1),
         (error(404, "NoSuchBucket"), "NoSuchBucket", 1),
-        (error(507, "StorageFull"), "StorageFull", 1),
+        (error(507, "StorageFull"), "is full", 1),
         (error(307, "TemporaryRedirect"), "TemporaryRedirect", 1),
         (error(301, "PermanentRedirect"), "region eu-west-1", 1),
         (reply(502, "<html>X-Amz-Signature"), "Bad Gateway", 8),
@@ -111,6 +120,16 @@ fn an_error_names_its_cause_and_never_the_signature() {
         );
         assert_eq!(server.requests().len(), attempts, "{text}");
     }
+}
+
+#[test]
+fn a_refusal_that_cuts_an_upload_off_is_heard_and_named() {
+    let server = Server::start(vec![error(400, "XMinioAdminBucketQuotaExceeded"); 2]);
+    // The body exceeds what the sockets can buffer.
+    let error = server.store().put("page", &vec![0; 16 << 20]).unwrap_err();
+    assert!(matches!(error, Error::Bucket { cause: S3Error::Full { .. }, .. }), "{error}");
+    assert!(!error.is_store_unreachable());
+    assert_eq!(Vec::from_iter(server.requests().iter().map(|request| request.contains("expect:"))), [false, true]);
 }
 
 struct EmptyCluster;
