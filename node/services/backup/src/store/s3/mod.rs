@@ -155,10 +155,19 @@ impl Store for Prefix {
     }
 
     fn put_new(&self, name: &str, content: &[u8]) -> Result<bool> {
+        let is_own = || self.get(name).map(|stored| stored.as_deref() == Some(content));
         match self.send(name, &self.upload(name, content).with_header("if-none-match", "*")) {
             // The object may be from an earlier attempt of this call, whose reply was lost.
-            Err(Error::Bucket { cause: S3Error::Refused { status: 412, .. }, .. }) => {
-                Ok(self.get(name)?.is_some_and(|stored| stored == content))
+            Err(Error::Bucket { cause: S3Error::Refused { status: 412, .. }, .. }) => is_own(),
+            // Backblaze B2 has no conditional writes. Reading before and after leaves only a narrow race.
+            Err(Error::Bucket { cause: S3Error::Refused { status, code, .. }, .. })
+                if status == 501 || code == "NotImplemented" =>
+            {
+                if self.get(name)?.is_some() {
+                    return Ok(false);
+                }
+                self.put(name, content)?;
+                is_own()
             }
             reply => reply.map(|_| true),
         }

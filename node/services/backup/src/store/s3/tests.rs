@@ -170,6 +170,16 @@ fn a_reservation_whose_reply_was_lost_is_told_from_that_of_another() {
 }
 
 #[test]
+fn a_store_without_conditional_writes_is_read_before_and_after_a_reservation() {
+    let free = |stored: &str| vec![error(404, "NoSuchKey"), reply(200, ""), reply(200, stored)];
+    for (later, is_reserved) in [(free("mine"), true), (free("theirs"), false), (vec![reply(200, "theirs")], false)] {
+        let server = Server::start([vec![error(501, "NotImplemented")], later].concat());
+        assert_eq!(server.store().put_new("run.json", b"mine").unwrap(), is_reserved);
+        assert!(server.requests()[1..].iter().all(|request| !request.contains("if-none-match")));
+    }
+}
+
+#[test]
 fn a_listing_follows_its_tokens_through_empty_pages() {
     let full: String =
         (0..1000).map(|n| ["<Contents><Key>a+b/", &n.to_string(), "</Key></Contents>"].concat()).collect();
