@@ -10,14 +10,16 @@ use warren_net::TlsConnector;
 use super::error::QUOTA_CODES;
 use super::{S3Error, xml};
 
-/// A request fails after this time without progress, and is not retried once it is this old.
+/// An attempt fails after this time without progress. A request of this age gets no more than [`MIN_ATTEMPTS`].
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an upload waits for `100 Continue`, if it has asked for that. A store that ignores the request then gets
 /// the body.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pauses between the attempts double, and add up to between 6 and 13 seconds.
-const ATTEMPTS: u32 = 8;
+const MAX_ATTEMPTS: u32 = 8;
+/// One hung connection must not fail a backup. Three stay well below the time after which a schedule gives a run up.
+const MIN_ATTEMPTS: u32 = 3;
 const FIRST_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 100 });
 /// Enough for a restore, which reads four pages of each of four queues at a time.
 const IDLE_CONNECTIONS: usize = 16;
@@ -48,7 +50,10 @@ impl Request<'_> {
     }
 }
 
-pub struct Http(ureq::Agent);
+pub struct Http {
+    agent: ureq::Agent,
+    stall_timeout: Duration,
+}
 
 impl Http {
     /// `tls` is `None` only if no URL needs it. An attempt fails after `stall_timeout` without progress.
@@ -66,7 +71,23 @@ impl Http {
             .max_redirects(0)
             .proxy(None)
             .user_agent("warren");
-        Http(warren_net::http_agent(config, tls))
+        Http { agent: warren_net::http_agent(config, tls), stall_timeout }
+    }
+
+    /// Repeats an idempotent request after transient errors, with exponential backoff and jitter.
+    pub fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T, S3Error>) -> Result<T, S3Error> {
+        let started = Instant::now();
+        let mut pause = FIRST_PAUSE;
+        for made in 1..MAX_ATTEMPTS {
+            match attempt() {
+                Err(error)
+                    if error.is_transient() && (made < MIN_ATTEMPTS || started.elapsed() < self.stall_timeout) => {}
+                outcome => return outcome,
+            }
+            std::thread::sleep(pause.mul_f64(0.5 + warren_env::random::rng().f64() / 2.0));
+            pause *= 2;
+        }
+        attempt()
     }
 
     /// Makes one attempt, and returns the body of a successful reply.
@@ -80,8 +101,8 @@ impl Http {
         let request = ureq::http::Request::builder().method(method).uri(url.as_str());
         let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
         let sent = match has_body {
-            true => request.body(body).map(|request| self.0.run(request)),
-            false => request.body(()).map(|request| self.0.run(request)),
+            true => request.body(body).map(|request| self.agent.run(request)),
+            false => request.body(()).map(|request| self.agent.run(request)),
         };
         let mut response = sent.map_err(|_| S3Error::Unsendable)?.map_err(failed)?;
         if !response.status().is_success() {
@@ -117,19 +138,4 @@ fn refusal(mut response: Response<ureq::Body>) -> S3Error {
         return S3Error::Full { status, code, message };
     }
     S3Error::Refused { status, code, message }
-}
-
-/// Repeats an idempotent request after transient errors, with exponential backoff and jitter.
-pub fn retry<T>(mut attempt: impl FnMut() -> Result<T, S3Error>) -> Result<T, S3Error> {
-    let started = Instant::now();
-    let mut pause = FIRST_PAUSE;
-    for _ in 1..ATTEMPTS {
-        match attempt() {
-            Err(error) if error.is_transient() && started.elapsed() < STALL_TIMEOUT => {}
-            outcome => return outcome,
-        }
-        std::thread::sleep(pause.mul_f64(0.5 + warren_env::random::rng().f64() / 2.0));
-        pause *= 2;
-    }
-    attempt()
 }

@@ -47,7 +47,7 @@ impl Client {
     fn send(&self, request: &Request<'_>) -> Result<Vec<u8>, S3Error> {
         let body_hash = signature::sha256(request.body);
         let mut was_cut_off = false;
-        http::retry(|| {
+        self.http.retry(|| {
             // Sign each attempt anew, since both a signature and a temporary key expire.
             let mut attempt = request.clone();
             let credentials = self.identity.credentials(&self.http)?;

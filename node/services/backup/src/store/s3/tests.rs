@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use super::*;
 use crate::create::create;
@@ -91,6 +92,20 @@ fn transient_errors_and_broken_replies_are_retried() {
     ]);
     assert_eq!(server.store().get("page").unwrap().unwrap(), b"whole");
     assert!(server.requests().iter().all(|request| request.starts_with("GET /bucket/a%20b/page HTTP")));
+}
+
+#[test]
+fn a_hung_request_is_tried_three_times() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url: Url = format!("http://{}", silent.local_addr().unwrap()).parse().unwrap();
+    let http = Http::new(None, Duration::from_millis(20));
+    let mut attempts = 0;
+    let outcome = http.retry(|| {
+        attempts += 1;
+        http.send(super::Request::new(Method::GET, url.clone()))
+    });
+    assert!(outcome.unwrap_err().to_string().contains("timeout"));
+    assert_eq!(attempts, 3);
 }
 
 #[test]
