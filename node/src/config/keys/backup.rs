@@ -46,6 +46,8 @@ pub(super) const KEYS: &[Key] = &[
         .parsed(|d, _, v| text(&mut d.settings.backup.s3.web_identity_token_file, v)),
     key("backup.s3.sts_endpoint", "", "the URL of a token service other than that of AWS")
         .parsed(|d, _, v| text(&mut d.settings.backup.s3.sts_endpoint, v)),
+    key("backup.s3.instance_role", "false", "asks EC2's metadata service for the instance's role")
+        .boolean(|s| &mut s.backup.s3.instance_role),
 ];
 
 fn destination(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {

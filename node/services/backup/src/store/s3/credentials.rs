@@ -1,18 +1,18 @@
-//! The key that signs requests: a fixed one, or a temporary one from AssumeRoleWithWebIdentity. No instance metadata
-//! service is ever asked.
-
-use std::path::PathBuf;
+//! The key that signs requests: a fixed one, or a role's temporary one, which is renewed before it expires.
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use ureq::http::Method;
-use url::{Url, form_urlencoded};
 
-use super::http::{Http, Request};
-use super::{S3Error, S3Settings, xml};
+use super::http::Http;
+use super::role::Role;
+use super::{S3Error, S3Settings};
 
 /// A temporary key is replaced this long before it expires.
 const RENEWAL_MARGIN_SECONDS: i64 = 300;
+/// The time between two attempts to replace a key that is still valid.
+const RENEWAL_PAUSE_SECONDS: i64 = 20;
+/// A key is not used this close to its end, since a request takes time to arrive.
+const EXPIRY_MARGIN_SECONDS: i64 = 10;
 
 #[derive(Clone)]
 pub struct Credentials {
@@ -24,82 +24,73 @@ pub struct Credentials {
 
 pub enum Identity {
     Key(Credentials),
-    Web(Box<WebIdentity>),
+    Role(Box<Assumed>),
 }
 
-pub struct WebIdentity {
-    service: Url,
-    role: String,
-    token_file: PathBuf,
+pub struct Assumed {
+    role: Role,
     session: Mutex<Option<Session>>,
 }
 
-#[derive(Clone)]
+/// A temporary key. The times are in seconds since 1970.
 struct Session {
     credentials: Credentials,
-    expires: Timestamp,
+    expires: i64,
+    renew_at: i64,
 }
 
 impl Identity {
     pub fn new(settings: &S3Settings) -> Result<Self, S3Error> {
-        match settings {
-            S3Settings { access_key_id: Some(key), secret_access_key: Some(secret), session_token, .. } => {
-                Ok(Identity::Key(Credentials {
-                    key_id: key.clone(),
-                    secret: secret.clone(),
-                    token: session_token.clone(),
-                }))
-            }
-            S3Settings { role_arn: Some(role), web_identity_token_file: Some(file), .. } => {
-                Ok(Identity::Web(Box::new(WebIdentity {
-                    service: settings.token_service()?,
-                    role: role.clone(),
-                    token_file: file.into(),
-                    session: Mutex::default(),
-                })))
-            }
-            _ => Err(S3Error::NoCredentials),
+        if let S3Settings { access_key_id: Some(key), secret_access_key: Some(secret), session_token, .. } = settings {
+            let token = session_token.clone();
+            return Ok(Identity::Key(Credentials { key_id: key.clone(), secret: secret.clone(), token }));
         }
+        Ok(Identity::Role(Box::new(Assumed { role: Role::new(settings)?, session: Mutex::default() })))
     }
 
     pub fn credentials(&self, http: &Http) -> Result<Credentials, S3Error> {
         match self {
             Identity::Key(credentials) => Ok(credentials.clone()),
-            Identity::Web(identity) => identity.credentials(http).map_err(|cause| S3Error::Role(cause.into())),
+            Identity::Role(assumed) => assumed.credentials(http),
         }
     }
 }
 
-impl WebIdentity {
+impl Assumed {
     fn credentials(&self, http: &Http) -> Result<Credentials, S3Error> {
-        let needed_until = Timestamp::now().as_second() + RENEWAL_MARGIN_SECONDS;
-        let current = self.session.lock().clone();
-        if let Some(session) = current.filter(|session| session.expires.as_second() > needed_until) {
-            return Ok(session.credentials);
+        if let Some(session) = self.session.lock().as_mut().filter(|session| session.is_valid()) {
+            if now() < session.renew_at {
+                return Ok(session.credentials.clone());
+            }
+            // The other threads go on with the old key while this one renews it.
+            session.renew_at = now() + RENEWAL_PAUSE_SECONDS;
         }
 
         // Ask without the lock, or threads would wait for a stalled service one after the other.
-        let session = self.assume_role(http)?;
-        Ok(self.session.lock().insert(session).credentials.clone())
+        let renewed = self.role.assume(http);
+        let mut current = self.session.lock();
+        match renewed {
+            Ok((credentials, expires)) => {
+                let expires = expires.as_second();
+                let session = Session { credentials, expires, renew_at: expires - RENEWAL_MARGIN_SECONDS };
+                Ok(current.insert(session).credentials.clone())
+            }
+            Err(error) => {
+                let Some(session) = current.as_mut().filter(|session| session.is_valid()) else { return Err(error) };
+                tracing::warn!(%error, "failed to renew the key for S3; the old one is still valid");
+                session.renew_at = now() + RENEWAL_PAUSE_SECONDS;
+                Ok(session.credentials.clone())
+            }
+        }
     }
+}
 
-    fn assume_role(&self, http: &Http) -> Result<Session, S3Error> {
-        // Read the file each time, since the platform rotates the token.
-        let token = std::fs::read_to_string(&self.token_file)
-            .map_err(|cause| S3Error::Token { path: self.token_file.clone(), cause })?;
-        let form = form_urlencoded::Serializer::new(String::new())
-            .append_pair("Action", "AssumeRoleWithWebIdentity")
-            .append_pair("Version", "2011-06-15")
-            .append_pair("RoleArn", &self.role)
-            .append_pair("RoleSessionName", "warren-backup")
-            .append_pair("WebIdentityToken", token.trim())
-            .finish();
-        let request = Request { body: form.as_bytes(), ..Request::new(Method::POST, self.service.clone()) };
-        let reply = http.send(request.with_header("content-type", "application/x-www-form-urlencoded"))?;
-
-        let fields = xml::fields(&reply, ["AccessKeyId", "SecretAccessKey", "SessionToken", "Expiration"]);
-        let [Some(key_id), Some(secret), Some(token), Some(expires)] = fields else { return Err(S3Error::Malformed) };
-        let expires = expires.parse().map_err(|_| S3Error::Malformed)?;
-        Ok(Session { credentials: Credentials { key_id, secret, token: Some(token) }, expires })
+impl Session {
+    fn is_valid(&self) -> bool {
+        now() + EXPIRY_MARGIN_SECONDS < self.expires
     }
+}
+
+fn now() -> i64 {
+    Timestamp::now().as_second()
 }

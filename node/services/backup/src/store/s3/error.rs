@@ -33,8 +33,8 @@ pub enum S3Error {
     #[error("the reply is not one of S3: check the endpoint")]
     Malformed,
     #[error(
-        "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a web identity, or their keys \
-         under backup.s3"
+        "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a web identity, their keys \
+         under backup.s3, or backup.s3.instance_role"
     )]
     NoCredentials,
     #[error("{0} and {1} must be set together")]
@@ -45,10 +45,16 @@ pub enum S3Error {
     Unsendable,
     #[error("a region has only letters, digits, '-' and '_'")]
     InvalidRegion,
-    #[error("failed to read the web identity token {path}: {cause}")]
+    #[error("instance_role excludes an access key and role_arn")]
+    TwoIdentities,
+    #[error("AWS_CONTAINER_CREDENTIALS_FULL_URI must be an https:// URL, or name loopback or the agent of ECS or EKS")]
+    InvalidContainerUri,
+    #[error("the instance has no role")]
+    NoInstanceRole,
+    #[error("failed to read the identity token {path}: {cause}")]
     Token { path: PathBuf, cause: io::Error },
-    #[error("failed to assume the role: {0}")]
-    Role(Box<S3Error>),
+    #[error("failed to assume the role at {service}: {cause}")]
+    Role { service: &'static str, cause: Box<S3Error> },
     #[error("failed to load the certificate authorities: {0}")]
     Tls(Box<dyn std::error::Error + Send + Sync>),
 }
@@ -61,7 +67,7 @@ impl S3Error {
                 matches!(status, 408 | 429 | 500 | 502..=504) || RETRIED_CODES.contains(&code.as_str())
             }
             S3Error::Connection { .. } => true,
-            S3Error::Role(cause) => cause.is_transient(),
+            S3Error::Role { cause, .. } => cause.is_transient(),
             _ => false,
         }
     }

@@ -5,6 +5,7 @@
 mod credentials;
 mod error;
 mod http;
+mod role;
 mod settings;
 mod signature;
 #[cfg(test)]

@@ -7,6 +7,7 @@ use warren_net::{TlsConnector, TlsError, TlsOptions};
 
 use super::S3Error;
 use super::http::{Http, STALL_TIMEOUT};
+use super::role::ContainerVariables;
 
 const DEFAULT_REGION: &str = "us-east-1";
 
@@ -31,6 +32,12 @@ pub struct S3Settings {
     pub web_identity_token_file: Option<String>,
     /// The URL of a token service other than that of AWS.
     pub sts_endpoint: Option<String>,
+    /// Whether to use the EC2 instance's role. No variable sets this, and without it the metadata service is not asked.
+    pub instance_role: bool,
+    /// The URL of that service, if it is not the usual one.
+    pub(super) metadata_endpoint: Option<String>,
+    /// The credentials of last resort.
+    pub(super) container: ContainerVariables,
 }
 
 impl fmt::Debug for S3Settings {
@@ -50,6 +57,10 @@ impl S3Settings {
         self.cacertfile = self.cacertfile.or(get("AWS_CA_BUNDLE"));
 
         // Credentials come whole from the first source that has any.
+        if self.instance_role {
+            self.metadata_endpoint = get("AWS_EC2_METADATA_SERVICE_ENDPOINT");
+            return self;
+        }
         if self.access_key_id.is_none() && self.role_arn.is_none() {
             self.access_key_id = get("AWS_ACCESS_KEY_ID");
             self.secret_access_key = get("AWS_SECRET_ACCESS_KEY");
@@ -59,6 +70,12 @@ impl S3Settings {
             self.role_arn = get("AWS_ROLE_ARN");
             self.web_identity_token_file = get("AWS_WEB_IDENTITY_TOKEN_FILE");
         }
+        self.container = ContainerVariables {
+            relative_uri: get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"),
+            full_uri: get("AWS_CONTAINER_CREDENTIALS_FULL_URI"),
+            token: get("AWS_CONTAINER_AUTHORIZATION_TOKEN"),
+            token_file: get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
+        };
         self
     }
 
@@ -69,6 +86,9 @@ impl S3Settings {
         }
         if self.role_arn.is_some() != self.web_identity_token_file.is_some() {
             return Err(S3Error::Unpaired("the role", "the web identity token file"));
+        }
+        if self.instance_role && (self.access_key_id.is_some() || self.role_arn.is_some()) {
+            return Err(S3Error::TwoIdentities);
         }
         if !self.region().bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
             return Err(S3Error::InvalidRegion);
@@ -128,7 +148,7 @@ impl S3Settings {
     }
 }
 
-fn parse_endpoint(text: &str) -> Result<Url, S3Error> {
+pub(super) fn parse_endpoint(text: &str) -> Result<Url, S3Error> {
     let is_valid = |url: &Url| matches!(url.scheme(), "http" | "https") && !text.contains(['@', '?', '#']);
     Url::parse(text).ok().filter(is_valid).ok_or(S3Error::InvalidEndpoint)
 }

@@ -243,6 +243,69 @@ fn an_expiring_key_is_renewed_with_the_current_token() {
     assert!(requests[4].contains("x-amz-security-token: t3000"));
 }
 
+/// The reply of a container's or an instance's service, with a key that lasts for `seconds`.
+fn issued(token: &str, seconds: i64) -> String {
+    let expiry = jiff::Timestamp::from_second(jiff::Timestamp::now().as_second() + seconds).unwrap().to_string();
+    let key = serde_json::json!({"AccessKeyId": "k", "SecretAccessKey": "s", "Token": token, "Expiration": expiry});
+    reply(200, &key.to_string())
+}
+
+#[test]
+fn a_containers_key_is_used_while_it_is_valid_although_its_renewal_fails() {
+    let agent = Server::start(vec![issued("old", 280), reply(500, "")]);
+    let server = Server::start(vec![reply(204, ""); 3]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let url = format!("{}/v1/credentials", agent.settings.endpoint.as_ref().unwrap());
+    let variables = [
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", url.as_str()),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file.path().to_str().unwrap()),
+    ];
+    let store = server.open(&variables).unwrap();
+
+    for token in ["first\n", "second", "third"] {
+        std::fs::write(&file, token).unwrap();
+        store.delete("page").unwrap();
+    }
+    let asked = agent.requests();
+    assert!(asked[0].starts_with("GET /v1/credentials ") && asked[0].contains("authorization: first\r"));
+    assert!(asked[1].contains("authorization: second\r"));
+    assert!(server.requests().iter().all(|request| request.contains("x-amz-security-token: old")));
+}
+
+#[test]
+fn an_expired_key_is_not_used_after_a_failed_renewal() {
+    let server = Server::start(vec![issued("old", 0), reply(204, ""), reply(403, "")]);
+    let url = server.settings.endpoint.clone().unwrap();
+    let store = server.open(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", url.as_str())]).unwrap();
+    store.delete("page").unwrap();
+    assert!(store.delete("page").unwrap_err().to_string().contains("at the container's agent"));
+}
+
+#[test]
+fn a_containers_token_does_not_leave_the_machine_without_tls() {
+    let opened = Server::start(Vec::new()).open(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://agent.invalid/")]);
+    assert!(matches!(opened, Err(S3Error::InvalidContainerUri)));
+}
+
+#[test]
+fn the_instances_role_is_used_only_if_the_key_says_so() {
+    let metadata = Server::start(vec![reply(200, "session"), reply(200, "broker\n"), issued("role", 3600)]);
+    let mut server = Server::start(vec![reply(204, ""); 2]);
+    let variables = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", metadata.settings.endpoint.as_deref().unwrap())];
+    assert!(matches!(server.open(&variables), Err(S3Error::NoCredentials)));
+    assert!(metadata.requests().is_empty());
+
+    server.settings.instance_role = true;
+    let store = server.open(&variables).unwrap();
+    store.delete("first").and_then(|()| store.delete("second")).unwrap();
+    let asked = metadata.requests();
+    assert_eq!(asked.len(), 3);
+    assert!(asked[0].starts_with("PUT /latest/api/token "));
+    assert!(asked[2].starts_with("GET /latest/meta-data/iam/security-credentials/broker "));
+    assert!(asked[1..].iter().all(|request| request.contains("x-aws-ec2-metadata-token: session")));
+    assert!(server.requests()[1].contains("x-amz-security-token: role"));
+}
+
 #[test]
 fn nothing_is_sent_without_whole_credentials() {
     let server = Server::start(Vec::new());
