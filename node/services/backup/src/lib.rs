@@ -49,4 +49,4 @@ pub use progress::{Progress, Status};
 pub use protocol::{Link, METHOD, QueueName, Reply, Request};
 pub use restore::{RestoreOptions, restore};
 pub use salvage::{SalvageOptions, StoppedNode, StoredReplica, salvage};
-pub use store::{Address, Listing, S3Error, S3Settings, Store};
+pub use store::{Address, AddressingStyle, Listing, S3Error, S3Settings, Store};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use warren_backup::schedule::Settings;
-use warren_backup::{Address, Error};
+use warren_backup::{Address, AddressingStyle, Error};
 
 use super::{Draft, Key, key, set};
 use crate::config::value::{self, ValueError};
@@ -34,6 +34,12 @@ pub(super) const KEYS: &[Key] = &[
     key("backup.s3.endpoint", "", "the URL of a [store](message-tools.md#s3) other than AWS")
         .parsed(|d, _, v| text(&mut d.settings.backup.s3.endpoint, v)),
     key("backup.s3.region", "", "the bucket's region").parsed(|d, _, v| text(&mut d.settings.backup.s3.region, v)),
+    key("backup.s3.addressing_style", "auto", "`virtual` names the bucket in the host name, and `path` in the path")
+        .parsed(addressing_style),
+    key("backup.s3.proxy", "", "a forward proxy, as `http://[USER:PASSWORD@]HOST:PORT`")
+        .parsed(|d, _, v| text(&mut d.settings.backup.s3.proxy, v)),
+    key("backup.s3.kms_key_id", "", "the KMS key with which the store encrypts backups")
+        .parsed(|d, _, v| text(&mut d.settings.backup.s3.kms_key_id, v)),
     key("backup.s3.cacertfile", "", "the authorities to trust instead of the system's")
         .parsed(|d, _, v| file(&mut d.settings.backup.s3.cacertfile, v)),
     key("backup.s3.access_key_id", "", "an access key")
@@ -64,6 +70,16 @@ fn interval(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError>
         interval if interval < MIN_INTERVAL => Err(ValueError::Must { rule: "be at least 1m" }),
         interval => set(&mut draft.settings.backup.interval, Ok(interval)),
     }
+}
+
+fn addressing_style(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
+    let style = match text {
+        "auto" => Ok(AddressingStyle::Auto),
+        "path" => Ok(AddressingStyle::Path),
+        "virtual" => Ok(AddressingStyle::Virtual),
+        _ => Err(ValueError::Expected { form: "auto, path or virtual" }),
+    };
+    set(&mut draft.settings.backup.s3.addressing_style, style)
 }
 
 fn text(field: &mut Option<String>, text: &str) -> Result<(), ValueError> {

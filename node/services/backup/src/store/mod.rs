@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 pub use address::Address;
 pub use directory::{Directory, check_room, create_private};
-pub use s3::{S3Error, S3Settings};
+pub use s3::{AddressingStyle, S3Error, S3Settings};
 
 use crate::Result;
 

@@ -43,6 +43,10 @@ pub enum S3Error {
     InvalidEndpoint,
     #[error("the request cannot be sent: a credential has a control character, or the address is too long")]
     Unsendable,
+    #[error("virtual-hosted addresses need an endpoint with a host name, and a bucket whose name can be part of one")]
+    NoVirtualHost,
+    #[error("a proxy has the form http://[USER:PASSWORD@]HOST:PORT")]
+    InvalidProxy,
     #[error("a region has only letters, digits, '-' and '_'")]
     InvalidRegion,
     #[error("instance_role excludes an access key and role_arn")]

@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::time::{Duration, Instant};
 
+use ureq::Proxy;
 use ureq::http::{Method, Response};
 use url::Url;
 use warren_net::TlsConnector;
@@ -57,7 +58,7 @@ pub struct Http {
 
 impl Http {
     /// `tls` is `None` only if no URL needs it. An attempt fails after `stall_timeout` without progress.
-    pub fn new(tls: Option<TlsConnector>, stall_timeout: Duration) -> Self {
+    pub fn new(tls: Option<TlsConnector>, proxy: Option<Proxy>, stall_timeout: Duration) -> Self {
         let config = ureq::Agent::config_builder()
             .timeout_resolve(Some(CONNECT_TIMEOUT))
             .timeout_connect(Some(CONNECT_TIMEOUT))
@@ -67,9 +68,9 @@ impl Http {
             .max_idle_connections(IDLE_CONNECTIONS)
             .max_idle_connections_per_host(IDLE_CONNECTIONS)
             .http_status_as_error(false)
-            // Use no redirects and no proxy, so that messages and tokens go only to the named host.
+            // Use no redirects and no proxy from the environment, so that messages and tokens go only to the named host.
             .max_redirects(0)
-            .proxy(None)
+            .proxy(proxy)
             .user_agent("warren");
         Http { agent: warren_net::http_agent(config, tls), stall_timeout }
     }
@@ -92,10 +93,7 @@ impl Http {
 
     /// Makes one attempt, and returns the body of a successful reply.
     pub fn send(&self, Request { method, url, headers, body, max_bytes }: Request<'_>) -> Result<Vec<u8>, S3Error> {
-        let failed = |cause: ureq::Error| S3Error::Connection {
-            server: url.origin().ascii_serialization(),
-            cause: cause.into(),
-        };
+        let failed = |cause: ureq::Error| S3Error::Connection { server: self.route_to(&url), cause: cause.into() };
 
         let has_body = method == Method::PUT || method == Method::POST;
         let request = ureq::http::Request::builder().method(method).uri(url.as_str());
@@ -117,6 +115,15 @@ impl Http {
         let mut reader = response.body_mut().as_reader().take(max_bytes + 1);
         reader.read_to_end(&mut content).map_err(|error| failed(error.into()))?;
         if content.len() as u64 > max_bytes { Err(S3Error::TooLarge(max_bytes)) } else { Ok(content) }
+    }
+
+    /// Names a server, and the proxy on the way to it, without their secrets.
+    fn route_to(&self, url: &Url) -> String {
+        let server = url.origin().ascii_serialization();
+        match self.agent.config().proxy() {
+            Some(proxy) => format!("{server} through the proxy {}:{}", proxy.host(), proxy.port()),
+            None => server,
+        }
     }
 }
 

@@ -24,7 +24,7 @@ use url::Url;
 use self::credentials::Identity;
 pub use self::error::S3Error;
 use self::http::{Http, Request};
-pub use self::settings::S3Settings;
+pub use self::settings::{AddressingStyle, S3Settings};
 use super::address::is_segment;
 use super::{Address, Listing, Store};
 use crate::{Error, Result};
@@ -34,6 +34,7 @@ struct Client {
     /// Ends with a slash.
     url: Url,
     region: String,
+    kms_key_id: Option<String>,
     identity: Identity,
     http: Http,
 }
@@ -77,6 +78,7 @@ impl Prefix {
             bucket: bucket.to_owned(),
             url: settings.bucket_url(bucket)?,
             region: settings.region().to_owned(),
+            kms_key_id: settings.kms_key_id.clone(),
             identity: Identity::new(settings)?,
             http: settings.http()?,
         };
@@ -89,7 +91,13 @@ impl Prefix {
 
     fn upload<'a>(&self, name: &str, body: &'a [u8]) -> Request<'a> {
         // The store checks an upload by this header. A bucket with Object Lock takes none without it.
-        let request = self.request(Method::PUT, name).with_header("content-md5", &STANDARD.encode(Md5::digest(body)));
+        let mut request =
+            self.request(Method::PUT, name).with_header("content-md5", &STANDARD.encode(Md5::digest(body)));
+        if let Some(key) = &self.client.kms_key_id {
+            request = request
+                .with_header("x-amz-server-side-encryption", "aws:kms")
+                .with_header("x-amz-server-side-encryption-aws-kms-key-id", key);
+        }
         Request { body, ..request }
     }
 

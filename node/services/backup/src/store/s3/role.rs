@@ -63,7 +63,7 @@ impl Role {
     pub fn new(settings: &S3Settings) -> Result<Self, S3Error> {
         let client_for = |url: &Url| {
             let tls = (url.scheme() == "https").then(|| settings.connector()).transpose();
-            tls.map(|tls| Http::new(tls, LOCAL_TIMEOUT))
+            tls.map(|tls| Http::new(tls, None, LOCAL_TIMEOUT))
         };
 
         if let S3Settings { role_arn: Some(arn), web_identity_token_file: Some(file), .. } = settings {

@@ -11,6 +11,18 @@ use super::role::ContainerVariables;
 
 const DEFAULT_REGION: &str = "us-east-1";
 
+/// Where a request names its bucket.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum AddressingStyle {
+    /// In the host name at AWS, and in the path at other endpoints.
+    #[default]
+    Auto,
+    /// In the path.
+    Path,
+    /// In the host name.
+    Virtual,
+}
+
 /// The endpoint and the credentials for S3.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct S3Settings {
@@ -18,6 +30,12 @@ pub struct S3Settings {
     pub endpoint: Option<String>,
     /// The bucket's region.
     pub region: Option<String>,
+    /// Where a request names its bucket.
+    pub addressing_style: AddressingStyle,
+    /// The URL of a forward proxy, for the store and the token service.
+    pub proxy: Option<String>,
+    /// The KMS key with which the store encrypts each object.
+    pub kms_key_id: Option<String>,
     /// A file with the authorities to trust instead of the system's.
     pub cacertfile: Option<String>,
     /// The public half of an access key.
@@ -93,6 +111,12 @@ impl S3Settings {
         if !self.region().bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
             return Err(S3Error::InvalidRegion);
         }
+        if self.addressing_style == AddressingStyle::Virtual
+            && self.url_of("s3", self.endpoint.as_deref())?.domain().is_none()
+        {
+            return Err(S3Error::NoVirtualHost);
+        }
+        self.forward_proxy()?;
         self.endpoint.iter().chain(&self.sts_endpoint).try_for_each(|endpoint| parse_endpoint(endpoint).map(drop))
     }
 
@@ -103,20 +127,33 @@ impl S3Settings {
 
         // AWS's certificates do not cover a bucket's host name if the bucket has a dot.
         let is_label = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
-        if self.endpoint.is_some() || !is_label {
+        let is_in_path = match self.addressing_style {
+            AddressingStyle::Auto => self.endpoint.is_some() || !is_label,
+            AddressingStyle::Path => true,
+            AddressingStyle::Virtual => false,
+        };
+        if is_in_path {
             url.set_path(&format!("{base}/{name}/"));
             return Ok(url);
         }
 
         let host = format!("{name}.{}", url.host_str().unwrap_or_default());
-        url.set_host(Some(&host)).map_err(|_| S3Error::InvalidEndpoint)?;
+        // A name with capitals would become that of another bucket.
+        if url.set_host(Some(&host)).is_err() || url.host_str() != Some(host.as_str()) {
+            return Err(S3Error::NoVirtualHost);
+        }
         url.set_path(&format!("{base}/"));
         Ok(url)
     }
 
     /// The client for the store and the token service.
     pub(super) fn http(&self) -> Result<Http, S3Error> {
-        Ok(Http::new(self.needs_tls().then(|| self.connector()).transpose()?, STALL_TIMEOUT))
+        let tls = self.needs_tls().then(|| self.connector()).transpose()?;
+        Ok(Http::new(tls, self.forward_proxy()?, STALL_TIMEOUT))
+    }
+
+    fn forward_proxy(&self) -> Result<Option<ureq::Proxy>, S3Error> {
+        self.proxy.as_deref().map(|text| warren_net::forward_proxy(text).ok_or(S3Error::InvalidProxy)).transpose()
     }
 
     pub(super) fn connector(&self) -> Result<TlsConnector, S3Error> {

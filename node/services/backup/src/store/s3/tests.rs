@@ -98,7 +98,7 @@ fn transient_errors_and_broken_replies_are_retried() {
 fn a_hung_request_is_tried_three_times() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url: Url = format!("http://{}", silent.local_addr().unwrap()).parse().unwrap();
-    let http = Http::new(None, Duration::from_millis(20));
+    let http = Http::new(None, None, Duration::from_millis(20));
     let mut attempts = 0;
     let outcome = http.retry(|| {
         attempts += 1;
@@ -304,6 +304,50 @@ fn the_instances_role_is_used_only_if_the_key_says_so() {
     assert!(asked[2].starts_with("GET /latest/meta-data/iam/security-credentials/broker "));
     assert!(asked[1..].iter().all(|request| request.contains("x-aws-ec2-metadata-token: session")));
     assert!(server.requests()[1].contains("x-amz-security-token: role"));
+}
+
+#[test]
+fn only_uploads_name_the_kms_key_and_the_signature_covers_it() {
+    let mut server = Server::start(vec![reply(200, ""); 2]);
+    server.settings.kms_key_id = Some("alias/backups".to_owned());
+    server.store().put("page", b"content").and_then(|()| server.store().get("page")).unwrap();
+
+    let requests = server.requests();
+    for text in ["encryption: aws:kms", "kms-key-id: alias/backups", "kms-key-id, Signature="] {
+        assert!(requests[0].contains(text) && !requests[1].contains(text), "{text}");
+    }
+}
+
+#[test]
+fn the_bucket_is_named_in_the_host_or_in_the_path() {
+    use AddressingStyle::{Auto, Path, Virtual};
+    for (addressing_style, endpoint, bucket, expected) in [
+        (Auto, None, "b", Some("https://b.s3.us-east-1.amazonaws.com/")),
+        (Auto, None, "a.b", Some("https://s3.us-east-1.amazonaws.com/a.b/")),
+        (Path, None, "b", Some("https://s3.us-east-1.amazonaws.com/b/")),
+        (Auto, Some("http://store.invalid:9000/s3"), "b", Some("http://store.invalid:9000/s3/b/")),
+        (Virtual, Some("http://store.invalid:9000"), "b", Some("http://b.store.invalid:9000/")),
+        (Virtual, Some("http://store.invalid"), "B", None),
+        (Virtual, Some("http://127.0.0.1"), "b", None),
+    ] {
+        let settings = S3Settings { addressing_style, endpoint: endpoint.map(str::to_owned), ..S3Settings::default() };
+        let url = settings.check().and_then(|()| settings.bucket_url(bucket)).ok();
+        assert_eq!(url.as_ref().map(Url::as_str), expected);
+    }
+}
+
+#[test]
+fn the_store_is_reached_through_the_proxy_and_the_containers_agent_is_not() {
+    let agent = Server::start(vec![issued("role", 3600)]);
+    let mut proxy = Server::start(vec![reply(407, ""); 8]);
+    let address = proxy.settings.endpoint.replace("http://store.invalid".to_owned()).unwrap();
+    proxy.settings.proxy = Some(address.replace("//", "//user:zz@"));
+    let variables = [("AWS_CONTAINER_CREDENTIALS_FULL_URI", agent.settings.endpoint.as_deref().unwrap())];
+
+    let text = proxy.open(&variables).unwrap().get("page").unwrap_err().to_string();
+    assert!(text.contains("through the proxy") && text.contains("407") && !text.contains("zz"), "{text}");
+    assert!(proxy.requests().iter().all(|request| request.starts_with("CONNECT store.invalid:80 ")));
+    assert_eq!(agent.requests().len(), 1);
 }
 
 #[test]
