@@ -249,3 +249,12 @@ fn login_frames_have_room_for_tokens_unless_their_size_is_set() {
     let oauth = "auth_backends.1 = oauth2\nauth_oauth2.resource_server_id = mq\nauth_oauth2.issuer = http://127.0.0.1";
     assert_eq!([size(""), size(oauth), size(&format!("initial_frame_max = 8192\n{oauth}"))], [8192, 65_536, 8192]);
 }
+
+#[test]
+fn a_backup_interval_without_a_unit_draws_a_warning() {
+    let warns = |interval: &str| {
+        let text = format!("backup.destination = s3://backups\nbackup.interval = {interval}");
+        load_text(&text, &[]).unwrap().warnings.iter().any(|warning| warning.text.contains("has no unit"))
+    };
+    assert_eq!(["86400", "86400s", "1d"].map(warns), [true, false, false]);
+}

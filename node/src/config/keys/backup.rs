@@ -67,8 +67,14 @@ fn destination(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueErr
 
 fn interval(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
     match value::milliseconds(text)? {
-        interval if interval < MIN_INTERVAL => Err(ValueError::Must { rule: "be at least 1m" }),
-        interval => set(&mut draft.settings.backup.interval, Ok(interval)),
+        interval if interval < MIN_INTERVAL => {
+            Err(ValueError::Must { rule: "be at least 1m, and a number without a unit counts milliseconds" })
+        }
+        interval => {
+            let is_bare = text.ends_with(|c: char| c.is_ascii_digit());
+            draft.caution = is_bare.then_some("has no unit, and so counts milliseconds: a day is `1d` or `86400s`");
+            set(&mut draft.settings.backup.interval, Ok(interval))
+        }
     }
 }
 
