@@ -227,14 +227,19 @@ module.exports = {
     await ui.page.unroute('**/api/standby');
   },
 
-  async 'the schedule shows its last good backup and the cause of a failure'(ui) {
+  async 'the schedule shows its backups and the cause of a failure'(ui) {
     const good = { address: '/mnt/backups/20270102T060000Z-4f1c', updated_at: Date.now() };
     const json = { enabled: true, destination: '/mnt/backups', interval_seconds: 60, last_clean: good, last: { error: '<b>full</b>' } };
     await ui.page.route('**/api/backup-schedule', (route) => route.fulfill({ json }));
+    const backups = [{ address: "/mnt/it's/old", state: 'clean', started: '2027-01-01T06:00:00Z', messages: 1, bytes: 1, own: false }];
+    await ui.page.route('**/api/backup-schedule/backups', (route) => route.fulfill({ json: { backups } }));
     await ui.open('backups');
     await ui.sees(good.address);
     await ui.sees('not clean: <b>full</b>');
+    await ui.sees("warren backup restore '/mnt/it'\\''s/old'");
+    await ui.sees('Made by another cluster');
     await ui.page.unroute('**/api/backup-schedule');
+    await ui.page.unroute('**/api/backup-schedule/backups');
   },
 
   async 'a deleted queue comes back from a backup'(ui) {

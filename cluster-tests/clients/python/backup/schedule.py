@@ -1,7 +1,11 @@
 """Three intervals of one node's schedule."""
 
+import json
+
+from harness.wait import eventually
+
 from backup.bucket import DESTINATION, SECRET, Bucket
-from backup.site import Site
+from backup.site import WAIT, Site
 
 
 def test_it_waits_for_the_flag_and_names_the_cause_of_a_failure(site: Site, bucket: Bucket) -> None:
@@ -28,3 +32,9 @@ def test_only_the_older_scheduled_backup_is_pruned(site: Site, bucket: Bucket) -
     assert by_hand["scheduled_by"] is None
     assert (f"{DESTINATION}/{scheduled['name']}", scheduled["state"]) == (run["address"], "clean")
     assert bucket.rclone("ls", first) == ""
+
+    def listed() -> list[tuple[str, str, bool]]:
+        rows = json.loads(site.http("GET", "backup-schedule/backups"))["backups"]
+        return [(row["address"], row["state"], row["own"]) for row in rows]
+
+    assert eventually(lambda: listed() == [(run["address"], "clean", True)], WAIT), listed()

@@ -11,14 +11,14 @@ use crate::{Archive, Progress, Result};
 
 #[derive(Default, Serialize)]
 pub struct Row {
-    name: String,
+    pub name: String,
     state: &'static str,
     started: String,
     queues: usize,
     messages: u64,
     bytes: u64,
     /// The id of the cluster whose schedule made it.
-    scheduled_by: Option<String>,
+    pub scheduled_by: Option<String>,
 }
 
 /// The backups, oldest first. One that cannot be read causes a warning, and hides no other.

@@ -29,6 +29,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn routes() -> Vec<Route> {
     vec![
         Route::new("GET /backup-schedule", Administrator, "Get the state of the scheduled backups", schedule),
+        Route::new("GET /backup-schedule/backups", Administrator, "List the scheduled backups", scheduled),
         Route::new("GET /backups", Administrator, "List this node's backups", list),
         Route::new("GET /backups/{name}", Administrator, "Get a backup and the progress of its job", get),
         Route::new("PUT /backups/{name}", Administrator, "Start a backup", create).own_entries().body(&[
@@ -77,6 +78,10 @@ async fn blocking(work: impl FnOnce() -> Result + Send + 'static) -> Result {
 
 async fn schedule(call: Call) -> Result {
     ok(backup_schedule::Status::read(&call.broker).map_or(json!({"enabled": false}), |status| status.view()))
+}
+
+async fn scheduled(call: Call) -> Result {
+    ok(warren_backup::schedule::history(&call.broker))
 }
 
 async fn list(call: Call) -> Result {

@@ -442,6 +442,22 @@ declare namespace Api {
     last_clean: BackupRun | null;
   }
 
+  interface ScheduledBackups {
+    backups: ScheduledBackup[];
+    error: string | null;
+    refreshing: boolean;
+  }
+
+  interface ScheduledBackup {
+    name: string;
+    address: string;
+    state: "clean" | "warnings" | "complete" | "incomplete";
+    started: string;
+    messages: number;
+    bytes: number;
+    own: boolean;
+  }
+
   interface BackupRun {
     address: string;
     node: string;

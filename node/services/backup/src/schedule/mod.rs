@@ -5,6 +5,7 @@
 //! a new name. Two runs therefore never share an object, even if the former owner has not noticed yet.
 
 mod claim;
+mod history;
 mod prune;
 mod settings;
 mod timetable;
@@ -20,6 +21,7 @@ use warren_management::Actor;
 use warren_management::backup_schedule::{Plan, Status};
 
 use self::claim::Claim;
+pub use self::history::history;
 pub use self::settings::Settings;
 use self::work::{Outcome, Work};
 use crate::window::WINDOW_BYTES;
@@ -48,6 +50,7 @@ impl Service {
         let task = settings.destination.clone().map(|destination| {
             Plan { destination: destination.to_path().display().to_string(), interval: settings.interval }
                 .announce(broker);
+            history::announce(broker, &destination, &settings.s3);
             tokio::spawn(
                 Scheduler { broker: Arc::clone(broker), settings: settings.clone(), destination, stopping }.run(),
             )

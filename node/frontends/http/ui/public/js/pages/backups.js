@@ -8,6 +8,7 @@ import {
   bar,
   button,
   card,
+  code,
   facts,
   heading,
   note,
@@ -120,6 +121,42 @@ const COLUMNS = [
   actionsColumn(actions),
 ];
 
+/** @param {string} text */
+const shellWord = (text) => (/^[\w./:-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+
+/** @type {Column<Api.ScheduledBackup>[]} */
+const SCHEDULED_COLUMNS = [
+  { title: "Started", key: "started", cell: ({ started }) => dateTime(Date.parse(started)) },
+  {
+    title: "State",
+    key: "state",
+    cell: ({ state, own }) => [
+      badge(state, state === "clean" ? "good" : "warn"),
+      note(when(!own, "Made by another cluster")),
+    ],
+  },
+  wide(numberColumn("Messages", "messages")),
+  wide(numberColumn("Size", "bytes", bytes)),
+  {
+    title: "Restore with",
+    key: "address",
+    cell: ({ state, address }) => when(state !== "incomplete", code(`warren backup restore ${shellWord(address)}`)),
+  },
+];
+
+/** @returns {Promise<View>} */
+async function scheduledBackups() {
+  /** @type {Api.ScheduledBackups} */
+  const { backups, error, refreshing } = await get("backup-schedule/backups");
+  if (refreshing) refreshSoon();
+  return [
+    when(error, notice("warn", `The destination cannot be listed in full: ${error}`)),
+    refreshing && !backups.length
+      ? note("Listing the destination…")
+      : table("scheduled backups", backups, SCHEDULED_COLUMNS),
+  ];
+}
+
 /** @returns {Promise<View>} */
 async function scheduleCard() {
   /** @type {Api.BackupSchedule | { enabled: false }} */
@@ -138,6 +175,7 @@ async function scheduleCard() {
       Running: running && `On ${running.node} since ${dateTime(running.started_at)}`,
       "Not pruned": last?.prune_error,
     }),
+    await part("The list of scheduled backups", scheduledBackups()),
   ]);
 }
 
