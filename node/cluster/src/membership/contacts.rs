@@ -34,6 +34,12 @@ pub fn was_reset(data: &Path) -> bool {
     warren_files::exists(data.join(CONTACTS))
 }
 
+/// Leaves a new data directory as a reset would. Its node then forms a cluster of its own at once, instead of waiting
+/// for the call of a cluster that it may have belonged to.
+pub fn mark_as_reset(data: &Path) -> Result<(), IdentityError> {
+    store_contacts(data, &[])
+}
+
 /// Replaces the saved nodes.
 pub(super) fn store_contacts(data: &Path, contacts: &[Peer]) -> Result<(), IdentityError> {
     write(data, CONTACTS, &contacts)
