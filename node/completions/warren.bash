@@ -3,7 +3,7 @@ _warren() {
     local tool=("${COMP_WORDS[0]}") first=1 word=${COMP_WORDS[COMP_CWORD]}
     if [[ ${COMP_WORDS[0]##*/} == warren ]]; then
         if ((COMP_CWORD == 1)); then
-            mapfile -t COMPREPLY < <(compgen -W "server local-cluster ctl diagnostics plugins queues standby streams upgrade migrate transfer perf --help --version" -- "$word")
+            mapfile -t COMPREPLY < <(compgen -W "server local-cluster try ctl diagnostics plugins queues standby streams upgrade migrate transfer perf --help --version" -- "$word")
             return
         fi
         case ${COMP_WORDS[1]} in

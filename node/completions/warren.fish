@@ -15,7 +15,7 @@ function __warren_verbs
     end
     $tool autocomplete -- (commandline -ct) 2>/dev/null
 end
-complete -c warren -n 'test (count (commandline -opc)) -eq 1' -f -a 'server local-cluster ctl diagnostics plugins queues standby streams upgrade migrate transfer perf'
+complete -c warren -n 'test (count (commandline -opc)) -eq 1' -f -a 'server local-cluster try ctl diagnostics plugins queues standby streams upgrade migrate transfer perf'
 for tool in warren rabbitmqctl rabbitmq-diagnostics rabbitmq-plugins rabbitmq-queues rabbitmq-streams rabbitmq-upgrade
     complete -c $tool -f -a '(__warren_verbs)'
 end

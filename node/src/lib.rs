@@ -5,6 +5,7 @@
 //! | `warren server`, `rabbitmq-server` | `server` |
 //! | `warren ctl`, `diagnostics`, `queues`, `upgrade`, `rabbitmqctl` and its family | `cli`; served by `admin` |
 //! | `warren local-cluster` | `local_cluster` |
+//! | `warren try` | `try_command` |
 //! | `warren migrate`, `transfer` | [`warren_migrate`], through `cli::migrate` |
 //! | `warren backup`, `messages` | [`warren_backup`], through `cli::backup` |
 //! | `warren perf` | [`warren_perf`] |
@@ -26,6 +27,7 @@ mod frontends;
 mod local_cluster;
 mod logging;
 mod server;
+mod try_command;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -54,6 +56,8 @@ enum Command {
     Server(server::Options),
     /// Runs a cluster on this machine until Ctrl-C
     LocalCluster(local_cluster::Options),
+    /// Runs a command with a temporary broker, and can drill it with faults
+    Try(try_command::Options),
     /// Generates load on any broker
     #[command(subcommand)]
     Perf(warren_perf::Command),
@@ -141,6 +145,7 @@ fn run() -> Exit {
     match parser().try_get_matches_from(&arguments).and_then(|matches| Warren::from_arg_matches(&matches)) {
         Ok(warren) => match warren.command {
             Command::LocalCluster(options) => local_cluster::run(options),
+            Command::Try(options) => std::process::exit(try_command::run(&options).into()),
             Command::Server(options) => server::run(options),
             Command::Perf(command) => print_report(command.run()),
             Command::Migrate(command) => cli::migrate::run(&command),

@@ -9,6 +9,7 @@ fn arguments(command: &str) -> Option<String> {
     Some(match command {
         "server" => "--config w1.conf --node w1@localhost".into(),
         "local-cluster" => String::new(),
+        "try" => "--faults -- python worker.py".into(),
         "migrate mnesia" => "/var/lib/rabbitmq/mnesia/rabbit@old --dry-run".into(),
         "migrate definitions" | "migrate diff" => format!("--from {RABBITMQ} --to w1@localhost"),
         "migrate cutover" => "plan.json --until consumers".into(),

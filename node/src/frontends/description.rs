@@ -106,6 +106,10 @@ pub struct LocalListener {
     pub heading: &'static str,
     /// What follows the port there.
     pub path: &'static str,
+    /// The environment variable in which `warren try` passes its URL.
+    pub variable: &'static str,
+    /// The scheme of that URL.
+    pub scheme: &'static str,
     /// The port that the first node prefers, given the number of nodes. The others count up from it.
     pub first_port: fn(u16) -> u16,
     /// The lines that open it on this port of 127.0.0.1.

@@ -60,6 +60,8 @@ const PLAIN: ListenerKind = ListenerKind {
     local: Some(LocalListener {
         heading: "MQTT",
         path: "",
+        variable: "MQTT_URL",
+        scheme: "mqtt",
         first_port: |_| PORT,
         configuration: |port| format!("mqtt.listeners.tcp.1 = 127.0.0.1:{port}\n"),
     }),
@@ -87,6 +89,8 @@ const WEB: ListenerKind = ListenerKind {
     local: Some(LocalListener {
         heading: "Web MQTT",
         path: "/ws",
+        variable: "WEB_MQTT_URL",
+        scheme: "ws",
         // Start after the ports of the web UIs, which include 15675 in a cluster of four or more nodes.
         first_port: |nodes| 15672 + nodes.max(3),
         configuration: |port| format!("web_mqtt.tcp.listener = 127.0.0.1:{port}\n"),

@@ -53,6 +53,8 @@ const PLAIN: ListenerKind = ListenerKind {
     local: Some(LocalListener {
         heading: "STOMP",
         path: "",
+        variable: "STOMP_URL",
+        scheme: "stomp",
         first_port: |_| PORT,
         configuration: |port| format!("stomp.listeners.tcp.1 = 127.0.0.1:{port}\n"),
     }),
@@ -80,6 +82,8 @@ const WEB: ListenerKind = ListenerKind {
     local: Some(LocalListener {
         heading: "Web STOMP",
         path: "/ws",
+        variable: "WEB_STOMP_URL",
+        scheme: "ws",
         // In a cluster, the ports from 15674 on belong to other listeners.
         first_port: |nodes| if nodes == 1 { WEB_PORT } else { WEB_PORT + 100 },
         configuration: |port| format!("web_stomp.tcp.listener = 127.0.0.1:{port}\n"),

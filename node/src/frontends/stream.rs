@@ -59,6 +59,8 @@ const PLAIN: ListenerKind = ListenerKind {
     local: Some(LocalListener {
         heading: "streams",
         path: "",
+        variable: "STREAM_URL",
+        scheme: "rabbitmq-stream",
         first_port: |_| PORT,
         configuration: |port| {
             format!("stream.listeners.tcp.1 = 127.0.0.1:{port}\nstream.advertised_host = 127.0.0.1\n")

@@ -57,7 +57,7 @@ impl Directory {
     }
 
     /// The data of the node with this short name, such as `w2`.
-    pub(super) fn node_data(&self, name: &str) -> PathBuf {
+    pub fn node_data(&self, name: &str) -> PathBuf {
         self.data().join(format!("{name}@localhost"))
     }
 
@@ -83,7 +83,8 @@ impl Directory {
         self.data().join("removed").join(name)
     }
 
-    pub(super) fn configuration(&self, name: &str) -> PathBuf {
+    /// The configuration file of the node with this short name.
+    pub fn configuration(&self, name: &str) -> PathBuf {
         self.0.join(format!("{name}.conf"))
     }
 

@@ -23,6 +23,18 @@ pub struct Layout {
     frontends: Vec<u16>,
 }
 
+/// Which ports the nodes get.
+#[derive(Clone, Copy)]
+pub enum Ports {
+    /// The AMQP and peer ports of the `WARREN_RUN_` variables, else the default ones. These must be free; for the other
+    /// protocols, any free port will do.
+    FromEnvironment,
+    /// The default ports of all client protocols, which must be free.
+    Standard,
+    /// Any that are free.
+    Free,
+}
+
 /// The listeners that a node has beside AMQP, the web UI and the metrics.
 pub fn local_listeners() -> impl Iterator<Item = &'static LocalListener> {
     frontends::listeners().filter_map(|kind| kind.local.as_ref())
@@ -43,10 +55,18 @@ impl Reservation {
 }
 
 impl Layout {
-    /// Lays out `count` nodes. AMQP and peer ports must be free; for the other protocols, any free port will do.
-    pub fn choose(count: u16) -> Result<(Vec<Layout>, Vec<Reservation>), Error> {
-        let amqp = ports("WARREN_RUN_AMQP_PORTS", count, AMQP_PORT, 1)?;
-        let peer = ports("WARREN_RUN_PEER_PORTS", count, PEER_PORT, 10)?;
+    /// Lays out `count` nodes.
+    pub fn choose(count: u16, choice: Ports) -> Result<(Vec<Layout>, Vec<Reservation>), Error> {
+        let any = || vec![0; count.into()];
+        let (mut amqp, mut peer) = match choice {
+            Ports::FromEnvironment => (
+                ports("WARREN_RUN_AMQP_PORTS", count, AMQP_PORT, 1)?,
+                ports("WARREN_RUN_PEER_PORTS", count, PEER_PORT, 10)?,
+            ),
+            Ports::Standard => ((0..count).map(|index| AMQP_PORT + index).collect(), any()),
+            Ports::Free => (any(), any()),
+        };
+
         let mut reservations = Vec::new();
         // Each port stays reserved until all are chosen, so that no port is chosen twice.
         let mut held = Vec::new();
@@ -57,10 +77,17 @@ impl Layout {
             reservations.push(reservation);
             Ok::<_, Error>(address.port())
         };
-        amqp.iter().chain(&peer).try_for_each(|port| reserve(*port).map(drop))?;
+        for port in amqp.iter_mut().chain(&mut peer) {
+            *port = reserve(*port)?;
+        }
+
         // Without the default AMQP port, avoid the other default ports too. They probably belong to another broker.
         let is_default = amqp.contains(&AMQP_PORT);
-        let mut prefer = |port: u16| reserve(if is_default { port } else { 0 }).or_else(|_| reserve(0));
+        let mut prefer = |port: u16| match choice {
+            Ports::Standard => reserve(port),
+            Ports::FromEnvironment if is_default => reserve(port).or_else(|_| reserve(0)),
+            Ports::FromEnvironment | Ports::Free => reserve(0),
+        };
         let mut nodes = Vec::new();
         for (index, (amqp, peer)) in (0..).zip(amqp.into_iter().zip(peer)) {
             nodes.push(Layout {
@@ -82,12 +109,11 @@ impl Layout {
         local_listeners().zip(self.frontends.iter().copied())
     }
 
-    /// The node's configuration file.
+    /// The lines of configuration that set the node's listeners and peers.
     pub fn configuration(&self, cluster: &[Layout]) -> String {
         let Layout { amqp, peer, http, metrics, .. } = self;
         let mut text = format!(
-            "# Rewritten by each start of `warren local-cluster`. WARREN_RUN_CONFIG adds lines.
-listeners.tcp.1 = 127.0.0.1:{amqp}
+            "listeners.tcp.1 = 127.0.0.1:{amqp}
 peer.ip = 127.0.0.1
 peer.port = {peer}
 management.tcp.ip = 127.0.0.1
@@ -100,7 +126,7 @@ prometheus.tcp.port = {metrics}
         for Layout { name, peer, .. } in cluster {
             text += &format!("cluster_formation.classic_config.nodes.{name} = {name}@localhost:{peer}\n");
         }
-        text + &environment::process("WARREN_RUN_CONFIG").unwrap_or_default() + "\n"
+        text
     }
 }
 

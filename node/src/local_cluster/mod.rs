@@ -15,13 +15,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::process::exit::Exit;
 pub use directory::Directory;
-use layout::Layout;
-use node::Node;
+pub use layout::{Layout, Ports, Reservation};
+pub use node::{Node, inherits_variable};
 use supervisor::Supervisor;
 
-const MAX_NODES: i64 = 7;
+pub const MAX_NODES: i64 = 7;
 /// Longer than a node's own `shutdown.timeout`.
-const STOP_TIMEOUT: Duration = Duration::from_secs(70);
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Runs a cluster on this machine.
 #[derive(clap::Args, Clone, Debug)]
@@ -39,8 +39,9 @@ pub struct Options {
     start: Option<String>,
 }
 
+/// Why a local cluster, or one of its nodes, does not run.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub enum Error {
     #[error(
         "cannot listen on port {0}: {1}. Is the cluster running already, or a RabbitMQ? \
          WARREN_RUN_AMQP_PORTS and WARREN_RUN_PEER_PORTS choose other ports"
@@ -97,7 +98,7 @@ async fn run_until_signal(count: u16, directory: Directory) -> Result<(), Error>
     if (i64::from(count) + 1..=MAX_NODES).any(|number| directory.node_data(&format!("w{number}")).exists()) {
         return Err(Error::LargerCluster(directory.path().to_owned()));
     }
-    let (layouts, _reservations) = Layout::choose(count)?;
+    let (layouts, _reservations) = Layout::choose(count, Ports::FromEnvironment)?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -22,6 +22,12 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lines of a failed node's log that are shown.
 const LOG_TAIL: usize = 20;
 
+/// Whether nodes get this environment variable. The broker's variables, and `HOME` with its secret, are meant for the
+/// caller's other nodes.
+pub fn inherits_variable(name: &str) -> bool {
+    !(name.starts_with("WARREN_") || name.starts_with("RABBITMQ_") || name == "HOME")
+}
+
 /// A node's process, which is killed when this is dropped.
 pub struct Node {
     pub layout: Layout,
@@ -35,8 +41,9 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts it with the configuration file that it has in the directory.
-    pub fn spawn(program: &Path, directory: &Directory, layout: Layout) -> io::Result<Node> {
+    /// Starts it with the configuration file that it has in the directory. It joins the process group `group`, or gets
+    /// one of its own.
+    pub fn spawn(program: &Path, directory: &Directory, layout: Layout, group: Option<Pid>) -> io::Result<Node> {
         let name = &layout.name;
         let path = directory.path();
         let node = format!("{name}@localhost");
@@ -44,22 +51,20 @@ impl Node {
         fs::create_dir_all(path.join("log"))?;
         let output = File::options().create(true).append(true).open(&log)?;
         let log_start = output.metadata()?.len();
-        // Do not pass on broker variables, or `HOME` with its secret. They are meant for the caller's other nodes.
-        let is_foreign = |name: &str| name.starts_with("WARREN_") || name.starts_with("RABBITMQ_") || name == "HOME";
         let process = Command::new(program)
             .args(["server", "--node", &node, "--config"])
             .arg(directory.configuration(name))
             .arg("--data-dir")
             .arg(directory.data())
             .env_clear()
-            .envs(std::env::vars_os().filter(|(name, _)| !is_foreign(&name.to_string_lossy())))
+            .envs(std::env::vars_os().filter(|(name, _)| inherits_variable(&name.to_string_lossy())))
             .env("WARREN_ENABLED_PLUGINS_FILE", path.join(format!("{name}.enabled_plugins")))
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output)
-            // A process group of its own keeps Ctrl-C from the node. The supervisor signals the node itself, and a
+            // Another process group keeps Ctrl-C from the node. The supervisor signals the node itself, and a
             // second signal would cut the shutdown short.
-            .process_group(0)
+            .process_group(Pid::as_raw(group))
             .spawn()?;
         let node_dir = directory.node_data(name);
         let started = Instant::now();
@@ -77,14 +82,24 @@ impl Node {
     /// Whether the node has exited because it was decommissioned or forgotten. Only its log tells, since other failures
     /// have the same exit status.
     pub fn was_removed(&mut self) -> bool {
-        let status = self.process.try_wait().ok().flatten().and_then(|status| status.code());
+        let status = self.exit_status().and_then(|status| status.code());
         status == Some(Exit::Config as i32) && self.log_tail().contains(&StartError::Removed.to_string())
+    }
+
+    /// How it has ended, if it has.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.process.try_wait().ok().flatten()
     }
 
     /// Asks it to stop.
     pub fn terminate(&mut self) {
+        self.signal(Signal::TERM);
+    }
+
+    /// Sends a signal, unless the process has ended.
+    pub fn signal(&mut self, signal: Signal) {
         if self.is_running() {
-            let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
+            let _ = kill_process(Pid::from_child(&self.process), signal);
         }
     }
 
@@ -126,7 +141,7 @@ impl Node {
     }
 
     /// The last lines that this run of the node has logged.
-    fn log_tail(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let mut bytes = Vec::new();
         // If the log cannot be read, the report just quotes nothing from it.
         let _ = File::open(&self.log)

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::control::{Control, StartRequest};
 use super::{Directory, Error, Layout, Node, greeting};
+use crate::config::environment;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -82,12 +83,17 @@ impl Supervisor {
     fn configure(&self, layout: &Layout) -> Result<(), Error> {
         let mut peers = self.layouts.clone();
         peers.retain(|peer| peer.name == layout.name || !self.directory.is_removed(&peer.name));
-        std::fs::write(self.directory.configuration(&layout.name), layout.configuration(&peers))
+        let text = format!(
+            "# Rewritten by each start of `warren local-cluster`. WARREN_RUN_CONFIG adds lines.\n{}{}\n",
+            layout.configuration(&peers),
+            environment::process("WARREN_RUN_CONFIG").unwrap_or_default()
+        );
+        std::fs::write(self.directory.configuration(&layout.name), text)
             .map_err(|error| Error::Spawn(self.directory.path().to_owned(), error))
     }
 
     fn spawn(&self, layout: Layout) -> Result<Node, Error> {
-        Node::spawn(&self.program, &self.directory, layout)
+        Node::spawn(&self.program, &self.directory, layout, None)
             .map_err(|error| Error::Spawn(self.directory.path().to_owned(), error))
     }
 

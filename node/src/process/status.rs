@@ -1,13 +1,17 @@
-//! Whether a process on this machine has ended.
+//! The state of processes on this machine: whether they have ended, and how they are related.
 
 use rustix::io::Errno;
-use rustix::process::{Pid, test_kill_process};
+use rustix::process::{Pid, getpid, test_kill_process};
 
 /// The fields of `/proc/PID/stat` that are needed (see `proc_pid_stat(5)`).
 #[derive(Debug, PartialEq, Eq)]
 struct Stat {
     /// Its first thread has ended.
     zombie: bool,
+    parent: i32,
+    group: i32,
+    /// The process group that reads from its terminal, or -1.
+    foreground_group: i32,
     /// Counts a first thread that has ended.
     threads: u32,
     start_time: u64,
@@ -22,7 +26,14 @@ impl Stat {
         // Skip the first two fields, the id and the name. The name may contain spaces and parentheses.
         let fields: Vec<&str> = text.rsplit_once(") ")?.1.split(' ').collect();
         let field = |number: usize| fields.get(number - 3).copied();
-        Some(Stat { zombie: field(3)? == "Z", threads: field(20)?.parse().ok()?, start_time: field(22)?.parse().ok()? })
+        Some(Stat {
+            zombie: field(3)? == "Z",
+            parent: field(4)?.parse().ok()?,
+            group: field(5)?.parse().ok()?,
+            foreground_group: field(8)?.parse().ok()?,
+            threads: field(20)?.parse().ok()?,
+            start_time: field(22)?.parse().ok()?,
+        })
     }
 
     /// A process shows as a zombie once its first thread has ended, but holds its locks and ports until the last has.
@@ -44,6 +55,34 @@ pub fn has_ended(pid: Pid) -> bool {
     Stat::read(pid).map_or_else(|| test_kill_process(pid) == Err(Errno::SRCH), |stat| stat.has_ended())
 }
 
+/// Whether Ctrl-C on a terminal reaches this process's group.
+pub fn is_in_foreground() -> bool {
+    Stat::read(getpid()).is_some_and(|stat| stat.group == stat.foreground_group)
+}
+
+/// The process `root`, the members of the process group that it leads, and all their descendants. Processes that have
+/// ended are left out.
+pub fn family(root: Pid) -> Vec<Pid> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+    let mut others: Vec<(Pid, Stat)> = pids.filter_map(|pid| Some((pid, Stat::read(pid)?))).collect();
+    others.retain(|(_, stat)| !stat.has_ended());
+
+    let mut family: Vec<Pid> = Vec::new();
+    loop {
+        let is_member = |(pid, stat): &mut (Pid, Stat)| {
+            *pid == root
+                || stat.group == root.as_raw_nonzero().get()
+                || family.iter().any(|member| member.as_raw_nonzero().get() == stat.parent)
+        };
+        let found: Vec<Pid> = others.extract_if(.., is_member).map(|(pid, _)| pid).collect();
+        if found.is_empty() {
+            return family;
+        }
+        family.extend(found);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -53,7 +92,10 @@ mod tests {
         let stat = |state: char, threads: u32| {
             Stat::parse(&format!("7 (a) Z (b) {state} 1 7 7 0 -1 4 0 0 0 0 3 1 0 0 20 0 {threads} 0 4711 0 0")).unwrap()
         };
-        assert_eq!(stat('S', 9), Stat { zombie: false, threads: 9, start_time: 4711 });
+        assert_eq!(
+            stat('S', 9),
+            Stat { zombie: false, parent: 1, group: 7, foreground_group: -1, threads: 9, start_time: 4711 }
+        );
         assert_eq!([stat('S', 1), stat('Z', 2), stat('Z', 1)].map(|stat| stat.has_ended()), [false, false, true]);
     }
 }

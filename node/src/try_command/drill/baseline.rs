@@ -1,0 +1,92 @@
+//! What a program did steadily before a fault, and is therefore expected to do again.
+//!
+//! Whatever came and went, such as a reply queue or the publishes of a start-up, is left out: its absence after a fault
+//! would be a false alarm.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::recording::{Activity, Connection, Consumer, Sample};
+
+/// Seconds for which a connection or a consumer must have lasted.
+const WINDOW: f64 = 5.0;
+/// Seconds after which a program that keeps changing, or does nothing, is taken as it is.
+const MAX_SETTLING: f64 = 15.0;
+/// An activity is steady once it shows in this many samples, over this many seconds.
+const STEADY_SAMPLES: usize = 3;
+const STEADY_SPAN: f64 = 3.0;
+
+#[derive(Debug, Default)]
+pub struct Baseline {
+    pub connections: BTreeSet<Connection>,
+    pub consumers: BTreeSet<Consumer>,
+    /// Each steady activity with its longest pause in seconds.
+    pub activities: BTreeMap<Activity, f64>,
+}
+
+impl Baseline {
+    pub fn of(samples: &[Sample]) -> Self {
+        let Some(last) = samples.last() else { return Baseline::default() };
+        let mut connections = last.connections.clone();
+        let mut consumers = last.consumers.clone();
+        for sample in window(samples) {
+            connections.retain(|connection| sample.connections.contains(connection));
+            consumers.retain(|consumer| sample.consumers.contains(consumer));
+        }
+
+        let steady = |activity: &Activity| {
+            let times = times_of(activity, samples);
+            let (first, latest) = (times.first()?, times.last()?);
+            let pause = longest_pause(&times);
+            let goes_on = last.at - latest <= pause * 1.5;
+            let is_steady = times.len() >= STEADY_SAMPLES && latest - first >= STEADY_SPAN && goes_on;
+            is_steady.then(|| (activity.clone(), pause))
+        };
+        Baseline { connections, consumers, activities: activities(samples).into_iter().filter_map(steady).collect() }
+    }
+
+    /// Whether the program does anything but hold connections.
+    pub fn has_work(&self) -> bool {
+        !self.consumers.is_empty() || !self.activities.is_empty()
+    }
+
+    /// The index of the node that the program relies on most.
+    pub fn busiest_node(&self) -> usize {
+        let load = |node: &usize| {
+            let consumers = self.consumers.iter().filter(|consumer| consumer.node == *node).count();
+            (consumers, self.connections.iter().filter(|connection| connection.node == *node).count())
+        };
+        // A program without lasting connections probably uses `AMQP_URL`, which names the first node.
+        self.connections.iter().map(|connection| connection.node).max_by_key(load).unwrap_or(0)
+    }
+}
+
+/// Whether these samples, since the program started or recovered, are enough for a baseline.
+pub fn is_settled(samples: &[Sample]) -> bool {
+    let (Some(first), Some(last)) = (samples.iter().find(|sample| sample.shows_program()), samples.last()) else {
+        return false;
+    };
+    let baseline = Baseline::of(samples);
+    let is_unchanged = |sample: &Sample| sample.connections == last.connections && sample.consumers == last.consumers;
+    let is_steady = baseline.has_work()
+        && window(samples).all(is_unchanged)
+        && baseline.activities.len() == activities(samples).len();
+    last.at - first.at >= if is_steady { WINDOW } else { MAX_SETTLING }
+}
+
+fn window(samples: &[Sample]) -> impl Iterator<Item = &Sample> {
+    let start = samples.last().map_or(0.0, |last| last.at - WINDOW);
+    samples.iter().filter(move |sample| sample.at >= start)
+}
+
+fn activities(samples: &[Sample]) -> BTreeSet<&Activity> {
+    samples.iter().flat_map(|sample| &sample.activities).collect()
+}
+
+/// The times of the samples that show an activity.
+pub fn times_of(activity: &Activity, samples: &[Sample]) -> Vec<f64> {
+    samples.iter().filter(|sample| sample.activities.contains(activity)).map(|sample| sample.at).collect()
+}
+
+pub fn longest_pause(times: &[f64]) -> f64 {
+    times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max)
+}

@@ -1,0 +1,169 @@
+//! Turns the nodes' statistics into samples. All clients of the cluster count as the program's.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use serde_json::Value;
+use warren_broker::stats::Metric;
+use warren_management::stats::{Kind, Query, Row};
+
+use super::admin::Admin;
+use super::recording::{Activity, Connection, Consumer, Name, Protocol, Sample};
+use crate::try_command::Error;
+
+/// The counts of one activity.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counts {
+    /// Publishes, or calls of `basic.get`.
+    pub requests: u64,
+    pub confirms: u64,
+    pub unroutable: u64,
+}
+
+pub struct Observer {
+    /// The node that a fault has taken away. It is not asked, and its clients count as gone.
+    pub away: Option<usize>,
+    admin: Admin,
+    began: Instant,
+    /// The latest readings of each running node.
+    readings: BTreeMap<(usize, Activity), Counts>,
+    /// Sums over all nodes and their restarts.
+    totals: BTreeMap<Activity, Counts>,
+}
+
+impl Observer {
+    pub fn new(admin: Admin) -> Self {
+        Observer { away: None, admin, began: Instant::now(), readings: BTreeMap::new(), totals: BTreeMap::new() }
+    }
+
+    /// The clock of the samples.
+    pub fn now(&self) -> f64 {
+        self.began.elapsed().as_millis() as f64 / 1000.0
+    }
+
+    pub fn totals(&self) -> &BTreeMap<Activity, Counts> {
+        &self.totals
+    }
+
+    /// Call it for a node that has restarted, whose counters begin at zero.
+    pub fn forget_readings(&mut self, node: usize) {
+        self.readings.retain(|(of, _), _| *of != node);
+    }
+
+    pub async fn sample(&mut self) -> Result<Sample, Error> {
+        let mut sample = Sample { at: self.now(), ..Sample::default() };
+        let nodes: Vec<usize> = (0..self.admin.node_count()).filter(|node| self.away != Some(*node)).collect();
+        let mut subscriptions = Vec::new();
+        for &node in &nodes {
+            let query = Query::all(Kind::Connections).fields(&["timeout", "protocol"]);
+            let connections = self.admin.stats(node, query).await?;
+            let has_streams = connections.iter().any(|row| Protocol::of(row.text("protocol")) == Protocol::Stream);
+            sample.connections.extend(connections.into_iter().map(|row| {
+                let heartbeat = row.fields.get("timeout").and_then(Value::as_u64).unwrap_or_default();
+                Connection { pid: row.key, node, heartbeat }
+            }));
+
+            for mut queue in self.admin.stats(node, Query::all(Kind::Consumers)).await? {
+                if let Some(Value::Array(consumers)) = queue.fields.remove("consumer_details") {
+                    subscriptions.extend(consumers);
+                }
+            }
+            for (activity, counts) in self.read_counters(node, has_streams).await? {
+                if self.count(node, &activity, counts) {
+                    sample.activities.insert(activity);
+                }
+            }
+        }
+
+        // A queue keeps the consumers of a lost node for a while, so count only those whose channel is still open.
+        subscriptions.retain(|consumer| consumer["activity_status"] != "timeout");
+        let sessions: BTreeSet<String> = subscriptions.iter().map(|consumer| text(&consumer["channel_pid"])).collect();
+        let busy_nodes: BTreeSet<usize> = sample.connections.iter().map(|connection| connection.node).collect();
+        for node in busy_nodes.into_iter().filter(|_| !sessions.is_empty()) {
+            for client in self.admin.stats(node, Query::all(Kind::Clients).only(sessions.clone())).await? {
+                let own = subscriptions.iter().filter(|details| details["channel_pid"] == client.key.as_str());
+                sample.consumers.extend(own.map(|details| consumer(details, &client, node)));
+            }
+        }
+        Ok(sample)
+    }
+
+    async fn read_counters(&self, node: usize, has_streams: bool) -> Result<Vec<(Activity, Counts)>, Error> {
+        let mut counters = Vec::new();
+        for row in self.admin.stats(node, Query::all(Kind::Exchanges)).await? {
+            let counts = Counts {
+                requests: reading(&row, Metric::Publish),
+                confirms: reading(&row, Metric::Confirm),
+                unroutable: reading(&row, Metric::DropUnroutable),
+            };
+            counters.extend(exchange_of_key(&row.key).map(|exchange| (Activity::Publishing(exchange), counts)));
+        }
+
+        for row in self.admin.stats(node, Query::all(Kind::Vhosts)).await? {
+            let gets = [Metric::Get, Metric::GetNoAck, Metric::GetEmpty].map(|metric| reading(&row, metric));
+            let polls = Counts { requests: gets.iter().sum(), ..Counts::default() };
+            counters.push((Activity::Polling(row.key.clone()), polls));
+            if has_streams {
+                let publishes = Counts { requests: reading(&row, Metric::Publish), ..Counts::default() };
+                counters.push((Activity::Streaming(row.key), publishes));
+            }
+        }
+        Ok(counters)
+    }
+
+    /// Adds what is new in a node's reading to the totals. Returns whether there were requests.
+    fn count(&mut self, node: usize, activity: &Activity, now: Counts) -> bool {
+        // A virtual host has a row for its queues' depths, without counts, beside the row with its counts.
+        if now.requests == 0 {
+            return false;
+        }
+        // A lower reading is that of an exchange which was deleted and declared again.
+        let last = self.readings.insert((node, activity.clone()), now);
+        let last = last.filter(|last| last.requests <= now.requests).unwrap_or_default();
+
+        let total = self.totals.entry(activity.clone()).or_default();
+        total.requests += now.requests - last.requests;
+        total.confirms += now.confirms.saturating_sub(last.confirms);
+        total.unroutable += now.unroutable.saturating_sub(last.unroutable);
+        now.requests > last.requests
+    }
+}
+
+fn consumer(details: &Value, client: &Row, node: usize) -> Consumer {
+    Consumer {
+        queue: Name { vhost: text(&details["queue"]["vhost"]), name: text(&details["queue"]["name"]) },
+        session: client.key.clone(),
+        tag: text(&details["consumer_tag"]),
+        node,
+        user: client.text("user").to_owned(),
+        protocol: Protocol::of(client.text("protocol")),
+        acknowledges: details["ack_required"] == true,
+        prefetch: details["prefetch_count"].as_u64().unwrap_or_default(),
+    }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+fn reading(row: &Row, metric: Metric) -> u64 {
+    row.readings.get(metric.name()).map_or(0, |reading| reading.value)
+}
+
+/// The inverse of [`warren_management::stats::exchange_key`].
+fn exchange_of_key(key: &str) -> Option<Name> {
+    let (length, names) = key.split_once(':')?;
+    let (vhost, name) = names.split_at_checked(length.parse().ok()?)?;
+    Some(Name { vhost: vhost.to_owned(), name: name.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exchange_is_found_from_the_key_of_its_statistics() {
+        let key = warren_management::stats::exchange_key("a:é", "3:orders");
+        assert_eq!(exchange_of_key(&key), Some(Name { vhost: "a:é".into(), name: "3:orders".into() }));
+    }
+}

@@ -1,0 +1,179 @@
+//! The results of a drill, for people and as JSON.
+
+use std::fmt::Write as _;
+
+use comfy_table::Table;
+use serde_json::{Value, json};
+
+use super::baseline::Baseline;
+use super::fault::Fault;
+use super::recording::Ending;
+use super::risks::Risks;
+use super::verdict::{Problem, Verdict};
+use super::wording::{self, Remedy};
+
+pub struct Report {
+    pub risks: Risks,
+    planned: Vec<Fault>,
+    /// What was done and its verdict, for the planned faults that have been tried.
+    results: Vec<(String, Verdict)>,
+    /// What the program did before the first fault.
+    program: Option<String>,
+}
+
+impl Report {
+    pub fn new(planned: &[Fault]) -> Self {
+        Report { risks: Risks::default(), planned: planned.to_vec(), results: Vec::new(), program: None }
+    }
+
+    pub fn describe_program(&mut self, baseline: &Baseline) {
+        if self.program.is_none() {
+            let description = wording::program(baseline);
+            complain!("warren try: the program has settled: {description}");
+            self.program = Some(description);
+        }
+    }
+
+    /// Adds the result of the next planned fault.
+    pub fn add(&mut self, event: String, verdict: Verdict) {
+        self.results.push((event, verdict));
+    }
+
+    /// The program has failed just after it seemed to recover, which counts against the last fault that was caused.
+    pub fn add_late_exit(&mut self, ending: Ending) {
+        if let Some((_, verdict)) = self.results.iter_mut().rfind(|(event, _)| !event.is_empty()) {
+            *verdict = Verdict::Failed(vec![Problem::Exited(ending)]);
+        }
+    }
+
+    pub fn has_results(&self) -> bool {
+        !self.results.is_empty()
+    }
+
+    pub fn has_failures(&self) -> bool {
+        self.verdicts().any(|(_, verdict)| matches!(verdict, Verdict::Failed(_)))
+    }
+
+    pub fn text(&self) -> String {
+        let mut text = format!("\n{}\n", self.table());
+        let problems = self.problems();
+        for (index, (sentence, _, remedy)) in problems.iter().enumerate() {
+            let heading = if index == 0 { "\nProblems\n" } else { "" };
+            let _ = writeln!(text, "{heading}  {sentence}");
+            if problems.get(index + 1).is_none_or(|(_, _, next)| next != remedy) {
+                let _ = writeln!(text, "    {} See {}", remedy.advice, remedy.manual);
+            }
+        }
+
+        for (index, (risk, names)) in self.risks.found.iter().enumerate() {
+            let heading = if index == 0 { "\nRisks, which do not change the result\n" } else { "" };
+            let (sentence, remedy) = wording::risk(*risk, names);
+            let _ = writeln!(text, "{heading}  {sentence}\n    {} See {}", remedy.advice, remedy.manual);
+        }
+        format!("{text}\nNot judged\n  {}\n\n{}\n", self.doubts().join("\n  "), self.summary())
+    }
+
+    pub fn json(&self) -> String {
+        let faults = self.rows().map(|(fault, event, result, seconds)| {
+            let seconds = seconds.map(|seconds| (seconds * 10.0).round() / 10.0);
+            let result = result.to_lowercase().replace(' ', "_");
+            json!({"fault": fault, "event": event, "result": result, "recovery_seconds": seconds})
+        });
+        let problems = self.problems().into_iter().map(|(text, faults, Remedy { advice, manual })| {
+            json!({"text": text, "faults": faults, "remedy": advice, "manual": manual})
+        });
+        let risks = self.risks.found.iter().map(|(risk, names)| {
+            let (text, Remedy { advice, manual }) = wording::risk(*risk, names);
+            json!({"risk": risk, "names": names, "text": text, "remedy": advice, "manual": manual})
+        });
+
+        let document = json!({
+            "failed": self.has_failures(),
+            "complete": self.results.len() == self.planned.len(),
+            "summary": self.summary(),
+            "program": self.program,
+            "faults": faults.collect::<Value>(),
+            "problems": problems.collect::<Value>(),
+            "risks": risks.collect::<Value>(),
+            "not_judged": self.doubts(),
+        });
+        format!("{document}\n")
+    }
+
+    fn verdicts(&self) -> impl Iterator<Item = (Fault, &Verdict)> {
+        self.planned.iter().copied().zip(self.results.iter().map(|(_, verdict)| verdict))
+    }
+
+    /// Each planned fault with what was done, its result and the seconds until the recovery.
+    fn rows(&self) -> impl Iterator<Item = (Fault, &str, &'static str, Option<f64>)> {
+        self.planned.iter().enumerate().map(|(index, fault)| match self.results.get(index) {
+            Some((event, Verdict::Recovered { interruption, .. })) => {
+                (*fault, event.as_str(), "recovered", Some(*interruption))
+            }
+            Some((event, Verdict::Failed(_))) => (*fault, event.as_str(), "NOT RECOVERED", None),
+            Some((event, Verdict::Unjudged(_))) => (*fault, event.as_str(), "not judged", None),
+            None => (*fault, "", "not run", None),
+        })
+    }
+
+    fn table(&self) -> String {
+        let mut table = Table::new();
+        table.load_style(comfy_table::presets::NOTHING);
+        table.set_header(["fault", "what happened", "result", "back after"]);
+        for (fault, event, result, seconds) in self.rows() {
+            let seconds = seconds.map(|seconds| format!("{seconds:>8.1} s")).unwrap_or_default();
+            table.add_row([fault.to_string(), event.to_owned(), result.to_owned(), seconds]);
+        }
+        table.trim_fmt()
+    }
+
+    /// One sentence for each problem, however many faults led to it.
+    fn problems(&self) -> Vec<(String, Vec<Fault>, Remedy)> {
+        let mut groups: Vec<(&Problem, Vec<Fault>, Remedy)> = Vec::new();
+        for (fault, verdict) in self.verdicts() {
+            let Verdict::Failed(problems) = verdict else { continue };
+            for problem in problems {
+                let remedy = wording::remedy(problem, fault);
+                // Compare the sentences, since those of MQTT leave out the queue, whose name may change at each start.
+                let is_same = |other: &Problem| wording::problem(other, &[]) == wording::problem(problem, &[]);
+                match groups.iter_mut().find(|(other, _, its_remedy)| is_same(other) && *its_remedy == remedy) {
+                    Some((_, faults, _)) if faults.contains(&fault) => {}
+                    Some((_, faults, _)) => faults.push(fault),
+                    None => groups.push((problem, vec![fault], remedy)),
+                }
+            }
+        }
+        groups
+            .into_iter()
+            .map(|(problem, faults, remedy)| (wording::problem(problem, &faults), faults, remedy))
+            .collect()
+    }
+
+    fn doubts(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        let mut lost_idle = Vec::new();
+        for (fault, verdict) in self.verdicts() {
+            match verdict {
+                Verdict::Unjudged(doubt) => lines.push(format!("{fault}: {}", wording::doubt(*doubt))),
+                Verdict::Recovered { idle_connections_lost: 1.., .. } => lost_idle.push(fault.to_string()),
+                Verdict::Recovered { .. } | Verdict::Failed(_) => {}
+            }
+        }
+        if !lost_idle.is_empty() {
+            lines.push(wording::idle_connections(&wording::list(lost_idle)));
+        }
+        lines.push(wording::UNSEEN.to_owned());
+        lines
+    }
+
+    fn summary(&self) -> String {
+        let failed = self.verdicts().filter(|(_, verdict)| matches!(verdict, Verdict::Failed(_))).count();
+        let judged = self.verdicts().filter(|(_, verdict)| !matches!(verdict, Verdict::Unjudged(_))).count();
+        let result = match (failed, judged) {
+            (_, 0) => "No fault could be judged.".to_owned(),
+            (0, _) => format!("The program recovered from every fault that was judged ({judged})."),
+            _ => format!("The program did not recover from {failed} of the faults that were judged ({judged})."),
+        };
+        if self.results.len() < self.planned.len() { format!("The drill ended early. {result}") } else { result }
+    }
+}
