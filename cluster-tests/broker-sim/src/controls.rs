@@ -24,8 +24,8 @@ use crate::ledger::{Arrival, Held, Ledger, Promises, PublishResult, Stage, Subsc
 use crate::node::{ip, name};
 use crate::system::now;
 use crate::trace::violation;
-use crate::workloads::commits;
 use crate::workloads::gates::{self, Place};
+use crate::workloads::{commits, deferrals};
 use crate::world::{Attempt, PROGRESS_BOUND_MS, TICK, World};
 
 pub const NODES: usize = 3;
@@ -70,6 +70,8 @@ pub enum Control {
     DeduplicatingExchange,
     /// The workload of that name, without faults
     Groups,
+    /// The workload of that name, without faults
+    Deferrals,
     /// Bystanders flood a QoS 0 subscriber whose node is paused
     SilentSubscriber,
     /// The node of an exclusive queue and of a single active consumer crashes
@@ -118,6 +120,7 @@ impl Control {
                 let_run(gates::start_deduplication(&world, TARGET, Place::Exchange)).await
             }
             Control::Groups => let_run(gates::start_groups(&world, TARGET)).await,
+            Control::Deferrals => let_run(async { deferrals::start(&world, TARGET) }).await,
             Control::SilentSubscriber => story.beside_bystanders(&[(Fault::Pause, 6_000)]).await,
             Control::PowerLossInStall => story.power_loss_in_stall().await,
             Control::HalfCommit => commits::stories::half_commit(&world).await,

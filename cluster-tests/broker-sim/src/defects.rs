@@ -39,7 +39,7 @@ pub enum Defect {
     SettleDeadLetters,
     /// A target takes a dead letter again that is resent after a failover
     UnstampedCopies,
-    /// Quorum queues ignore delays, deduplication keys and groups
+    /// Quorum queues ignore delays, deduplication keys, groups and deferral tokens
     IgnoreHandling,
     /// A new replica starts from its queue's current arguments
     StartFromCurrentArguments,

@@ -58,5 +58,6 @@ fn outlasts_a_node(workload: Workload) -> bool {
             | Redrive
             | Resume
             | AtomicCommits
+            | Deferrals
     )
 }

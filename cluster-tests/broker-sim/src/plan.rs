@@ -18,6 +18,9 @@ const SMALLEST_SEGMENT_BYTES: usize = 4 << 10;
 /// name for what they draw.
 const FIRST_COMMITS_SEED: u64 = 3_000;
 const COMMITS_SEED_INTERVAL: u64 = 11;
+/// Likewise, every thirteenth seed from this one on tests deferral tokens.
+const FIRST_DEFERRALS_SEED: u64 = 6_002;
+const DEFERRALS_SEED_INTERVAL: u64 = 13;
 
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -126,11 +129,13 @@ impl Plan {
         let first = Workload::ALL[(seed % Workload::ALL.len() as u64) as usize];
         let mut plan = if rng.u8(..5) == 0 { Plan::draw_pauses(rng, first) } else { Plan::draw_mixed(rng, first) };
 
-        // The broker refuses `atomic-commit` until its feature flags are enabled.
-        let has_commits = seed.checked_sub(FIRST_COMMITS_SEED).is_some_and(|n| n.is_multiple_of(COMMITS_SEED_INTERVAL));
-        if has_commits && plan.upgrade.is_none() {
+        // The broker refuses `atomic-commit` and claims of deferred messages until their feature flags are enabled.
+        let is_due = |first: u64, interval: u64| seed.checked_sub(first).is_some_and(|n| n.is_multiple_of(interval));
+        if is_due(FIRST_COMMITS_SEED, COMMITS_SEED_INTERVAL) && plan.upgrade.is_none() {
             plan.workloads[0] = Workload::AtomicCommits;
             plan.instances = 1;
+        } else if is_due(FIRST_DEFERRALS_SEED, DEFERRALS_SEED_INTERVAL) && plan.upgrade.is_none() {
+            plan.workloads[0] = Workload::Deferrals;
         }
 
         plan.small_bounds = crate::bounds::are_small(seed);

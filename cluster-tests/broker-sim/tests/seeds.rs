@@ -716,3 +716,15 @@ fn each_job_is_committed_once_amid_faults_and_maintenance() {
         passes(&format!("run 3264{mode}"));
     }
 }
+
+#[test]
+fn a_lost_deferral_token_is_found() {
+    is_found("ignore-handling", "a claim of the jobs", "deferrals", "[Deferrals]");
+}
+
+#[test]
+fn claims_bring_their_deferred_messages_amid_faults() {
+    let plan = simulate("sweep --from 6002 --count 1 --list").unwrap();
+    assert!(plan.contains("Deferrals"), "{plan}");
+    passes("run 6002");
+}

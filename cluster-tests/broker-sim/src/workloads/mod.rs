@@ -4,6 +4,7 @@
 mod bindings;
 mod channel_order;
 pub mod commits;
+pub mod deferrals;
 pub mod gates;
 mod job_queues;
 mod mirroring;
@@ -64,6 +65,8 @@ pub enum Workload {
     JobQueues,
     /// Two stages of transactional workers. It is not in [`Workload::ALL`], whose length decides every seed's plan.
     AtomicCommits,
+    /// A worker defers messages under tokens and claims them. It is not in [`Workload::ALL`] either.
+    Deferrals,
 }
 
 impl Workload {
@@ -140,6 +143,7 @@ pub async fn start(world: Rc<World>) {
             Workload::Conversion => mirroring::start_conversion(world, name).await,
             Workload::Groups => gates::start_groups(world, name).await,
             Workload::AtomicCommits => commits::start(world, name).await,
+            Workload::Deferrals => deferrals::start(world, name),
             Workload::JobQueues if world.has_baseline() && world.has_flag(WARREN_0_5) => {
                 job_queues::start(world, name).await
             }

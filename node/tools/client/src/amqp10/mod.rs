@@ -207,10 +207,15 @@ impl Client {
 
     /// [`top_up`](Self::top_up) for one link.
     pub fn top_up_link(&mut self, handle: usize, credit: u32) {
-        let link = &mut self.state.links[handle];
-        if link.role == Role::Sender || credit == 0 || link.credit > credit / 2 {
-            return;
+        let link = &self.state.links[handle];
+        if link.role == Role::Receiver && credit > 0 && link.credit <= credit / 2 {
+            self.grant(handle, credit, Default::default());
         }
+    }
+
+    /// Sets a receiving link's credit, in a `flow` with these properties.
+    pub fn grant(&mut self, handle: usize, credit: u32, properties: warren_proto::amqp10::Map<'_>) {
+        let link = &mut self.state.links[handle];
         link.credit = credit;
         let flow = Flow {
             next_incoming_id: Some(self.state.next_incoming_id),
@@ -220,6 +225,7 @@ impl Client {
             handle: Some(handle as u32),
             delivery_count: Some(link.delivery_count),
             link_credit: Some(credit),
+            properties,
             ..Flow::default()
         };
         write_frame(&mut self.wire.output, 0, &flow);

@@ -4,6 +4,7 @@ use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::SessionRef;
 use warren_queues::quorum::{Claim, Command, EncodeError, Encoder, MV3, MV9, Mirroring, Operation};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerRef, Origin, SessionLoss};
+use warren_raft::defect::Defect;
 use warren_raft::machine::{GroupCx, Refusal};
 
 use super::pending::{Awaited, Awaits, Staged};
@@ -168,6 +169,7 @@ impl Leader {
                     }
                     _ => None,
                 };
+                let token = token.filter(|_| !Defect::IgnoreHandling.is_injected());
 
                 let mut command = command(from, request);
                 if let Command::Modify(modify) = &mut command {
