@@ -33,7 +33,14 @@ fn perf(node: &Node, arguments: &str) -> std::process::Output {
 
 #[test]
 fn connections_links_and_messages_follow_the_standard() {
-    suite(Setup::new(), 3, "connections,publishing,consuming,messages");
+    suite(Setup::new(), 3, "connections,publishing,consuming,deferral,messages");
+}
+
+#[test]
+fn claims_are_refused_below_their_feature_flag_or_machine_version() {
+    for line in ["feature_flags.forced_on_init = -warren_0.9.0", "quorum_queue.machine_version_limit = 8"] {
+        suite(Setup::new().line(line), 1, "deferral_too_early");
+    }
 }
 
 #[test]

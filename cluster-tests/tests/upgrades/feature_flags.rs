@@ -174,6 +174,27 @@ fn a_list_decides_what_a_new_cluster_begins_with_and_nothing_later() {
 }
 
 #[test]
+fn the_reported_version_follows_its_flag_unless_the_compatibility_is_set() {
+    let assert_reports = |node: &Node, version: &str| {
+        assert_eq!(node.ctl_ok(&["server_version", "-q"]).trim(), version);
+        for command in [&["status"][..], &["cluster_status"], &["export_definitions", "-"]] {
+            assert!(node.ctl_ok(command).contains(version), "{command:?}");
+        }
+    };
+
+    let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.9.0").start(1);
+    assert_reports(&cluster[0], "4.3.0");
+    cluster[0].ctl_ok(&["enable_feature_flag", "rabbitmq_4.4.0"]);
+    assert_eq!(state(&cluster[0], "warren_0.9.0"), "enabled");
+    assert_reports(&cluster[0], "4.4.0");
+
+    let setup = Setup::new().line("feature_flags.forced_on_init = rabbitmq_4.4.0").line("rabbitmq_compatibility = 4.2");
+    let cluster = setup.start(1);
+    assert_eq!(state(&cluster[0], "rabbitmq_4.4.0"), "enabled");
+    assert_eq!(cluster[0].ctl_ok(&["server_version", "-q"]).trim(), "4.3.0");
+}
+
+#[test]
 fn a_flag_is_enabled_on_all_nodes_that_can_have_it_or_on_none() {
     let chain = [
         json!({"name": "a", "enable": {}}),
