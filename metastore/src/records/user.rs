@@ -24,15 +24,22 @@ pub enum HashingAlgorithm {
     Sha512,
     /// `rabbit_password_hashing_md5`: of old definitions, never chosen for a new password.
     Md5,
-    /// An algorithm that a newer binary stored; no password matches it here.
+    /// An algorithm that this crate does not compute: [`PBKDF2_SHA256`](Self::PBKDF2_SHA256), or one that a newer
+    /// binary stored. No password matches it in [`User::verify`].
     Other(u32),
 }
 
 impl HashingAlgorithm {
+    /// `rabbit_password_hashing_pbkdf2_sha256`: 16 bytes of salt, then 32 bytes of key. It is slow by design, so the
+    /// caller computes it, on a thread that may block.
+    pub const PBKDF2_SHA256: Self = HashingAlgorithm::Other(3);
+
+    /// The algorithms that have a name.
+    pub const KNOWN: &'static [Self] = &[Self::Sha256, Self::Sha512, Self::Md5, Self::PBKDF2_SHA256];
+
     /// The algorithm of a hash that comes without its name: each makes hashes of a length of its own.
     pub fn of_hash(hash: &[u8]) -> Option<Self> {
-        let known = [HashingAlgorithm::Sha256, HashingAlgorithm::Sha512, HashingAlgorithm::Md5];
-        known.into_iter().find(|algorithm| !hash.is_empty() && User::is_hash(*algorithm, hash))
+        Self::KNOWN.iter().copied().find(|algorithm| !hash.is_empty() && User::is_hash(*algorithm, hash))
     }
 
     /// The name in definitions files.
@@ -41,14 +48,14 @@ impl HashingAlgorithm {
             HashingAlgorithm::Sha256 => "rabbit_password_hashing_sha256",
             HashingAlgorithm::Sha512 => "rabbit_password_hashing_sha512",
             HashingAlgorithm::Md5 => "rabbit_password_hashing_md5",
+            HashingAlgorithm::PBKDF2_SHA256 => "rabbit_password_hashing_pbkdf2_sha256",
             HashingAlgorithm::Other(_) => "unknown",
         }
     }
 
     /// The algorithm of a name in a definitions file.
     pub fn from_name(name: &str) -> Option<Self> {
-        let known = [HashingAlgorithm::Sha256, HashingAlgorithm::Sha512, HashingAlgorithm::Md5];
-        known.into_iter().find(|algorithm| algorithm.name() == name)
+        Self::KNOWN.iter().copied().find(|algorithm| algorithm.name() == name)
     }
 
     /// The bytes of a hash with its salt; `None` where this binary does not know the algorithm.
@@ -57,6 +64,7 @@ impl HashingAlgorithm {
             HashingAlgorithm::Sha256 => Some(SALT + 32),
             HashingAlgorithm::Sha512 => Some(SALT + 64),
             HashingAlgorithm::Md5 => Some(SALT + 16),
+            HashingAlgorithm::PBKDF2_SHA256 => Some(16 + 32),
             HashingAlgorithm::Other(_) => None,
         }
     }
@@ -100,7 +108,7 @@ struct Wire {
     name: String,
     #[prost(bytes = "vec", tag = "2")]
     password_hash: Vec<u8>,
-    /// 0 sha256, 1 sha512, 2 md5.
+    /// 0 sha256, 1 sha512, 2 md5, 3 PBKDF2.
     #[prost(uint32, tag = "3")]
     hashing_algorithm: u32,
     #[prost(string, repeated, tag = "4")]
@@ -164,7 +172,7 @@ impl User {
         self.set_password_with(HashingAlgorithm::Sha256, password, salt);
     }
 
-    /// [`set_password`](Self::set_password) with an algorithm that this binary knows.
+    /// [`set_password`](Self::set_password) with an algorithm that this crate computes.
     pub fn set_password_with(&mut self, algorithm: HashingAlgorithm, password: &[u8], salt: [u8; SALT]) {
         self.hashing_algorithm = algorithm;
         let hash = algorithm.hash(&salt, password).unwrap_or_default();

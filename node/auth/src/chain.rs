@@ -1,6 +1,7 @@
 //! The ordered list of backends.
 
 use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use crate::http::HttpBackend;
@@ -8,8 +9,16 @@ use crate::ldap::LdapBackend;
 use crate::oauth2::OAuth2;
 use crate::{AuthError, Client, HttpSession, LdapSession, Token};
 
-/// Looks a user up in the internal database, checks the password if there is one, and returns the tags.
-type InternalUsers<'a> = &'a (dyn Fn(&str, Option<&[u8]>) -> Option<Vec<String>> + Sync);
+/// The internal database, which belongs to the broker.
+pub trait UserDatabase: Sync {
+    /// Looks a user up, and checks the password if there is one.
+    fn tags<'a>(&'a self, name: &'a str, password: Option<&'a [u8]>) -> TagLookup<'a>;
+}
+
+/// Resolves to a user's tags, or to `None` if the user is unknown or the password is wrong.
+pub type TagLookup<'a> = Pin<Box<dyn Future<Output = Option<Vec<String>>> + Send + 'a>>;
+
+type InternalUsers<'a> = &'a dyn UserDatabase;
 
 #[derive(Clone)]
 pub(crate) enum Backend {
@@ -142,7 +151,9 @@ impl Backend {
         users: InternalUsers<'_>,
     ) -> Result<Login, AuthError> {
         let (tags, token, authority) = match self {
-            Backend::Internal => (users(name, password).ok_or(AuthError::Credentials)?, None, Authority::Internal),
+            Backend::Internal => {
+                (users.tags(name, password).await.ok_or(AuthError::Credentials)?, None, Authority::Internal)
+            }
             Backend::OAuth2(backend) => {
                 let token = backend.login(password.unwrap_or_default(), client).await?;
                 (token.tags().to_vec(), Some(token), Authority::Scopes)

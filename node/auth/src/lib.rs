@@ -4,11 +4,14 @@
 //! [`Login`] names the [`Authority`] that decides each later [`Question`]: the internal database, which belongs to the
 //! broker, a [`Token`], an HTTP server or an LDAP directory. If the HTTP or LDAP backend has not cached an answer, it
 //! returns an open [`Decision`], which the caller awaits. A backend that cannot be reached denies.
+//!
+//! [`Passwords`] hashes and verifies the passwords of the internal database.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
 mod cache;
 mod chain;
+mod deadline;
 mod decision;
 mod error;
 mod fetch;
@@ -17,13 +20,15 @@ pub mod fuzzing;
 mod http;
 mod ldap;
 mod oauth2;
+mod passwords;
 mod question;
 mod settings;
 mod tls;
 mod turns;
 mod value;
 
-pub use chain::{Authority, Chain, Login};
+pub use chain::{Authority, Chain, Login, TagLookup, UserDatabase};
+pub use deadline::{HandshakeTimeout, handshake_until};
 pub use decision::{Decision, Inquiry, InquiryId};
 pub use error::{AuthError, SettingError};
 pub use http::HttpSession;
@@ -32,6 +37,7 @@ pub use oauth2::Token;
 pub use oauth2::sign_in::{
     Attempt, Grant, RelyingParty, SignIn, SignInError, SignInResource, SignInSettings, SignInWarning,
 };
+pub use passwords::{PasswordHash, Passwords};
 pub use question::{Client, Question, Resource, permission_name};
 pub use settings::ChainSettings;
 pub use turns::Silent;

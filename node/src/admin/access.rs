@@ -19,7 +19,7 @@ use crate::boot::bitnami;
 pub async fn add_user(state: &NodeState, request: &Request) -> CommandResult {
     let broker = state.broker()?;
     let user = request.text("user")?;
-    if bitnami::has_made(&state.configuration, broker, user) {
+    if bitnami::has_made(&state.configuration, broker, user).await {
         return reply(broker.accounts().set_password(OPERATOR, user, password(request)?).await);
     }
     reply(broker.accounts().add_user(OPERATOR, user, password(request)?).await)

@@ -52,11 +52,12 @@ pub fn report_stray_user(configuration: &Configuration, broker: &Broker) {
 }
 
 /// Whether a user is as Bitnami's variables made it. A start script that reads the same variables adds it again.
-pub fn has_made(configuration: &Configuration, broker: &Broker, name: &str) -> bool {
+pub async fn has_made(configuration: &Configuration, broker: &Broker, name: &str) -> bool {
     let defaults = &configuration.settings.defaults;
+    let Some(user) = broker.metadata().user(name) else { return false };
     configuration.bitnami.has_user
         && defaults.user == name
-        && broker.metadata().user(name).is_some_and(|user| user.verify(defaults.pass.as_bytes()))
+        && broker.access().has_password(&user.record, defaults.pass.as_bytes()).await
 }
 
 /// Whether a user is missing since Bitnami's variables made another in its place. Such a script may delete it.

@@ -93,7 +93,7 @@ fn exit_of_start(error: &StartError) -> Exit {
         StartError::Store(_) => Exit::Io,
         StartError::Removed | StartError::PartitionHandling => Exit::Config,
         StartError::Flags(FlagsError::Incompatible(_) | FlagsError::Sync(_)) => Exit::Unavailable,
-        StartError::Flags(_) => Exit::Config,
+        StartError::Flags(_) | StartError::Hashing(_) => Exit::Config,
         StartError::NoLeader { .. } | StartError::NoTables { .. } | StartError::Defaults(_) => Exit::Timeout,
         StartError::Host(_) | StartError::Metadata(_) => Exit::Software,
     }

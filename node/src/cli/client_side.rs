@@ -7,10 +7,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use warren_broker::access::salt;
+use warren_broker::access::PasswordHash;
 use warren_broker::identity;
 use warren_management::wire::POLL_TIMEOUT;
-use warren_metastore::records::{HashingAlgorithm, User};
+use warren_metastore::records::HashingAlgorithm;
 
 use super::commands::Own;
 use super::error::InputError;
@@ -432,11 +432,14 @@ fn hash_password(call: &Call) -> Exit {
     let algorithm = match call.text("hashing-algorithm") {
         "" | "sha256" => HashingAlgorithm::Sha256,
         "sha512" => HashingAlgorithm::Sha512,
+        "pbkdf2_sha256" | "pbkdf2-sha256" => HashingAlgorithm::PBKDF2_SHA256,
         "md5" => HashingAlgorithm::Md5,
         name => match HashingAlgorithm::from_name(name) {
             Some(algorithm) => algorithm,
             None => {
-                complain!("Error:\nthe hashing algorithm `{name}` is not available: use sha256, sha512 or md5");
+                complain!(
+                    "Error:\nthe hashing algorithm `{name}` is not available: use sha256, sha512, pbkdf2_sha256 or md5"
+                );
                 return Exit::Data;
             }
         },
@@ -446,9 +449,8 @@ fn hash_password(call: &Call) -> Exit {
         complain!("Error:\npassword cannot be an empty string");
         return Exit::Data;
     }
-    let mut user = User::default();
-    user.set_password_with(algorithm, password.as_bytes(), salt());
-    super::print(&format::text(call.formatter(), &STANDARD.encode(&user.password_hash)));
+    let hash = PasswordHash::compute(algorithm, password.as_bytes());
+    super::print(&format::text(call.formatter(), &STANDARD.encode(hash.bytes)));
     Exit::Ok
 }
 

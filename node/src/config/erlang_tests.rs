@@ -1,6 +1,6 @@
 //! Settings in Erlang's terms, from files and from arguments.
 
-use warren_auth::Client;
+use warren_auth::{Client, TagLookup, UserDatabase};
 
 use super::file_tests::tree;
 use super::tests::{load_file, load_text};
@@ -239,6 +239,14 @@ fn an_encrypted_term_is_decrypted_and_no_password_is_printed() {
     assert!(found.translation.len() == 3 && !found.translation.concat().contains("hunter"), "{:?}", found.translation);
 }
 
+struct NoUsers;
+
+impl UserDatabase for NoUsers {
+    fn tags<'a>(&'a self, _: &'a str, _: Option<&'a [u8]>) -> TagLookup<'a> {
+        Box::pin(std::future::ready(None))
+    }
+}
+
 #[tokio::test]
 async fn a_signing_key_in_the_terms_verifies_tokens() {
     use base64::Engine as _;
@@ -254,7 +262,7 @@ async fn a_signing_key_in_the_terms_verifies_tokens() {
         let mac = Hmac::<sha2::Sha256>::new_from_slice(secret.as_bytes()).unwrap().chain_update(&body).finalize();
         let token = format!("{body}.{}", encode(&mac.into_bytes()));
         let client = Client::new([127, 0, 0, 1].into(), true);
-        let login = found.settings.auth.backends.login("", Some(token.as_bytes()), &client, &|_, _| None).await;
+        let login = found.settings.auth.backends.login("", Some(token.as_bytes()), &client, &NoUsers).await;
         assert_eq!(login.is_ok(), secret == "right");
     }
 }

@@ -160,7 +160,6 @@ impl NewVhosts {
             None
         };
         VhostDefaults {
-            hashing: Default::default(),
             operator_policies: super::ordered(self.policies).into_iter().filter_map(&mut policy).collect(),
             limits: super::ordered(self.limits),
             users: super::ordered(self.users),

@@ -46,7 +46,6 @@ impl Validator {
     /// Every rule that is set applies, whichever backend is named.
     pub fn finish(self, settings: &mut Settings, problems: &mut Vec<Problem>) {
         let hashing = settings.passwords.hashing;
-        settings.defaults.new_vhosts.hashing = hashing;
         let mut problem = |text: String| problems.push(Problem::new(Origin::File("configuration".into()), text));
         let default_length = match self.backend {
             Some(Backend::AcceptEverything) => return,
@@ -67,8 +66,8 @@ impl Validator {
 }
 
 pub(super) fn hashing(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
-    let known = [HashingAlgorithm::Sha256, HashingAlgorithm::Sha512, HashingAlgorithm::Md5];
-    match value::word(text, &known.map(|algorithm| (algorithm.name(), algorithm)))? {
+    let known: Vec<_> = HashingAlgorithm::KNOWN.iter().map(|algorithm| (algorithm.name(), *algorithm)).collect();
+    match value::word(text, &known)? {
         HashingAlgorithm::Md5 => draft.no_effect = Some("MD5 hashes are verified, but never created"),
         algorithm => draft.settings.passwords.hashing = algorithm,
     }

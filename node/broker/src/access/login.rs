@@ -85,9 +85,8 @@ impl Access {
         password: Option<&[u8]>,
         client: Client,
     ) -> Result<Arc<Principal>, BrokerError> {
-        let users = |name: &str, password: Option<&[u8]>| self.internal_tags(name, password);
         // Box the login future, so that it does not enlarge the connection's task for the connection's whole life.
-        let login = Box::pin(chain.login(name, password, &client, &users)).await;
+        let login = Box::pin(chain.login(name, password, &client, self)).await;
         let login = login.map_err(|reasons| {
             let user = name.to_owned();
             let reasons = reasons.iter().map(ToString::to_string).collect();
@@ -101,15 +100,6 @@ impl Access {
             return Err(Refusal::LoopbackOnly { user: login.name.to_string() }.into());
         }
         Ok(Principal::new(login, client))
-    }
-
-    /// The tags of an internal user, unless the password is wrong. An unknown user's password is checked against a
-    /// decoy, so that timing does not reveal which users exist.
-    fn internal_tags(&self, name: &str, password: Option<&[u8]>) -> Option<Vec<String>> {
-        let user = self.metadata.user(name);
-        let record = user.as_ref().map_or(&self.decoy_user, |user| &user.record);
-        let matches = password.is_none_or(|password| record.verify(password));
-        user.filter(|_| matches).map(|user| user.tags.clone())
     }
 
     /// Replaces the token of a connection to `vhost`; without effect if it logged in by other means. Fails with

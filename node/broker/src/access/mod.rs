@@ -5,14 +5,15 @@
 mod account;
 mod inquiries;
 mod login;
+mod passwords;
 mod principal;
 mod verdicts;
 mod watch;
 
 use std::sync::Arc;
-pub use warren_auth::{Client, Resource};
+pub use warren_auth::{Client, PasswordHash, Resource, handshake_until};
 
-use warren_auth::permission_name;
+use warren_auth::{Passwords, permission_name};
 pub use warren_metastore::projections::Access as Permission;
 use warren_metastore::records::{ExchangeKind, User};
 
@@ -30,6 +31,7 @@ pub struct Access {
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) metadata: Metadata,
     pub(crate) stats: Arc<Stats>,
+    pub(crate) passwords: Arc<Passwords>,
     /// Stands in for an unknown user, so that checking a password takes as long for unknown names.
     pub(crate) decoy_user: User,
 }
@@ -155,10 +157,7 @@ fn vhost_refused(user: &Principal, vhost: &str) -> BrokerError {
 
 /// A user with a random password and no name.
 pub(crate) fn decoy_user() -> User {
-    User::with_password("", &warren_env::random::id().to_le_bytes(), salt(), Vec::new())
-}
-
-/// A random salt for a stored password.
-pub fn salt() -> [u8; 4] {
-    (warren_env::random::id() as u32).to_be_bytes()
+    let password = warren_env::random::id().to_le_bytes();
+    let salt = (warren_env::random::id() as u32).to_be_bytes();
+    User::with_password("", &password, salt, Vec::new())
 }

@@ -1,8 +1,7 @@
 //! Rules for the passwords of internal users.
 
-use warren_env::random;
 use warren_metastore::projections::ResourcePattern;
-use warren_metastore::records::{HashingAlgorithm, User};
+use warren_metastore::records::HashingAlgorithm;
 
 /// How new passwords are checked (`credential_validator`) and hashed (`password_hashing_module`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,12 +33,5 @@ impl PasswordPolicy {
             Some(pattern) if !ResourcePattern::new(pattern).matches(password) => Err(WeakPassword::NoMatch),
             _ => Ok(()),
         }
-    }
-
-    /// Validates a password and gives it to the user.
-    pub fn set(&self, user: &mut User, password: &str) -> Result<(), WeakPassword> {
-        self.check(password)?;
-        user.set_password_with(self.hashing, password.as_bytes(), (random::id() as u32).to_le_bytes());
-        Ok(())
     }
 }

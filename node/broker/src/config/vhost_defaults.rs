@@ -11,8 +11,6 @@ pub struct VhostDefaults {
     pub operator_policies: Vec<DefaultPolicy>,
     /// Users with their permissions in the vhost (`default_users`). All that match it apply.
     pub users: Vec<DefaultUser>,
-    /// How their passwords are hashed.
-    pub hashing: warren_metastore::records::HashingAlgorithm,
 }
 
 /// Limits for some virtual hosts.

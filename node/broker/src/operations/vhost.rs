@@ -1,12 +1,15 @@
 //! Creating virtual hosts, with what the configuration gives to new ones.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value};
+use warren_auth::PasswordHash;
+use warren_cluster::feature_flags::FlagRequired;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{OperatorPolicy, Parameter, Permission, Policy, Unknown, User, Vhost};
 
 use super::policy::{LIMITS, MAX_CONNECTIONS, MAX_QUEUES, PolicySpec, SetError, VHOST_LIMITS, checked_except};
-use crate::access;
 pub use crate::config::vhost_defaults::{DefaultLimits, DefaultPolicy, DefaultUser, VhostDefaults};
 use crate::operations::admin::Accounts;
 use warren_cluster::policy::{Kind, has_mirroring_keys, mirroring_notes};
@@ -39,8 +42,8 @@ fn matches(pattern: &str, vhost: &Vhost) -> bool {
 
 impl VhostDefaults {
     /// The write that creates a virtual host with its defaults. If it exists, the write fails with `MismatchingNode`
-    /// and changes nothing.
-    pub fn create(&self, mut vhost: Vhost) -> Write {
+    /// and changes nothing. `hashes` has the passwords of its users, by their names.
+    pub fn create(&self, mut vhost: Vhost, hashes: &BTreeMap<String, PasswordHash>) -> Write {
         let limits = self.limits.iter().find(|limits| matches(&limits.vhosts, &vhost));
         if let Some(limits) = limits {
             vhost.max_connections = limits.max_connections;
@@ -56,7 +59,9 @@ impl VhostDefaults {
             write = write.and(OperatorPolicy(policy).set());
         }
         for default in self.users.iter().filter(|default| matches(&default.vhosts, &vhost)) {
-            write = write.and(default.user(self.hashing).create_if_absent()).and(default.permission(&vhost).set());
+            write = write
+                .and(default.user(hashes.get(&default.name)).create_if_absent())
+                .and(default.permission(&vhost).set());
         }
         write
     }
@@ -79,10 +84,10 @@ impl DefaultLimits {
 }
 
 impl DefaultUser {
-    fn user(&self, hashing: warren_metastore::records::HashingAlgorithm) -> User {
+    fn user(&self, hash: Option<&PasswordHash>) -> User {
         let mut user = User { name: self.name.as_str().into(), tags: self.tags.clone(), ..User::default() };
-        if let Some(password) = &self.password {
-            user.set_password_with(hashing, password.as_bytes(), access::salt());
+        if let Some(hash) = hash {
+            hash.give_to(&mut user);
         }
         user
     }
@@ -98,7 +103,7 @@ impl DefaultUser {
 impl Accounts {
     /// Creates a virtual host; see [`VhostDefaults::create`]. As in an import, `ha-*` keys that would not be honoured
     /// are left out with a warning.
-    pub fn new_vhost(&self, vhost: Vhost) -> Write {
+    pub(crate) async fn new_vhost(&self, vhost: Vhost) -> Result<Write, FlagRequired> {
         let mut defaults = self.config.defaults.new_vhosts.clone();
         let nodes: Vec<_> = self.metadata.nodes().iter().map(|node| node.id).collect();
         for default in &mut defaults.operator_policies {
@@ -116,7 +121,16 @@ impl Accounts {
         }
 
         defaults.operator_policies.retain(|default| !default.policy.definition.is_empty());
-        defaults.create(vhost)
+
+        let mut hashes = BTreeMap::new();
+        for default in &defaults.users {
+            if let Some(password) = &default.password
+                && matches(&default.vhosts, &vhost)
+            {
+                hashes.insert(default.name.clone(), self.hash_to_store(password).await?);
+            }
+        }
+        Ok(defaults.create(vhost, &hashes))
     }
 }
 
@@ -151,7 +165,6 @@ mod tests {
             permissions: ["".to_owned(), "^w".to_owned(), ".*".to_owned()],
         };
         VhostDefaults {
-            hashing: Default::default(),
             limits: vec![limits("^shop", Some(10), None), limits(".*", Some(20), Some(30))],
             operator_policies: vec![
                 DefaultPolicy::new("^shop".to_owned(), spec("first")).unwrap(),
@@ -177,8 +190,10 @@ mod tests {
         let defaults = defaults();
         let old = User::with_password("old", b"kept", [1; 4], Vec::new());
         apply(&mut machine, 1, &old.create()).unwrap();
-        apply(&mut machine, 2, &defaults.create(Vhost::named("shop-eu"))).unwrap();
-        apply(&mut machine, 3, &defaults.create(Vhost::named("other"))).unwrap();
+        let hash = |password: &str| PasswordHash::compute(Default::default(), password.as_bytes());
+        let hashes = BTreeMap::from([("new".to_owned(), hash("secret")), ("old".to_owned(), hash("other"))]);
+        apply(&mut machine, 2, &defaults.create(Vhost::named("shop-eu"), &hashes)).unwrap();
+        apply(&mut machine, 3, &defaults.create(Vhost::named("other"), &hashes)).unwrap();
         let tree = &machine.tree();
         let limits = |name: &str| {
             let vhost = Vhost::get(tree, name).unwrap().unwrap();
@@ -205,8 +220,8 @@ mod tests {
     #[test]
     fn a_vhost_that_exists_stays_as_it_is() {
         let mut machine = Machine::default();
-        apply(&mut machine, 1, &VhostDefaults::default().create(Vhost::named("shop"))).unwrap();
-        assert!(apply(&mut machine, 2, &defaults().create(Vhost::named("shop"))).is_err());
+        apply(&mut machine, 1, &VhostDefaults::default().create(Vhost::named("shop"), &BTreeMap::new())).unwrap();
+        assert!(apply(&mut machine, 2, &defaults().create(Vhost::named("shop"), &BTreeMap::new())).is_err());
         assert_eq!(Vhost::get(&machine.tree(), "shop").unwrap().unwrap().max_connections, None);
         assert!(User::get(&machine.tree(), "new").unwrap().is_none());
     }

@@ -128,8 +128,8 @@ impl Shared {
         repairs: Arc<Repairs>,
     ) -> Broker {
         // A service holds only those that were built before it, so there is no cycle of references.
-        let access = self.access();
         let accounts = self.accounts();
+        let access = self.access(&accounts);
         let legacy = self.legacy();
 
         let Shared { hosts, config, flags, transport, router, alarms, .. } = &self;
@@ -204,17 +204,19 @@ impl Shared {
         }))
     }
 
-    fn access(&self) -> Arc<Access> {
+    fn access(&self, accounts: &Accounts) -> Arc<Access> {
         Arc::new(Access {
             config: Arc::clone(&self.config),
             metadata: self.metadata.clone(),
             stats: Arc::clone(&self.router.stats),
+            passwords: Arc::clone(&accounts.passwords),
             decoy_user: access::decoy_user(),
         })
     }
 
     fn accounts(&self) -> Arc<Accounts> {
         Arc::new(Accounts {
+            passwords: Arc::default(),
             config: Arc::clone(&self.config),
             metadata: self.metadata.clone(),
             flags: Arc::clone(&self.flags),

@@ -38,3 +38,4 @@ pub use log::ClientNames;
 pub use login::{LoginAttempt, PlainResponse};
 pub use registration::{Registration, close_text};
 pub use transport::{Framing, Linger, Peer, Transport, TransportOptions};
+pub use warren_broker::access::handshake_until;

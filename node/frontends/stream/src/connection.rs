@@ -61,7 +61,7 @@ async fn open(
     let mut names = ClientNames::default();
     let handshake =
         Handshake { wire: &mut wire, broker: &broker, settings: &settings, slots: &slots, names: &mut names };
-    let opened = tokio::time::timeout_at(deadline, handshake.run()).await;
+    let opened = warren_connection::handshake_until(deadline, handshake.run()).await;
     match opened {
         Ok(Ok(opened)) => {
             let connection = Box::new(Connection::new(wire, opened, broker, settings));

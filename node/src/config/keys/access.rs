@@ -74,6 +74,10 @@ pub(super) const PASSWORDS: &[Key] = &[
          `rabbit_credential_validator_accept_everything`",
     )
     .parsed(|d, _, v| d.validator.set(&["validation_backend"], v)),
-    key("password_hashing_module", "rabbit_password_hashing_sha256", "or `rabbit_password_hashing_sha512`")
-        .parsed(passwords::hashing),
+    key(
+        "password_hashing_module",
+        "rabbit_password_hashing_sha256",
+        "or `rabbit_password_hashing_sha512`, or [`rabbit_password_hashing_pbkdf2_sha256`](access-rules.md#pbkdf2)",
+    )
+    .parsed(passwords::hashing),
 ];

@@ -5,23 +5,46 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use warren_auth::PasswordHash;
 use warren_metastore::records::{self, HashingAlgorithm, Unknown};
 
 use super::{Prepared, Rejection, Run, is_nothing, name};
 use crate::definitions::document::{self, tags};
-use crate::operations::admin::AdminError;
+use crate::operations::admin::{AdminError, Password};
 use crate::operations::policy::limits;
 use crate::operations::rules;
 
+/// What follows from the password that a document gives for a user in clear text.
+pub(super) struct ClearText {
+    /// What is to be stored. `None` if there is no such password, or the document's hash wins over it.
+    hash: Result<Option<PasswordHash>, rules::Invalid>,
+    /// Whether the user is protected from the actor, and has this password already.
+    opens_protected_user: bool,
+}
+
 impl Run<'_> {
-    pub(super) fn user(&self, of: &document::User) -> Prepared {
+    pub(super) async fn clear_text(&self, of: &document::User) -> ClearText {
+        let Some(text) = of.password.as_deref().filter(|text| !text.is_empty()) else {
+            return ClearText { hash: Ok(None), opens_protected_user: false };
+        };
+        let accounts = self.target.accounts;
+        let protected = self.target.metadata.user(&of.name).filter(|known| self.actor.is_barred_from(known));
+        let opens_protected_user = match protected {
+            Some(known) => accounts.passwords.verify(&known.record, text.as_bytes(), || "imports".to_owned()).await,
+            None => false,
+        };
+
+        let password = if given_hash(of).is_some() { Password::None } else { Password::Plain(text) };
+        ClearText { hash: accounts.stored_form(password).await, opens_protected_user }
+    }
+
+    pub(super) fn user(&self, of: &document::User, text: &ClearText) -> Prepared {
         name(&of.name)?;
         let mut user =
             records::User { name: of.name.as_str().into(), tags: tags(&of.tags)?, ..records::User::default() };
         rules::user_tags(&user.tags)?;
 
-        // A hash wins over a password, unless it is empty.
-        match (of.password_hash.as_ref().filter(|hash| !hash.is_empty() || of.password.is_none()), &of.password) {
+        match (given_hash(of), text.hash.clone()?) {
             (Some(hash), _) => {
                 let hash = STANDARD.decode(hash.trim()).map_err(Rejection::PasswordHash)?;
                 let algorithm = match &of.hashing_algorithm {
@@ -29,20 +52,19 @@ impl Run<'_> {
                         .ok_or_else(|| Rejection::HashingAlgorithm { name: name.to_owned() })?,
                     None => HashingAlgorithm::of_hash(&hash).unwrap_or(HashingAlgorithm::Sha256),
                 };
+                self.target.accounts.check_algorithm(algorithm)?;
                 user.password_hash = hash;
                 user.hashing_algorithm = algorithm;
             }
-            (None, Some(password)) if !password.is_empty() => {
-                self.target.config.passwords.set(&mut user, password)?;
-            }
-            (None, _) => {}
+            (None, Some(hash)) => hash.give_to(&mut user),
+            (None, None) => {}
         }
 
         // Accept a protected user if the document leaves it unchanged, so that the cluster's own export can be
         // imported.
         if let Some(known) = self.target.metadata.user(&of.name)
             && self.actor.is_barred_from(&known)
-            && !restates(of, &user, &known)
+            && !restates(of, text, &user, &known)
         {
             return Err(AdminError::UserProtected.into());
         }
@@ -97,11 +119,16 @@ impl Run<'_> {
     }
 }
 
+/// A hash wins over a password, unless it is empty.
+fn given_hash(of: &document::User) -> Option<&str> {
+    of.password_hash.as_deref().filter(|hash| !hash.is_empty() || of.password.is_none())
+}
+
 /// Whether `new`, which was made from `of`, has the tags and the password of `known`, as in an export of this cluster.
-fn restates(of: &document::User, new: &records::User, known: &records::User) -> bool {
+fn restates(of: &document::User, text: &ClearText, new: &records::User, known: &records::User) -> bool {
     let same_hash = (&new.password_hash, new.hashing_algorithm) == (&known.password_hash, known.hashing_algorithm);
-    let same_text =
-        of.password.as_ref().is_some_and(|text| known.verify(text.as_bytes()) && new.verify(text.as_bytes()));
+    let opens_new = |password: &String| given_hash(of).is_none() || new.verify(password.as_bytes());
+    let same_text = text.opens_protected_user && of.password.as_ref().is_some_and(opens_new);
     (same_hash || same_text) && BTreeSet::from_iter(&new.tags) == BTreeSet::from_iter(&known.tags)
 }
 

@@ -343,7 +343,12 @@ impl<'a> Run<'a> {
             self.check_actor().map_err(|why| why.of("users".to_owned()))?;
             *self.account.lock() = None;
         }
-        self.each(users, |of| format!("user '{}'", of.name), |user| self.user(user)).await?;
+        // Writes are built without waiting, so what may wait for a thread that hashes comes first.
+        let mut hashed = Vec::with_capacity(users.len());
+        for of in users {
+            hashed.push((of, self.clear_text(of).await));
+        }
+        self.each(&hashed, |(of, _)| format!("user '{}'", of.name), |(of, text)| self.user(of, text)).await?;
         if redefines_actor {
             *self.account.lock() = self.actor.account(self.target.metadata);
         }

@@ -61,7 +61,11 @@ impl Rehearsal {
     /// Rehearses for a running node, on a copy of its metadata. Blocks while it makes that copy.
     pub(super) fn of_node(broker: &Broker) -> Self {
         let Parameters { config, flags, uri_cipher, .. } = &**broker.parameters();
-        Self::on(broker.metadata.fork(), Arc::clone(config), Arc::clone(flags), Arc::clone(uri_cipher), true)
+        let metadata = broker.metadata.fork();
+        let mut rehearsal = Self::on(metadata, Arc::clone(config), Arc::clone(flags), Arc::clone(uri_cipher), true);
+        // Share the node's bound on the threads that hash.
+        rehearsal.accounts.passwords = Arc::clone(&broker.accounts.passwords);
+        rehearsal
     }
 
     fn new(config: NodeConfig, knows_cluster: bool) -> Result<Self, FlagsError> {
@@ -83,7 +87,12 @@ impl Rehearsal {
         knows_cluster: bool,
     ) -> Self {
         Rehearsal {
-            accounts: Accounts { config: Arc::clone(&config), metadata: metadata.clone(), flags: Arc::clone(&flags) },
+            accounts: Accounts {
+                config: Arc::clone(&config),
+                metadata: metadata.clone(),
+                flags: Arc::clone(&flags),
+                passwords: Arc::default(),
+            },
             parameters: Parameters { config, metadata, flags, uri_cipher, extension: OnceLock::new() },
             knows_cluster,
         }

@@ -1,7 +1,7 @@
 //! Why one object of a definitions document cannot be imported.
 
 use serde_json::Value;
-use warren_cluster::feature_flags::FeatureDenied;
+use warren_cluster::feature_flags::{FeatureDenied, FlagRequired};
 use warren_cluster::field_json::NotATable;
 use warren_queue_host::error::BrokerError;
 
@@ -12,7 +12,7 @@ use crate::operations::admin::AdminError;
 use crate::operations::parameter_limits::ValueTooLarge;
 use crate::operations::policy::SetError;
 use crate::operations::rules::{self, MAX_NAME};
-use crate::{WeakPassword, uri_cipher};
+use crate::uri_cipher;
 
 /// The texts follow the object's name.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +52,7 @@ pub(super) enum Rejection {
     #[error(transparent)]
     Admin(#[from] AdminError),
     #[error(transparent)]
-    Password(#[from] WeakPassword),
+    Flag(#[from] FlagRequired),
     #[error(transparent)]
     Deprecated(#[from] FeatureDenied),
     #[error(transparent)]

@@ -61,7 +61,7 @@ impl Run<'_> {
                 Some(stored) => vhost.update(stored.mod_revision),
                 None => {
                     self.target.accounts.check_vhost_limit(&of.name).map_err(Rejection::from)?;
-                    let create = self.target.accounts.new_vhost(vhost);
+                    let create = self.target.accounts.new_vhost(vhost).await.map_err(Rejection::from)?;
                     match self.actor {
                         // As in RabbitMQ, give the creator full permissions on the new virtual host. Permissions in the
                         // document are imported later and override these.

@@ -13,6 +13,7 @@ mod vhost;
 
 use std::sync::Arc;
 
+use warren_auth::Passwords;
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::records;
@@ -83,4 +84,5 @@ pub struct Accounts {
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) metadata: Metadata,
     pub(crate) flags: Arc<FeatureFlags>,
+    pub(crate) passwords: Arc<Passwords>,
 }

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use warren_auth::PasswordHash;
 use warren_cluster::events::Attributed;
+use warren_cluster::feature_flags::{FlagRequired, Release};
 use warren_cluster::metadata::WriteError;
 use warren_metastore::records::{HashingAlgorithm, Stored, User};
 use warren_metastore::tree::MetaError;
 
 use super::AdminError;
-use crate::PasswordPolicy;
 use crate::operations::Actor;
 use crate::operations::admin::Accounts;
 use crate::operations::rules::{self, ATTEMPTS, Invalid};
@@ -26,21 +27,56 @@ pub enum Password<'a> {
     None,
 }
 
-impl Password<'_> {
-    fn apply(self, user: &mut User, policy: &PasswordPolicy) -> Result<(), Invalid> {
-        match self {
-            Password::Plain(text) => policy.set(user, text)?,
-            Password::Hashed(hash) => {
-                user.password_hash = STANDARD.decode(hash).map_err(|_| Invalid::PasswordHash)?;
-                user.hashing_algorithm = HashingAlgorithm::of_hash(&user.password_hash).ok_or(Invalid::PasswordHash)?;
-            }
-            Password::None => user.password_hash.clear(),
-        }
-        Ok(())
+/// Reads salt and hash in base64.
+fn decode(hash: &str) -> Result<PasswordHash, Invalid> {
+    let bytes = STANDARD.decode(hash).map_err(|_| Invalid::PasswordHash)?;
+    Ok(PasswordHash { algorithm: HashingAlgorithm::of_hash(&bytes).ok_or(Invalid::PasswordHash)?, bytes })
+}
+
+fn set_hash(user: &mut User, hash: Option<&PasswordHash>) {
+    match hash {
+        Some(hash) => hash.give_to(user),
+        None => user.password_hash.clear(),
     }
 }
 
 impl Accounts {
+    /// Hashes a password as `password_hashing_module` says. It may wait for a thread that hashes.
+    #[warren_env::boxed]
+    pub async fn hash_password(&self, password: &str) -> PasswordHash {
+        self.passwords.hash(self.config.passwords.hashing, password.as_bytes()).await
+    }
+
+    /// [`hash_password`](Self::hash_password) for a hash that is going to be stored.
+    pub(crate) async fn hash_to_store(&self, password: &str) -> Result<PasswordHash, FlagRequired> {
+        self.check_algorithm(self.config.passwords.hashing)?;
+        Ok(self.hash_password(password).await)
+    }
+
+    /// Refuses an algorithm that would lock its users out of some nodes.
+    pub(crate) fn check_algorithm(&self, algorithm: HashingAlgorithm) -> Result<(), FlagRequired> {
+        match algorithm {
+            HashingAlgorithm::PBKDF2_SHA256 => self.flags.require(Release::V0_9, "a PBKDF2 password hash"),
+            _ => Ok(()),
+        }
+    }
+
+    /// Validates a password, and returns what is to be stored of it.
+    pub(crate) async fn stored_form(&self, password: Password<'_>) -> Result<Option<PasswordHash>, Invalid> {
+        match password {
+            Password::Plain(text) => {
+                self.config.passwords.check(text)?;
+                Ok(Some(self.hash_to_store(text).await?))
+            }
+            Password::Hashed(text) => {
+                let hash = decode(text)?;
+                self.check_algorithm(hash.algorithm)?;
+                Ok(Some(hash))
+            }
+            Password::None => Ok(None),
+        }
+    }
+
     /// Looks up a user that must exist.
     pub fn existing_user(&self, name: &str) -> Result<Arc<Stored<User>>, AdminError> {
         self.metadata.user(name).ok_or_else(|| AdminError::NoSuchUser(name.to_owned()))
@@ -63,7 +99,8 @@ impl Accounts {
         }
 
         let mut user = User { name: name.into(), ..User::default() };
-        password.apply(&mut user, &self.config.passwords)?;
+        let hash = self.stored_form(password).await?;
+        set_hash(&mut user, hash.as_ref());
         match self.metadata.write(user.create()).by(actor.name()).await {
             Ok(_) => tracing::info!(%actor, user = name, "user created"),
             Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => return Err(exists()),
@@ -84,14 +121,19 @@ impl Accounts {
         actor.require_administrator()?;
         rules::name(name)?;
         rules::user_tags(tags)?;
+        if self.metadata.user(name).is_some_and(|user| actor.is_barred_from(&user)) {
+            return Err(AdminError::UserProtected);
+        }
+
+        let hash = self.stored_form(password).await?;
         let change = |user: &mut User| {
             user.tags = tags.to_vec();
-            password.apply(user, &self.config.passwords)
+            set_hash(user, hash.as_ref());
         };
 
         if self.metadata.user(name).is_none() {
             let mut user = User { name: name.into(), ..User::default() };
-            change(&mut user)?;
+            change(&mut user);
             match self.metadata.write(user.create()).by(actor.name()).await {
                 Ok(_) => {
                     tracing::info!(%actor, user = name, ?tags, "user created");
@@ -112,7 +154,9 @@ impl Accounts {
     #[warren_env::boxed]
     pub async fn set_password(&self, actor: &Actor, name: &str, password: Password<'_>) -> Result<(), AdminError> {
         actor.require_administrator()?;
-        self.update_user(actor, name, |user| password.apply(user, &self.config.passwords)).by(actor.name()).await?;
+        self.user_to_change(actor, name)?;
+        let hash = self.stored_form(password).await?;
+        self.update_user(actor, name, |user| set_hash(user, hash.as_ref())).by(actor.name()).await?;
         tracing::info!(%actor, user = name, "password changed");
         Ok(())
     }
@@ -122,12 +166,7 @@ impl Accounts {
     pub async fn set_user_tags(&self, actor: &Actor, name: &str, tags: &[String]) -> Result<(), AdminError> {
         actor.require_administrator()?;
         rules::user_tags(tags)?;
-        self.update_user(actor, name, |user| {
-            user.tags = tags.to_vec();
-            Ok(())
-        })
-        .by(actor.name())
-        .await?;
+        self.update_user(actor, name, |user| user.tags = tags.to_vec()).by(actor.name()).await?;
         tracing::info!(%actor, user = name, ?tags, "user tags set");
         Ok(())
     }
@@ -142,16 +181,11 @@ impl Accounts {
         Ok(())
     }
 
-    async fn update_user(
-        &self,
-        actor: &Actor,
-        name: &str,
-        change: impl Fn(&mut User) -> Result<(), Invalid>,
-    ) -> Result<(), AdminError> {
+    async fn update_user(&self, actor: &Actor, name: &str, change: impl Fn(&mut User)) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS {
             let stored = self.user_to_change(actor, name)?;
             let mut user = stored.record.clone();
-            change(&mut user)?;
+            change(&mut user);
             match self.metadata.write(user.update(stored.mod_revision)).await {
                 Ok(_) => return Ok(()),
                 Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => {}
@@ -172,20 +206,13 @@ mod tests {
     #[test]
     fn a_hash_says_by_its_length_how_it_was_made() {
         for algorithm in [HashingAlgorithm::Sha256, HashingAlgorithm::Sha512, HashingAlgorithm::Md5] {
-            let mut hashed = User::default();
-            hashed.set_password_with(algorithm, b"secret", [7; 4]);
             let mut user = User::default();
-            Password::Hashed(&STANDARD.encode(&hashed.password_hash))
-                .apply(&mut user, &PasswordPolicy::default())
-                .unwrap();
+            decode(&STANDARD.encode(PasswordHash::compute(algorithm, b"secret").bytes)).unwrap().give_to(&mut user);
             assert!(user.verify(b"secret") && !user.verify(b"other"), "{algorithm:?}");
         }
+        assert_eq!(decode(&STANDARD.encode([7; 48])).unwrap().algorithm, HashingAlgorithm::PBKDF2_SHA256);
         for wrong in ["", "secret", "c2VjcmV0"] {
-            assert_eq!(
-                Password::Hashed(wrong).apply(&mut User::default(), &PasswordPolicy::default()),
-                Err(Invalid::PasswordHash),
-                "{wrong}"
-            );
+            assert_eq!(decode(wrong).err(), Some(Invalid::PasswordHash), "{wrong}");
         }
     }
 }

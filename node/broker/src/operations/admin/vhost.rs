@@ -56,7 +56,8 @@ impl Accounts {
         }
 
         self.check_vhost_limit(name)?;
-        match self.metadata.write(self.new_vhost(settings.applied_to(Vhost::named(name)))).by(actor.name()).await {
+        let create = self.new_vhost(settings.applied_to(Vhost::named(name))).await.map_err(rules::Invalid::from)?;
+        match self.metadata.write(create).by(actor.name()).await {
             Ok(_) => tracing::info!(%actor, vhost = name, "vhost created"),
             Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => {}
             Err(error) => return Err(error.into()),

@@ -56,7 +56,7 @@ async fn open(transport: Transport, broker: Arc<Broker>, settings: Arc<Settings>
 
     let mut names = ClientNames::default();
     let opening = handshake(&mut framed, &mut names, &broker, &settings);
-    let opened = match tokio::time::timeout_at(deadline, opening).await {
+    let opened = match warren_connection::handshake_until(deadline, opening).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(failed)) => {
             failed.log(peer, names);

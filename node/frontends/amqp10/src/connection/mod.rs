@@ -80,7 +80,7 @@ async fn handshake(mut transport: Transport, broker: Arc<Broker>, settings: Arc<
         names.user = Some(login.user.name.to_string());
         open::open(&mut transport, login, &mut names, &broker, &settings).await
     };
-    match tokio::time::timeout_at(deadline, negotiate).await {
+    match warren_connection::handshake_until(deadline, negotiate).await {
         Ok(Ok(opened)) => return Some(Box::new(Running::new(transport, opened, broker, settings))),
         Ok(Err(End::Error(fault) | End::NotAdmitted(fault))) => {
             let Fault { condition, description, .. } = fault;

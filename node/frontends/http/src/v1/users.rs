@@ -2,7 +2,6 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
-use warren_broker::access::salt;
 use warren_broker::definitions::export::limits;
 use warren_broker::operations::admin::{AdminError, Password};
 use warren_management::{Code, access};
@@ -11,7 +10,7 @@ use warren_metastore::records::{HashingAlgorithm, User};
 use crate::Role::Administrator;
 use crate::body::{MAX_NAME, missing};
 use crate::reply::stored;
-use crate::{ApiError, Call, Json, Result, Route, no_content, ok};
+use crate::{ApiError, Audit, Call, Json, Result, Route, no_content, ok};
 
 /// Bounds a `PUT` that keeps losing races with deletes of its user.
 const PUT_RETRIES: usize = 32;
@@ -33,7 +32,10 @@ pub fn routes() -> Vec<Route> {
         ]),
         Route::new("DELETE /users/{user}", Administrator, "Delete a user and close its connections", delete)
             .own_entries(),
-        Route::new("GET /auth/hash_password/{password}", Administrator, "Salt and hash a password", hash),
+        Route::new("GET /auth/hash_password/{password}", Administrator, "Salt and hash a password", hash_from_path),
+        Route::new("POST /auth/hash_password", Administrator, "Salt and hash the password in the body", hash_from_body)
+            .audit(Audit::ReadOnly)
+            .body(&["password:string"]),
     ]
 }
 
@@ -117,8 +119,18 @@ async fn delete_many(call: Call) -> Result {
     no_content()
 }
 
-async fn hash(call: Call) -> Result {
-    let mut user = User::default();
-    user.set_password_with(call.broker.config().passwords.hashing, call.param("password").as_bytes(), salt());
-    ok(json!({"ok": BASE64_STANDARD.encode(user.password_hash)}))
+async fn hash_from_path(call: Call) -> Result {
+    hash(&call, call.param("password")).await
+}
+
+async fn hash_from_body(call: Call) -> Result {
+    let body = call.json()?;
+    let password =
+        body.value("password")?.as_str().ok_or_else(|| ApiError::bad_request("password must be a string"))?;
+    hash(&call, password).await
+}
+
+async fn hash(call: &Call, password: &str) -> Result {
+    let hash = call.broker.accounts().hash_password(password).await;
+    ok(json!({"ok": BASE64_STANDARD.encode(hash.bytes)}))
 }

@@ -140,7 +140,12 @@ async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) ->
         .require(Release::V0_2, "MQTT")
         .map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
     let was_drained = broker.maintenance().is_in_maintenance();
+    let connected_at = Instant::now();
     let login = mqtt.login(connect, transport).await?;
+    // A client that gave up during a slow login never had this connection, so its will must not be published.
+    if connected_at.elapsed() >= LONG_WAIT && transport.has_hung_up() && !admission::has_early_packets(transport) {
+        return Err(Fault::new(Reason::SERVER_UNAVAILABLE, "the client left while it waited for its login"));
+    }
 
     // Check the limits only after the wait, in which a crowd's old connections end.
     let writes = mqtt.writes_of(&login.vhost);

@@ -1,0 +1,253 @@
+//! Hashes and verifies the passwords of internal users.
+//!
+//! A PBKDF2 hash takes tens of milliseconds of a core, so it is computed on a few threads, for which callers wait in
+//! turn. The outcome of a check is remembered. A fleet that shares a user, or an HTTP client that sends its password
+//! with each request, therefore costs one hash.
+
+use std::collections::HashMap;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+use warren_env::time::Instant;
+use warren_env::{blocking, random};
+use warren_metastore::records::{HashingAlgorithm, User};
+
+use crate::cache::{Cache, Key};
+use crate::deadline::Pause;
+use crate::turns::Turns;
+
+const PBKDF2: HashingAlgorithm = HashingAlgorithm::PBKDF2_SHA256;
+/// RabbitMQ's parameters. A stored hash does not say what they were, so they cannot change.
+const ROUNDS: NonZeroU32 = NonZeroU32::new(210_000).unwrap();
+const SALT_BYTES: usize = 16;
+const KEY_BYTES: usize = 32;
+
+/// How long an outcome is remembered. It cannot become wrong, since a new password has a new stored hash.
+const OUTCOME_TTL: Duration = Duration::from_secs(24 * 3600);
+/// Room for 131,072 right passwords, and for 8,192 wrong ones.
+const RIGHT_BYTES: usize = 16 << 20;
+const WRONG_BYTES: usize = 1 << 20;
+/// The line in which new passwords wait, so that they do not wait behind a crowd of logins.
+const NEW_PASSWORDS: &str = "new passwords";
+
+/// A password as a user's record stores it.
+#[derive(Clone)]
+pub struct PasswordHash {
+    /// How it was made.
+    pub algorithm: HashingAlgorithm,
+    /// The salt, and then the hash.
+    pub bytes: Vec<u8>,
+}
+
+impl PasswordHash {
+    /// Hashes a password with a random salt. PBKDF2 blocks the thread, so a node calls [`Passwords::hash`].
+    pub fn compute(algorithm: HashingAlgorithm, password: &[u8]) -> Self {
+        if algorithm != PBKDF2 {
+            let mut user = User::default();
+            user.set_password_with(algorithm, password, (random::id() as u32).to_le_bytes());
+            return PasswordHash { algorithm, bytes: user.password_hash };
+        }
+
+        let salt = [random::id(), random::id()].map(u64::to_le_bytes).concat();
+        let mut key = [0; KEY_BYTES];
+        pbkdf2::derive(PBKDF2_HMAC_SHA256, ROUNDS, &salt, password, &mut key);
+        PasswordHash { algorithm, bytes: [&salt[..], &key[..]].concat() }
+    }
+
+    /// Makes it the user's password.
+    pub fn give_to(&self, user: &mut User) {
+        user.hashing_algorithm = self.algorithm;
+        user.password_hash.clone_from(&self.bytes);
+    }
+}
+
+/// The hashing of a node.
+pub struct Passwords {
+    turns: Arc<Turns>,
+    outcomes: Arc<Mutex<Outcomes>>,
+    /// A lock for each user whose password is being checked. Only its holder waits for a turn, so one user's clients
+    /// take one place in line, and those behind the holder find its outcome.
+    checking: Mutex<HashMap<Arc<str>, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+impl Default for Passwords {
+    /// Leaves half of the cores to the connections that are open.
+    fn default() -> Self {
+        Passwords::with_threads((blocking::cores() / 2).max(1))
+    }
+}
+
+impl Passwords {
+    fn with_threads(threads: usize) -> Self {
+        let outcomes =
+            Outcomes { right: Cache::new(OUTCOME_TTL, RIGHT_BYTES), wrong: Cache::new(OUTCOME_TTL, WRONG_BYTES) };
+        Passwords {
+            // Every hash ends, so nobody has a reason to give up.
+            turns: Arc::new(Turns::new(threads, Duration::MAX)),
+            outcomes: Arc::new(Mutex::new(outcomes)),
+            checking: Mutex::default(),
+        }
+    }
+
+    /// Hashes a new password with a random salt. Only PBKDF2 waits.
+    pub async fn hash(&self, algorithm: HashingAlgorithm, password: &[u8]) -> PasswordHash {
+        if algorithm != PBKDF2 {
+            return PasswordHash::compute(algorithm, password);
+        }
+        let password = password.to_vec();
+        self.in_turn(NEW_PASSWORDS, move || PasswordHash::compute(algorithm, &password)).await
+    }
+
+    /// Whether this is the user's password. Only PBKDF2 waits, in the line that `line` names. The lines alternate.
+    pub async fn verify(&self, user: &User, password: &[u8], line: impl FnOnce() -> String) -> bool {
+        if user.hashing_algorithm != PBKDF2 {
+            return user.verify(password);
+        }
+        if password.is_empty() || user.password_hash.len() != SALT_BYTES + KEY_BYTES {
+            return false;
+        }
+
+        let key = outcome_key(user, password);
+        if let Some(is_right) = self.outcome(&key) {
+            return is_right;
+        }
+
+        let _pause = Pause::begin();
+        let place = Place::take(self, &user.name);
+        let _first = place.lock.lock().await;
+        if let Some(is_right) = self.outcome(&key) {
+            return is_right;
+        }
+
+        let stored = user.password_hash.clone();
+        let password = password.to_vec();
+        let outcomes = Arc::clone(&self.outcomes);
+        // The thread stores the outcome, so that a client which gave up meanwhile finds it at its next attempt.
+        let check = move || {
+            let (salt, expected) = stored.split_at(SALT_BYTES);
+            let is_right = pbkdf2::verify(PBKDF2_HMAC_SHA256, ROUNDS, salt, &password, expected).is_ok();
+            outcomes.lock().insert(key, is_right);
+            is_right
+        };
+        let line = line();
+        self.in_turn(&line, check).await
+    }
+
+    fn outcome(&self, key: &Key) -> Option<bool> {
+        self.outcomes.lock().get(key)
+    }
+
+    async fn in_turn<T: Send + 'static>(&self, line: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
+        match self.turns.run(line, move || Ok(work())).await {
+            Ok(outcome) => outcome,
+            // Only a runtime that is shutting down drops the work, and it drops the caller next.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+/// The outcomes of earlier checks. Wrong passwords have their own room, so that guessing evicts no right one.
+struct Outcomes {
+    right: Cache,
+    wrong: Cache,
+}
+
+impl Outcomes {
+    fn get(&mut self, key: &Key) -> Option<bool> {
+        let now = Instant::now();
+        if self.right.get(key, now).is_some() { Some(true) } else { self.wrong.get(key, now).map(|_| false) }
+    }
+
+    fn insert(&mut self, key: Key, is_right: bool) {
+        let cache = if is_right { &mut self.right } else { &mut self.wrong };
+        cache.insert(key, "", Instant::now());
+    }
+}
+
+/// A digest, so that no password is kept. The stored hash has a fixed length, and salts it.
+fn outcome_key(user: &User, password: &[u8]) -> Key {
+    let name = Sha256::digest(user.name.as_bytes());
+    Sha256::new().chain_update(&user.password_hash).chain_update(name).chain_update(password).finalize().into()
+}
+
+/// A share in a user's entry of [`Passwords::checking`]. The last one removes the entry.
+struct Place<'a> {
+    passwords: &'a Passwords,
+    user: &'a str,
+    lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl<'a> Place<'a> {
+    fn take(passwords: &'a Passwords, user: &'a Arc<str>) -> Self {
+        let lock = Arc::clone(passwords.checking.lock().entry(Arc::clone(user)).or_default());
+        Place { passwords, user, lock }
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        // Give the share up under the map's lock. Otherwise the last two could each leave the entry to the other.
+        let mut checking = self.passwords.checking.lock();
+        drop(std::mem::take(&mut self.lock));
+        if checking.get(self.user).is_some_and(|lock| Arc::strong_count(lock) == 1) {
+            checking.remove(self.user);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    /// `open sesame`, as Python's `hashlib.pbkdf2_hmac` hashes it with the salt 0, 1, ... 15.
+    const SESAME: &str = "AAECAwQFBgcICQoLDA0OD9tlk60AltVr/nyfmP16q0T559IRci24sZ3Wa38gKhFo";
+
+    fn user(name: &str) -> User {
+        let password_hash = BASE64_STANDARD.decode(SESAME).unwrap();
+        User { name: name.into(), password_hash, hashing_algorithm: PBKDF2, ..User::default() }
+    }
+
+    #[tokio::test]
+    async fn the_clients_of_one_user_cost_one_hash_for_each_password() {
+        let passwords = Arc::new(Passwords::with_threads(2));
+        let hashes = Arc::new(AtomicUsize::new(0));
+        let mut logins = JoinSet::new();
+        for password in ["open sesame", "open barley"].repeat(100) {
+            let passwords = Arc::clone(&passwords);
+            let hashes = Arc::clone(&hashes);
+            logins.spawn(async move {
+                let line = || hashes.fetch_add(1, Ordering::Relaxed).to_string();
+                let is_right = passwords.verify(&user("fleet"), password.as_bytes(), line).await;
+                assert_eq!(is_right, password == "open sesame");
+            });
+        }
+
+        logins.join_all().await;
+        assert_eq!(hashes.load(Ordering::Relaxed), 2);
+        assert!(passwords.checking.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_known_password_needs_no_turn_and_ends_with_its_hash() {
+        let passwords = Passwords::with_threads(1);
+        let mut user = user("poller");
+        assert!(passwords.verify(&user, b"open sesame", String::new).await);
+
+        let only_turn = passwords.turns.take("").await.unwrap();
+        assert!(passwords.verify(&user, b"open sesame", String::new).await);
+        drop(only_turn);
+
+        passwords.hash(PBKDF2, b"new").await.give_to(&mut user);
+        assert!(!passwords.verify(&user, b"open sesame", String::new).await);
+        assert!(passwords.verify(&user, b"new", String::new).await);
+    }
+}
