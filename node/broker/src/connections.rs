@@ -273,6 +273,10 @@ impl Connection {
 
     /// `peer -> local`, as RabbitMQ names a connection.
     pub fn name(&self) -> String {
+        // The clients of Unix sockets have no ports to tell them apart. The time does so across nodes and restarts.
+        if self.info.peer == warren_net::UNIX_ADDRESS {
+            return format!("local:{}-{} -> local", self.connected_at, self.id);
+        }
         format!("{} -> {}", self.info.peer, self.info.local)
     }
 

@@ -211,10 +211,10 @@ impl std::fmt::Display for Listen {
 /// A listener: `5672`, `127.0.0.1:5672`, `[::1]:5672`, or the path of a Unix socket, also as `unix:PATH:0`.
 pub fn listener(text: &str) -> Result<Listen, ValueError> {
     if let Some(path) = text.strip_prefix("local:").or_else(|| text.strip_prefix("unix:")) {
-        return Ok(Listen::Unix(path.strip_suffix(":0").unwrap_or(path).into()));
+        return socket_path(path);
     }
     if text.starts_with('/') {
-        return Ok(Listen::Unix(text.into()));
+        return socket_path(text);
     }
     match text.rsplit_once(':') {
         None => Ok(Listen::Tcp { ip: None, port: port(text)? }),
@@ -223,6 +223,18 @@ pub fn listener(text: &str) -> Result<Listen, ValueError> {
             Ok(Listen::Tcp { ip: Some(ip(address)?), port })
         }
     }
+}
+
+/// A path, with or without the port 0 that RabbitMQ requires. A relative one begins in the working directory.
+fn socket_path(text: &str) -> Result<Listen, ValueError> {
+    let path = match text.rsplit_once(':') {
+        Some((path, "0")) => path,
+        Some((_, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => {
+            return Err(ValueError::Must { rule: "have the port 0 after the path of a Unix socket" });
+        }
+        _ => text,
+    };
+    std::path::absolute(path).map(Listen::Unix).map_err(|_| ValueError::Must { rule: "name the path of a Unix socket" })
 }
 
 /// One word out of `choices`.
@@ -285,7 +297,7 @@ mod tests {
         for socket in ["/run/w.sock", "local:/run/w.sock", "unix:/run/w.sock:0"] {
             assert_eq!(listener(socket).unwrap(), Listen::Unix("/run/w.sock".into()), "{socket}");
         }
-        for wrong in ["0", "70000", "host:5672", "1.2.3.4:", ""] {
+        for wrong in ["0", "70000", "host:5672", "1.2.3.4:", "", "unix:", "unix::0", "unix:/run/w.sock:5672"] {
             assert!(listener(wrong).is_err(), "{wrong}");
         }
     }

@@ -21,12 +21,14 @@ mod socket;
 mod socket_tests;
 pub mod tcp;
 mod tls;
+mod unix;
 
 pub use descriptors::{ConnectionLimit, reserved_descriptors};
 pub use dispatch::AmqpDispatch;
 pub use listener::{Handler, Listener, ListenerOptions, TcpOptions};
-pub use socket::{Socket, is_reset};
+pub use socket::{Socket, UNIX_ADDRESS, is_reset};
 pub use tls::{
     Applied, Certificate, CertificateFile, HandshakeError, LoginFrom, PeerTls, SanType, TlsAcceptor, TlsConnector,
     TlsError, TlsInfo, TlsOptions, forward_proxy, http_agent,
 };
+pub use unix::check_socket_path;

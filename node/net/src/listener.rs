@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +12,9 @@ use tokio::time::timeout_at;
 use tracing::{debug, info, warn};
 use warren_env::time::Instant;
 
-use crate::tcp::{self, TcpListener};
-use crate::{ConnectionLimit, HandshakeError, Socket, TlsAcceptor, proxy};
+use crate::tcp::{self, TcpListener, TcpStream};
+use crate::unix::SocketFile;
+use crate::{ConnectionLimit, HandshakeError, Socket, TlsAcceptor, UNIX_ADDRESS, proxy};
 
 /// Pause after a failed accept, so that the loop does not spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -106,19 +108,55 @@ impl Handler {
 /// A bound socket.
 #[derive(Debug)]
 pub struct Listener {
-    listener: TcpListener,
+    bound: Bound,
     options: Arc<ListenerOptions>,
+}
+
+#[derive(Debug)]
+enum Bound {
+    Tcp(TcpListener),
+    Unix(SocketFile),
+}
+
+impl Bound {
+    async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        match self {
+            Bound::Tcp(listener) => listener.accept().await,
+            Bound::Unix(file) => Ok((file.accept().await?, UNIX_ADDRESS)),
+        }
+    }
+
+    /// Fails only if the client has reset the connection already.
+    fn socket(&self, stream: TcpStream, peer: SocketAddr, options: &TcpOptions) -> io::Result<Socket> {
+        if matches!(self, Bound::Unix(_)) {
+            return Ok(Socket::of_unix(stream));
+        }
+        if let Err(error) = tcp::configure(&stream, options) {
+            info!(%peer, %error, "failed to set TCP option");
+        }
+        Socket::new(stream)
+    }
 }
 
 impl Listener {
     /// Binds an address. Must be called inside a tokio runtime.
     pub fn bind(address: SocketAddr, options: ListenerOptions) -> io::Result<Self> {
-        Ok(Listener { listener: tcp::listen_dual_stack(address, options.tcp.backlog)?, options: Arc::new(options) })
+        let bound = Bound::Tcp(tcp::listen_dual_stack(address, options.tcp.backlog)?);
+        Ok(Listener { bound, options: Arc::new(options) })
+    }
+
+    /// Binds a Unix socket, whose file lasts as long as the listener. Of the TCP options only the backlog applies.
+    pub fn bind_unix(path: &Path, options: ListenerOptions) -> io::Result<Self> {
+        let bound = Bound::Unix(SocketFile::bind(path, options.tcp.backlog)?);
+        Ok(Listener { bound, options: Arc::new(options) })
     }
 
     /// The address it is bound to.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+        match &self.bound {
+            Bound::Tcp(listener) => listener.local_addr(),
+            Bound::Unix(_) => Ok(UNIX_ADDRESS),
+        }
     }
 
     /// Accepts connections until the returned task is aborted. Accepted connections outlive it.
@@ -130,7 +168,7 @@ impl Listener {
         let mut refused = 0_u64;
         let mut next_log = Instant::now();
         loop {
-            let (stream, peer) = match self.listener.accept().await {
+            let (stream, peer) = match self.bound.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     warn!(%error, "failed to accept connection");
@@ -149,11 +187,7 @@ impl Listener {
                     continue;
                 }
             };
-            if let Err(error) = tcp::configure(&stream, &self.options.tcp) {
-                info!(%peer, %error, "failed to set TCP option");
-            }
-            // Fails only if the client has reset the connection already.
-            if let Ok(socket) = Socket::new(stream) {
+            if let Ok(socket) = self.bound.socket(stream, peer, &self.options.tcp) {
                 tokio::spawn(establish(socket.holding(permits), Arc::clone(&self.options), handler.clone()));
             }
         }

@@ -1,7 +1,7 @@
 //! A connected socket, with or without TLS.
 
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -13,6 +13,9 @@ use crate::listener::Permits;
 use crate::proxy;
 use crate::tcp::TcpStream;
 use crate::tls::{Certificate, HandshakeError, Session, TlsInfo};
+
+/// Stands for both ends of a connection over a Unix socket. As in RabbitMQ, such a client counts as loopback.
+pub const UNIX_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// A TCP connection, with or without TLS.
 ///
@@ -35,15 +38,16 @@ impl Socket {
         let tcp = tcp.into();
         let peer = tcp.peer_addr()?;
         let local = tcp.local_addr()?;
-        Ok(Socket {
-            tcp,
-            tls: None,
-            peer,
-            local,
-            loopback: is_loopback(peer),
-            opened_at: Instant::now(),
-            _permits: None,
-        })
+        Ok(Socket::between(tcp, peer, local))
+    }
+
+    /// Wraps a connection that a Unix socket has accepted.
+    pub(crate) fn of_unix(stream: TcpStream) -> Self {
+        Socket::between(stream, UNIX_ADDRESS, UNIX_ADDRESS)
+    }
+
+    fn between(tcp: TcpStream, peer: SocketAddr, local: SocketAddr) -> Self {
+        Socket { tcp, tls: None, peer, local, loopback: is_loopback(peer), opened_at: Instant::now(), _permits: None }
     }
 
     pub(crate) fn holding(self, permits: Permits) -> Self {

@@ -68,8 +68,7 @@ impl BootError {
             | FirstBoot(_)
             | Identity(_)
             | UnreadableDefinitions(_)
-            | Import(_)
-            | Listen(ListenError::Unsupported(_)) => Exit::Config,
+            | Import(_) => Exit::Config,
         }
     }
 }

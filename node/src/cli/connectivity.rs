@@ -1,7 +1,7 @@
 //! `check_port_connectivity`: whether the ports that the node says it listens on can be reached from here.
 
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 
 use super::{Call, format};
 use crate::process::exit::Exit;
@@ -27,7 +27,16 @@ pub async fn check(call: &Call) -> Exit {
     let mut missed = Vec::new();
     for listener in reply.value["listeners"].as_array().into_iter().flatten() {
         let Some(port) = listener["port"].as_u64().and_then(|port| u16::try_from(port).ok()) else { continue };
-        let host = match (call.text("address"), listener["interface"].as_str().unwrap_or_default()) {
+        let interface = listener["interface"].as_str().unwrap_or_default();
+        if interface.starts_with('/') {
+            // A Unix socket has no port, and can be reached only on the node's own machine.
+            if call.target.is_local() && UnixStream::connect(interface).await.is_err() {
+                missed.push(listener.clone());
+            }
+            continue;
+        }
+
+        let host = match (call.text("address"), interface) {
             ("", "" | "[::]" | "0.0.0.0") => node.host(),
             ("", interface) => interface.trim_matches(['[', ']']),
             (address, _) => address,

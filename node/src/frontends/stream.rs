@@ -189,9 +189,14 @@ impl Settings {
     fn endpoints(&self, node: &str) -> Vec<Endpoint> {
         let host = self.tcp.advertised_host.as_deref().or(node.rsplit('@').next()).unwrap_or_default();
         let endpoint = |(listeners, tls): (&StreamListeners, bool)| {
-            let Listen::Tcp { port, .. } = listeners.addresses.first()? else { return None };
+            let bound = listeners.addresses.iter().find_map(|listen| match listen {
+                Listen::Tcp { port, .. } => Some(*port),
+                Listen::Unix(_) => None,
+            });
+            // Behind a proxy, a listener on a Unix socket has only the advertised port.
+            let port = listeners.advertised_port.or(bound).filter(|_| !listeners.addresses.is_empty())?;
             let host = listeners.advertised_host.as_deref().unwrap_or(host).to_owned();
-            Some(Endpoint { host, port: listeners.advertised_port.unwrap_or(*port), tls })
+            Some(Endpoint { host, port, tls })
         };
         [(&self.tcp, false), (&self.ssl, true)].into_iter().filter_map(endpoint).collect()
     }

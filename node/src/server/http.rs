@@ -1,6 +1,6 @@
 //! The HTTP listeners. They stay open while the node is drained.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use warren_broker::Broker;
@@ -98,11 +98,11 @@ fn listener_options(
     }
 }
 
-/// A node that serves AMQP only on loopback opens no wider port unasked.
+/// A node that serves AMQP only on loopback or on Unix sockets opens no wider port unasked.
 fn default_ip(settings: &Settings) -> Option<IpAddr> {
     let loopback = |listen: &Listen| match listen {
         Listen::Tcp { ip, .. } => ip.filter(IpAddr::is_loopback),
-        Listen::Unix(_) => None,
+        Listen::Unix(_) => Some(Ipv4Addr::LOCALHOST.into()),
     };
     let ips: Option<Vec<IpAddr>> =
         settings.listeners.amqp().iter().chain(&settings.listeners.ssl).map(loopback).collect();

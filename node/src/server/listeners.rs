@@ -20,9 +20,6 @@ use crate::frontends::{self, Context};
 /// Why a socket could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    /// This version has no such listeners.
-    #[error("listeners: Unix sockets such as {0} are not supported yet")]
-    Unsupported(String),
     /// The address is not to be had.
     #[error("cannot listen on {0}: {1}")]
     Unusable(String, io::Error),
@@ -145,14 +142,22 @@ impl ClientListeners {
                 };
                 let address =
                     listener.local_addr().map_err(|error| ListenError::Unusable(listen.to_string(), error))?;
-                bound.push((position, service, address, listener));
+                bound.push((position, service, listen, address, listener));
             }
         }
 
         // Listings and the log keep the order of `services`.
         bound.sort_by_key(|(position, ..)| *position);
         let mut open = self.open.lock();
-        for (_, Service { protocol, purpose, options, handler, .. }, address, listener) in bound {
+        for (_, Service { protocol, purpose, options, handler, .. }, listen, address, listener) in bound {
+            let mut listening = Listening { tls: options.tls.clone(), ..Listening::new(address, protocol, purpose) };
+            let address = match listen {
+                Listen::Tcp { .. } => address.to_string(),
+                Listen::Unix(_) => {
+                    listening.interface = listen.to_string();
+                    listen.to_string()
+                }
+            };
             tracing::info!(%address, "listening for {purpose}");
             // Testcontainers waits for RabbitMQ's exact line, so the address is in the text instead of a field.
             match *protocol {
@@ -160,7 +165,6 @@ impl ClientListeners {
                 "amqp/ssl" => tracing::info!("started TLS (SSL) listener on {address}"),
                 _ => {}
             }
-            let listening = Listening { tls: options.tls.clone(), ..Listening::new(address, protocol, purpose) };
             open.push((listening, listener.serve(handler.clone())));
         }
         Ok(())
@@ -230,9 +234,19 @@ pub fn any_address() -> IpAddr {
 /// Finds addresses that the host lacks or that two listeners claim. It binds no configured port: the node may have it.
 pub fn check(settings: &Settings) -> Result<(), ListenError> {
     let mut claimed: Vec<(Option<IpAddr>, u16)> = Vec::new();
-    for listen in required_addresses(settings) {
-        let Listen::Tcp { ip, port } = listen else { return Err(ListenError::Unsupported(listen.to_string())) };
+    let addresses = required_addresses(settings);
+    for (at, listen) in addresses.iter().enumerate() {
         let unusable = |error| ListenError::Unusable(listen.to_string(), error);
+        let (ip, port) = match listen {
+            Listen::Tcp { ip, port } => (*ip, *port),
+            Listen::Unix(_) if addresses[..at].contains(listen) => {
+                return Err(unusable(io::Error::other("another listener of this node has that path")));
+            }
+            Listen::Unix(path) => {
+                warren_net::check_socket_path(path).map_err(unusable)?;
+                continue;
+            }
+        };
         if let Some(ip) = ip {
             std::net::TcpListener::bind((ip, 0)).map_err(unusable)?;
         }
@@ -274,9 +288,11 @@ fn overlap(a: Option<IpAddr>, b: Option<IpAddr>) -> bool {
 }
 
 fn bind(listen: &Listen, options: &ListenerOptions) -> Result<Listener, ListenError> {
-    let address = match listen {
-        Listen::Tcp { ip, port } => SocketAddr::new(ip.unwrap_or_else(any_address), *port),
-        Listen::Unix(path) => return Err(ListenError::Unsupported(path.display().to_string())),
+    let bound = match listen {
+        Listen::Tcp { ip, port } => {
+            Listener::bind(SocketAddr::new(ip.unwrap_or_else(any_address), *port), options.clone())
+        }
+        Listen::Unix(path) => Listener::bind_unix(path, options.clone()),
     };
-    Listener::bind(address, options.clone()).map_err(|error| ListenError::Unusable(listen.to_string(), error))
+    bound.map_err(|error| ListenError::Unusable(listen.to_string(), error))
 }

@@ -119,9 +119,9 @@ pub struct ProcessInfo {
 /// A socket that the node listens on.
 #[derive(Clone, Debug)]
 pub struct Listening {
-    /// The IP address without the port. An IPv6 address is in brackets.
+    /// The IP address without the port. An IPv6 address is in brackets. A Unix socket has its path here.
     pub interface: String,
-    /// The port.
+    /// The port, or 0 for a Unix socket.
     pub port: u16,
     /// The protocol's name, such as `amqp` or `clustering`.
     pub protocol: &'static str,

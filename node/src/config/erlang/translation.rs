@@ -315,6 +315,7 @@ fn listener(term: &Term) -> Option<String> {
     Some(match address.as_str() {
         "auto" => port,
         "localhost" => format!("127.0.0.1:{port}"),
+        _ if address.starts_with("unix:") || address.starts_with("local:") => format!("{address}:{port}"),
         _ if address.contains(':') => format!("[{address}]:{port}"),
         _ => format!("{address}:{port}"),
     })

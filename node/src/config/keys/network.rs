@@ -7,9 +7,13 @@ use crate::config::value::{self, Listen};
 use crate::config::{outgoing_tls, tls};
 
 pub(super) const LISTENERS: &[Key] = &[
-    key("listeners.tcp.*", "", "an AMQP listener: `5672`, `127.0.0.1:5672` or `[::1]:5672`")
-        .parsed(|d, key, v| d.listeners.set(key, v))
-        .unset("port 5672, all addresses"),
+    key(
+        "listeners.tcp.*",
+        "",
+        "an AMQP listener: `5672`, `127.0.0.1:5672`, `[::1]:5672` or a [Unix socket](#unix-sockets)",
+    )
+    .parsed(|d, key, v| d.listeners.set(key, v))
+    .unset("port 5672, all addresses"),
     key("listeners.tcp", "", "`none` opens no TCP listener, whatever other lines say")
         .parsed(|d, key, v| d.listeners.set(key, v))
         .shown(|s| addresses(&s.listeners.amqp())),

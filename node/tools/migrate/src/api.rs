@@ -193,6 +193,8 @@ impl Api {
         let mut listeners: Vec<_> = listeners.filter(|listener| listener["protocol"] == protocol).collect();
         listeners.sort_by_key(|listener| listener["node"] != overview["node"]);
         let mut ports: Vec<u16> = listeners.iter().filter_map(|at| at["port"].as_u64()?.try_into().ok()).collect();
+        // A listener on a Unix socket is listed with the port 0.
+        ports.retain(|port| *port != 0);
         ports.dedup();
         Ok(ports)
     }
