@@ -192,6 +192,8 @@ fn plugins_open_and_close_their_listeners() {
     assert!(is_open());
     expect(plugins(node, "enable rabbitmq_top"), 0, "Note: plugin rabbitmq_top only concerns Erlang");
     expect(plugins(node, "disable rabbitmq_top"), 0, "Plugin configuration unchanged");
+    expect(plugins(node, "enable rabbitmq_tracing"), 0, "Note: plugin rabbitmq_tracing is not available");
+    expect(plugins(node, "enable rabbitmq_trust_store"), 70, "plugins_not_found");
 }
 
 #[test]

@@ -79,6 +79,10 @@ const CATALOGUE: &[(&str, &[&str])] = &[
     ("rabbitmq_web_stomp", &["rabbitmq_stomp"]),
 ];
 
+/// Plugins that Warren lacks, each with a dependency that set-ups enable only through it.
+const ABSENT: &[(&str, Plugin)] =
+    &[("rabbitmq_web_mqtt_examples", Plugin::WebMqtt), ("rabbitmq_web_stomp_examples", Plugin::WebStomp)];
+
 /// A set of plugins that includes their dependencies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plugins([bool; CATALOGUE.len()]);
@@ -93,7 +97,7 @@ impl Plugins {
     /// All that Warren provides.
     pub const ALL: Plugins = Plugins([true; CATALOGUE.len()]);
 
-    /// These plugins and their dependencies. Names outside [`Plugins::ALL`] are skipped.
+    /// These plugins and their dependencies. A name outside [`Plugins::ALL`] adds at most its dependencies.
     pub fn resolve(names: impl IntoIterator<Item = impl AsRef<str>>) -> Plugins {
         let mut plugins = Plugins::default();
         names.into_iter().for_each(|name| plugins.insert(name.as_ref()));
@@ -119,10 +123,23 @@ impl Plugins {
         if let Some(at) = position(name) {
             self.0[at] = true;
             CATALOGUE[at].1.iter().for_each(|dependency| self.insert(dependency));
+        } else if let Some((_, dependency)) = ABSENT.iter().find(|(absent, _)| *absent == name) {
+            self.insert(dependency.name());
         }
     }
 }
 
 fn position(name: &str) -> Option<usize> {
     CATALOGUE.iter().position(|(known, _)| *known == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_absent_examples_bring_in_their_protocols() {
+        let plugins = Plugins::resolve(["rabbitmq_web_mqtt_examples", "rabbitmq_web_stomp_examples", "other"]);
+        assert_eq!(plugins.names(), ["rabbitmq_mqtt", "rabbitmq_stomp", "rabbitmq_web_mqtt", "rabbitmq_web_stomp"]);
+    }
 }

@@ -12,7 +12,7 @@ use warren_metastore::projections::ResourcePattern;
 use super::target::{Failure, NodeReply};
 use super::{Call, usage};
 use crate::config::environment::{self, Environment};
-use crate::config::plugins::{PluginSource, PluginStatus, erlang_only_note};
+use crate::config::plugins::{PluginSource, PluginStatus, absence_note};
 use crate::process::exit::Exit;
 
 /// A failure has been reported already.
@@ -173,7 +173,7 @@ fn new_list(call: &Call, action: Action, status: &PluginStatus) -> CliResult<BTr
     let disables = action == Action::Disable;
     let mut list = if action == Action::Set { BTreeSet::new() } else { explicit(call, status)? };
     let is_known =
-        |name: &str| Plugins::ALL.contains(name) || erlang_only_note(name).is_some() || disables && list.contains(name);
+        |name: &str| Plugins::ALL.contains(name) || absence_note(name).is_some() || disables && list.contains(name);
     if let Some(name) = named.iter().find(|name| !is_known(name)) {
         let hint = "Erlang plugins (.ez files) cannot be loaded; `rabbitmq-plugins list` shows the built-in ones.";
         // Exit status 70, as from rabbitmq-plugins.
@@ -182,7 +182,7 @@ fn new_list(call: &Call, action: Action, status: &PluginStatus) -> CliResult<BTr
     if disables {
         list.retain(|kept| !named.iter().any(|name| name == kept || Plugins::resolve([kept]).contains(name)));
     } else {
-        named.iter().copied().filter_map(erlang_only_note).for_each(|note| complain!("Note: {note}"));
+        named.iter().copied().filter_map(absence_note).for_each(|note| complain!("Note: {note}"));
         list.extend(named.into_iter().map(str::to_owned));
     }
     Ok(list)

@@ -14,9 +14,31 @@ const DEFAULTS: [Plugin; 3] = [Plugin::Management, Plugin::Shovel, Plugin::Feder
 /// Plugins that inspect Erlang's runtime or are libraries for other plugins. Without them no client misses anything.
 const ERLANG_ONLY: &[&str] = &["amqp10_client", "amqp_client", "cowboy", "cowlib", "rabbitmq_top"];
 
-/// Why a plugin may be enabled although Warren does not have it, if so.
-pub fn erlang_only_note(name: &str) -> Option<String> {
-    ERLANG_ONLY.contains(&name).then(|| format!("plugin {name} only concerns Erlang and has no effect in Warren"))
+/// RabbitMQ's other plugins that Warren lacks, and that restrict nothing by being enabled. A backend acts only once the
+/// configuration names it, which stops the boot.
+const ABSENT: &[&str] = &[
+    "rabbitmq_auth_backend_internal_loopback",
+    "rabbitmq_aws",
+    "rabbitmq_peer_discovery_aws",
+    "rabbitmq_sharding",
+    "rabbitmq_tracing",
+    "rabbitmq_web_mqtt_examples",
+    "rabbitmq_web_stomp_examples",
+];
+
+/// What to tell an operator who enables a plugin that Warren lacks. `None` if it may not be enabled.
+pub fn absence_note(name: &str) -> Option<String> {
+    if ERLANG_ONLY.contains(&name) {
+        return Some(format!("plugin {name} only concerns Erlang and has no effect in Warren"));
+    }
+    ABSENT.contains(&name).then(|| unavailable(name))
+}
+
+fn unavailable(name: &str) -> String {
+    match Plugins::resolve([name]).names().join(" and ") {
+        dependencies if dependencies.is_empty() => format!("plugin {name} is not available in Warren"),
+        dependencies => format!("plugin {name} is not available in Warren, but it enables {dependencies}"),
+    }
 }
 
 /// Plugins with the first part of their configuration keys, in the order of their warnings.
@@ -135,7 +157,7 @@ impl PluginSource {
             // With TLS, the missing trust store is an error: in RabbitMQ, that plugin alone makes client certificates
             // mandatory.
             let list = if name == "rabbitmq_trust_store" && has_tls { &mut *problems } else { &mut *warnings };
-            let text = erlang_only_note(name).unwrap_or_else(|| format!("plugin {name} is not available in Warren"));
+            let text = absence_note(name).unwrap_or_else(|| unavailable(name));
             list.push(self.problem(text));
         }
         let agrees = |list: &Path| read_file(list).is_ok_and(|listed| listed == names);
