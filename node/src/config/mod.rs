@@ -136,6 +136,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         tls.finish(&mut settings, node, &assignments, problems, warnings);
     }
     settings.plugins = plugin_source.load(settings.tls.clients.is_some(), problems, warnings);
+    warn_of_proxied_streams(&settings, &assignments, warnings);
     (settings.auth.backends, settings.auth.http_backends) = auth::chains(&assignments, problems, warnings);
     let http_chain = settings.auth.http_backends.as_ref().unwrap_or(&settings.auth.backends);
     settings.management.api.sign_in = sign_in::read(&assignments, http_chain, problems, warnings);
@@ -192,6 +193,18 @@ fn locate(problem: &mut Problem, assignments: &[syntax::Assignment]) {
     let first = assignments.iter().find(|line| line.key.join(".").starts_with(&format!("{key}.")));
     if let Some(first) = first.filter(|_| problem.origin == Origin::File("configuration".into())) {
         problem.origin = first.origin.clone();
+    }
+}
+
+/// RabbitMQ's `proxy_protocol` does not cover stream listeners, so their clients may come without a PROXY header.
+fn warn_of_proxied_streams(settings: &Settings, assignments: &[syntax::Assignment], warnings: &mut Vec<Problem>) {
+    let is_affected = settings.listeners.proxy_protocol
+        && settings.plugins.is_enabled(warren_broker::plugins::Plugin::Stream)
+        && settings.frontends.streams_inherit_proxy_protocol();
+    if is_affected && let Some(line) = assignments.iter().rfind(|line| line.name() == "proxy_protocol") {
+        let text = "also applies to stream listeners, unlike in RabbitMQ: set stream.proxy_protocol to false if stream \
+                    clients connect directly, and to true otherwise";
+        warn_once(warnings, line, text);
     }
 }
 

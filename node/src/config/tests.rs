@@ -450,3 +450,21 @@ fn none_for_one_loopback_user_counts_as_false_with_a_warning() {
     assert_eq!(beside_guest.settings.auth.loopback_users, ["guest"]);
     assert!(load_text("loopback_users.guest = ture", &[]).is_err());
 }
+
+#[test]
+fn proxy_protocol_warns_of_stream_listeners_that_inherit_it() {
+    for (lines, plugins, warns) in [
+        ("proxy_protocol = true", "rabbitmq_stream", true),
+        ("proxy_protocol = true", "rabbitmq_mqtt", false),
+        ("proxy_protocol = false", "rabbitmq_stream", false),
+        ("proxy_protocol = true\nstream.proxy_protocol = true", "rabbitmq_stream", false),
+        ("proxy_protocol = true\nstream.listeners.tcp = none", "rabbitmq_stream", false),
+    ] {
+        let found = load_text(lines, &[("WARREN_ENABLED_PLUGINS", plugins)]).unwrap();
+        assert_eq!(
+            found.warnings.iter().any(|warning| warning.text.contains("stream.proxy_protocol")),
+            warns,
+            "{lines}"
+        );
+    }
+}

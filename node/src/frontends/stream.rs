@@ -227,3 +227,11 @@ fn frontend_settings(&Context { settings, shared, .. }: &Context<'_>) -> warren_
         tuning: settings.frontends.stream.tuning.clone(),
     }
 }
+
+impl super::Settings {
+    /// Whether there are stream listeners that follow the core's `proxy_protocol`.
+    pub fn streams_inherit_proxy_protocol(&self) -> bool {
+        let Settings { tcp, ssl, proxy_protocol, .. } = &self.stream;
+        proxy_protocol.is_none() && [tcp, ssl].iter().any(|listeners| !listeners.addresses.is_empty())
+    }
+}
