@@ -21,6 +21,7 @@ const PROTECTIVE: &[ProtectiveKey] = &[
     ("management.load_definitions|login_session_timeout|disable_basic_auth", &["false"]),
     ("management.csp|hsts.policy", &[]),
     ("management.http.max_body_size", &[]),
+    ("management.polling_consumer.max_messages|max_payload_bytes", &[]),
     ("management.listener.ip|ssl", &["false"]),
     ("management.restrictions.*.disabled", &["false"]),
     ("management|prometheus.tcp.listener", &[]),
@@ -29,7 +30,7 @@ const PROTECTIVE: &[ProtectiveKey] = &[
     ("prometheus.authentication.enabled", &["false"]),
     ("raft|stream.data_dir", &[]),
     ("runtime_parameters.limits.*", &["infinity"]),
-    ("runtime_parameters.global.max_value_size", &[]),
+    ("runtime_parameters.global.max_value_size|max_name_length", &[]),
 ];
 
 /// Addresses of listeners. A misspelt one would leave the default, which is all interfaces.

@@ -60,8 +60,11 @@ const RESTRICTIONS: &str = r#"
     management.disable_basic_auth = true
     management.headers.frame_options = SAMEORIGIN
     management.hsts.policy = max-age=9
+    management.http.hide_allow_header = true
     management.http.max_body_size = 500
     management.login_session_timeout = 5
+    management.polling_consumer.max_messages = 5
+    management.polling_consumer.max_payload_bytes = 500
     management.restrictions.operator_policy_changes.disabled = true
     management.restrictions.quorum_queue_replica_operations.disabled = true
     management.ssl.max_connections = 5
@@ -76,12 +79,16 @@ const RESTRICTIONS: &str = r#"
     mqtt.max_connections = 5
     mqtt.max_packet_size_authenticated = 500
     mqtt.max_packet_size_unauthenticated = 500
+    mqtt.max_topic_filters_per_packet = 5
+    mqtt.max_user_properties_per_packet = 5
     mqtt.proxy_protocol = true
     mqtt.retained_message_store.max_messages = 5
     mqtt.retained_message_store.max_size_bytes = 500
     mqtt.ssl_cert_client_id_from = common_name
     password_hashing_module = rabbit_password_hashing_sha512
     peer.ip = 127.0.0.1 | distribution.listener.interface = 127.0.0.1
+    policies.max_definition_size = 500
+    policies.max_name_length = 5
     prevent_startup_if_node_was_reset = true
     prometheus.authentication.enabled = true
     prometheus.ssl.max_connections = 5
@@ -90,6 +97,7 @@ const RESTRICTIONS: &str = r#"
     proxy_protocol = true
     queue_types.classic.enabled = false | queue_types.quorum.enabled = false | queue_types.stream.enabled = false
     raft.data_dir = /volume
+    runtime_parameters.global.max_name_length = 5
     runtime_parameters.global.max_value_size = 500
     runtime_parameters.limits.federation = 5 | runtime_parameters.limits.federation-upstream = 5
     runtime_parameters.limits.shovel = 5 | runtime_parameters.limits.federation-upstream-set = 5
@@ -102,10 +110,13 @@ const RESTRICTIONS: &str = r#"
     stomp.default_user = sensor
     stomp.listeners.tcp.1 = 127.0.0.1:1 | stomp.listeners.tcp = none
     stomp.login_timeout = 1s
+    stomp.max_connections = 5
     stomp.max_frame_size = 500
+    stomp.max_frame_size_unauthenticated = 500
     stomp.proxy_protocol = true
     stream.data_dir = /volume
     stream.frame_max = 500
+    stream.initial_frame_max = 500
     stream.listeners.tcp.1 = 127.0.0.1:1 | stream.listeners.tcp = none
     stream.max_connections = 5
     stream.max_super_stream_partitions = 5
@@ -117,15 +128,20 @@ const RESTRICTIONS: &str = r#"
     web_amqp.proxy_protocol = true
     web_amqp.tcp.ip = 127.0.0.1 | web_amqp.tcp.listener = none
     web_amqp.ws_opts.max_frame_size = 500
+    web_mqtt.allow_origins = same_origin
     web_mqtt.allow_origins.1 = https://example.com
     web_mqtt.hsts.policy = max-age=9
     web_mqtt.max_connections = 5
     web_mqtt.proxy_protocol = true
+    web_mqtt.strict_origin_validation = true
     web_mqtt.tcp.ip = 127.0.0.1 | web_mqtt.tcp.listener = none
     web_mqtt.ws_opts.max_frame_size = 500
+    web_stomp.allow_origins = same_origin
     web_stomp.allow_origins.1 = https://example.com
+    web_stomp.hsts.policy = max-age=9
     web_stomp.max_connections = 5
     web_stomp.proxy_protocol = true
+    web_stomp.strict_origin_validation = true
     web_stomp.tcp.ip = 127.0.0.1 | web_stomp.tcp.listener = none
     web_stomp.ws_opts.max_frame_size = 500
 "#;

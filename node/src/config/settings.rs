@@ -160,6 +160,12 @@ pub struct Limits {
     pub parameters: Vec<(String, u64)>,
     /// Largest value of a global parameter, in bytes of JSON.
     pub global_parameter_size: Option<u64>,
+    /// Longest name of a global parameter, in bytes.
+    pub global_parameter_name: Option<u64>,
+    /// Longest name of a policy, in bytes.
+    pub policy_name: Option<u64>,
+    /// Largest definition of a policy, in bytes of JSON.
+    pub policy_definition: Option<u64>,
     /// Queue types that cannot be declared.
     pub disabled_queue_types: Vec<String>,
     /// Most client connections of this node.

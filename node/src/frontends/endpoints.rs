@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use warren_connection::websocket::{ALPN, RequestLimits, WebSocketSettings};
+use warren_connection::websocket::{ALPN, RequestLimits, SAME_ORIGIN, WebSocketSettings};
 use warren_net::{ListenerOptions, TcpOptions, TlsAcceptor, TlsOptions};
 
 use super::ListenerKind;
@@ -120,6 +120,11 @@ pub fn set_websocket(websocket: &mut WebSocketSettings, name: &str, text: &str) 
         "ws_path" if !text.starts_with('/') => return Err(ValueError::Must { rule: "begin with `/`" }),
         "ws_path" => websocket.path = text.to_owned(),
         "allow_origins" => websocket.allowed_origins.push(text.to_owned()),
+        "origin_rule" => {
+            let rule = value::word(text, &[("none", None), (SAME_ORIGIN, Some(SAME_ORIGIN))])?;
+            websocket.allowed_origins.extend(rule.map(str::to_owned));
+        }
+        "strict_origin_validation" => websocket.requires_origin = value::boolean(text)?,
         "hsts" => websocket.hsts = Some(text.to_owned()),
         "max_connections" => websocket.max_connections = limit(text)?,
         "compress" => websocket.compress = value::boolean(text)?,

@@ -282,6 +282,10 @@ const KEYS: &[Key] = &[
         .shown(|s| s.frontends.mqtt.frontend.max_packet_size.into()),
     key("mqtt.max_topic_slashes", "200", "slashes and dots in a topic or filter, up to 255")
         .parsed(|d, _, v| set(&mut protocol(d).max_topic_slashes, value::integer(v, 0..=255).map(|n| n as usize))),
+    key("mqtt.max_topic_filters_per_packet", "infinity", "more end the connection with reason code 0x97")
+        .limit(|s| &mut s.frontends.mqtt.frontend.packet_limits.topic_filters),
+    key("mqtt.max_user_properties_per_packet", "infinity", "the same for user properties")
+        .limit(|s| &mut s.frontends.mqtt.frontend.packet_limits.user_properties),
     key("mqtt.topic_alias_maximum", "16", "in each direction")
         .parsed(|d, _, v| set(&mut protocol(d).topic_alias_maximum, short(v, 0))),
     key("mqtt.shared_subscriptions", "true", "accept `$share` filters")
@@ -316,6 +320,14 @@ const KEYS: &[Key] = &[
     key("web_mqtt.allow_origins.*", "", "the origins that browsers may connect from")
         .parsed(|d, _, v| websocket(d, "allow_origins", v))
         .unset("all"),
+    key(
+        "web_mqtt.allow_origins",
+        "",
+        "`same_origin` admits the request's own host and port; `none` adds no restriction",
+    )
+    .parsed(|d, _, v| websocket(d, "origin_rule", v)),
+    key("web_mqtt.strict_origin_validation", "false", "refuse a request without an `Origin` header")
+        .parsed(|d, _, v| websocket(d, "strict_origin_validation", v)),
     key("web_mqtt.cowboy_opts.max_headers", "", "headers of the upgrade request, up to 124; more get 431")
         .parsed(|d, _, v| web_request(d, &["max_headers"], v))
         .unset("none; HTTP/1.1 takes 124"),
@@ -359,6 +371,8 @@ const INERT_KEYS: &[InertKey] = &[
         Why::NoMeaning,
     ),
     ("mqtt|web_mqtt.num_acceptors.*", integer, Why::NoMeaning),
+    ("web_mqtt.listeners|tcp_listeners|ssl_listeners.**", any, Why::NotYet),
+    ("web_mqtt.tcp.listeners.**", any, Why::NotYet),
     ("web_mqtt.cowboy_opts.*", any, Why::NoMeaning),
     ("web_mqtt.use_file_handle_cache", boolean, Why::NoMeaning),
 ];

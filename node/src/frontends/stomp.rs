@@ -8,7 +8,7 @@ use warren_management::connections::ConnectionInfo;
 use warren_net::{ListenerOptions, TlsAcceptor};
 use warren_stomp::{MessageKind, Stomp};
 
-use super::endpoints::{Endpoints, WebDraft, set_request_limit, set_websocket, timeout};
+use super::endpoints::{Endpoints, WebDraft, limit, set_request_limit, set_websocket, timeout};
 use super::{ConnectionListing, Context, Drafts, Frontend, ListenerKind, LocalListener};
 use crate::config::erlang::Shape;
 use crate::config::inert::{InertKey, Why, any, boolean, integer};
@@ -247,6 +247,10 @@ const KEYS: &[Key] = &[
         .parsed(|d, _, v| set(&mut protocol(d).login_timeout, timeout(v))),
     key("stomp.max_frame_size", "4MiB", "bytes of a client's frame, also over WebSocket")
         .parsed(|d, _, v| set(&mut protocol(d).max_frame_size, value::bytes(v).map(|n| n as usize))),
+    key("stomp.max_frame_size_unauthenticated", "65536", "bytes of a CONNECT")
+        .parsed(|d, _, v| set(&mut protocol(d).max_connect_size, value::bytes(v).map(|n| n as usize))),
+    key("stomp.max_connections", "infinity", "clients of this node, without those over WebSocket")
+        .parsed(|d, _, v| set(&mut protocol(d).max_native_connections, limit(v))),
     key("stomp.default_topic_exchange", "amq.topic", "the exchange behind `/topic`")
         .name(|s| &mut s.frontends.stomp.frontend.topic_exchange),
     key("stomp.default_nack_requeue", "true", "for a NACK without `requeue`")
@@ -279,6 +283,17 @@ const KEYS: &[Key] = &[
     key("web_stomp.allow_origins.*", "", "the origins that browsers may connect from")
         .parsed(|d, _, v| websocket(d, "allow_origins", v))
         .unset("all"),
+    key(
+        "web_stomp.allow_origins",
+        "",
+        "`same_origin` admits the request's own host and port; `none` adds no restriction",
+    )
+    .parsed(|d, _, v| websocket(d, "origin_rule", v)),
+    key("web_stomp.strict_origin_validation", "false", "refuse a request without an `Origin` header")
+        .parsed(|d, _, v| websocket(d, "strict_origin_validation", v)),
+    key("web_stomp.hsts.policy", "", "the value of `Strict-Transport-Security`")
+        .parsed(|d, _, v| websocket(d, "hsts", v))
+        .unset("none"),
     key("web_stomp.ws_opts.compress", "true", "accept `permessage-deflate`")
         .parsed(|d, _, v| websocket(d, "compress", v)),
     key("web_stomp.ws_opts.idle_timeout", "60s", "as for [`web_mqtt`](#mqtt)")
@@ -295,6 +310,8 @@ const INERT_KEYS: &[InertKey] = &[
     ("stomp.tcp_listen_options", any, Why::NoMeaning),
     ("stomp.tcp_listen_options.**", any, Why::NotYet),
     ("stomp|web_stomp.num_acceptors.*", integer, Why::NoMeaning),
+    ("web_stomp.listeners|tcp_listeners|ssl_listeners.**", any, Why::NotYet),
+    ("web_stomp.tcp.listeners.**", any, Why::NotYet),
     ("web_stomp.cowboy_opts.*", any, Why::NoMeaning),
     ("web_stomp.use_file_handle_cache", boolean, Why::NoMeaning),
 ];

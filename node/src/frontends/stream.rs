@@ -37,7 +37,7 @@ pub const FRONTEND: Frontend = Frontend {
     topic: "Stream protocol",
     keys: KEYS,
     inert_keys: &[("stream.**", any, Why::NotYet)],
-    protective_keys: &[("stream.max_connections|proxy_protocol", &["infinity", "false"])],
+    protective_keys: &[("stream.max_connections|proxy_protocol|initial_frame_max", &["infinity", "false"])],
     address_keys: &["stream.listeners.tcp", "stream.listeners.tcp|ssl.*"],
     protective_terms: &[("rabbitmq_stream.tcp_listen_options.ip|ifaddr", &[], "give each listener its address")],
     finish,
@@ -107,6 +107,12 @@ const KEYS: &[Key] = &[
         .parsed(|d, _, v| {
             set(&mut d.settings.frontends.stream.tuning.frame_max, value::integer(v, 0..=512 << 20).map(|n| n as u32))
         }),
+    key("stream.initial_frame_max", "", "largest frame before negotiation, in bytes")
+        .parsed(|d, _, v| {
+            let size = value::integer(v, 1..=i32::MAX as u64).map(|n| Some(n as u32));
+            set(&mut d.settings.frontends.stream.initial_frame_max, size)
+        })
+        .unset("as `initial_frame_max`"),
     key("stream.heartbeat", "60", "proposed heartbeat, in seconds").parsed(|d, _, v| {
         set(&mut d.settings.frontends.stream.tuning.heartbeat, value::integer(v, 0..=65_535).map(|n| n as u16))
     }),
@@ -139,6 +145,8 @@ pub struct Settings {
     ssl: StreamListeners,
     /// Whether connections begin with a PROXY header. By default, they do if AMQP connections do.
     proxy_protocol: Option<bool>,
+    /// By default, that of AMQP.
+    initial_frame_max: Option<u32>,
     /// Limits.
     tuning: Tuning,
 }
@@ -216,7 +224,7 @@ fn frontend_settings(&Context { settings, shared, .. }: &Context<'_>) -> warren_
         shared.server_properties.iter().filter_map(|(name, value)| Some((name.into(), value.as_str()?.into())));
     warren_stream::Settings {
         handshake_timeout: shared.handshake_timeout,
-        initial_frame_max: shared.initial_frame_max,
+        initial_frame_max: settings.frontends.stream.initial_frame_max.unwrap_or(shared.initial_frame_max),
         auth_failure_delay: shared.auth_failure_delay,
         max_message_size: shared.max_message_size as usize,
         mechanisms: mechanisms.collect(),

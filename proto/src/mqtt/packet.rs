@@ -151,6 +151,24 @@ impl Frame {
         reader.end()?;
         Ok(packet)
     }
+
+    /// All properties of a packet of an open connection, of which [`packet`](Self::packet) keeps only some.
+    pub fn properties(&self, version: Version) -> Result<Properties<'_>, Violation> {
+        let reader = &mut Reader(&self.body);
+        match self.kind {
+            kind::PUBLISH..kind::PUBACK => publish(reader, self.kind, version).map(|publish| publish.properties),
+            kind::PUBACK | kind::PUBREC | kind::PUBREL | kind::PUBCOMP => {
+                reader.u16()?;
+                Ok(outcome(reader, version, &[REASON_STRING])?.1)
+            }
+            kind::SUBSCRIBE | kind::UNSUBSCRIBE => {
+                reader.u16()?;
+                Properties::read(reader, version, &[SUBSCRIPTION_ID])
+            }
+            kind::DISCONNECT => Ok(outcome(reader, version, &[SESSION_EXPIRY, SERVER_REFERENCE, REASON_STRING])?.1),
+            _ => Ok(Properties::default()),
+        }
+    }
 }
 
 fn publish<'a>(reader: &mut Reader<'a>, flags: u8, version: Version) -> Result<Publish<'a>, Violation> {

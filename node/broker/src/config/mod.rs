@@ -32,6 +32,12 @@ pub struct Limits {
     pub queues: Option<usize>,
     /// Exchanges of the cluster, those that every virtual host has included (`cluster_exchange_limit`).
     pub exchanges: Option<usize>,
+    /// Bytes of a policy's name (`policies.max_name_length`).
+    pub policy_name: Option<usize>,
+    /// Bytes of a policy's definition as JSON (`policies.max_definition_size`).
+    pub policy_definition: Option<usize>,
+    /// Bytes of a global parameter's name (`runtime_parameters.global.max_name_length`).
+    pub global_parameter_name: Option<usize>,
 }
 
 /// What a node needs to know to start, read once from the configuration.

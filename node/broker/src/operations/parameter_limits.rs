@@ -1,25 +1,40 @@
-//! `runtime_parameters.*`: limits on the number and size of parameters.
+//! `runtime_parameters.*` and `policies.*`: limits on the number and size of parameters and policies.
 
 use std::collections::BTreeSet;
 
-use warren_metastore::records::Parameter;
+use serde_json::Value;
+use warren_metastore::records::{Parameter, Policy};
 
 use super::policy::SetError;
 use crate::operations::policy::Parameters;
 
 #[derive(Debug, thiserror::Error)]
-#[error("the value exceeds runtime_parameters.global.max_value_size ({limit} bytes)")]
-pub(crate) struct ValueTooLarge {
-    limit: u64,
+#[error("the {part} exceeds {key} ({limit} bytes)")]
+pub(crate) struct TooLarge {
+    part: &'static str,
+    key: &'static str,
+    limit: usize,
+}
+
+fn check_size(part: &'static str, size: usize, key: &'static str, limit: Option<usize>) -> Result<(), TooLarge> {
+    limit.filter(|limit| size > *limit).map_or(Ok(()), |limit| Err(TooLarge { part, key, limit }))
 }
 
 impl Parameters {
-    /// Fails if the value is too large for a global parameter.
-    pub(crate) fn check_global_parameter_size(&self, value: &serde_json::Value) -> Result<(), ValueTooLarge> {
-        match self.config.max_global_parameter_size {
-            Some(limit) if value.to_string().len() as u64 > limit => Err(ValueTooLarge { limit }),
-            _ => Ok(()),
-        }
+    /// Fails if the name or the value is too large for a global parameter.
+    pub(crate) fn check_global_parameter_size(&self, name: &str, value: &Value) -> Result<(), TooLarge> {
+        let max_name = self.config.limits.global_parameter_name;
+        let max_value = self.config.max_global_parameter_size.map(|limit| limit as usize);
+        check_size("name", name.len(), "runtime_parameters.global.max_name_length", max_name)?;
+        check_size("value", value.to_string().len(), "runtime_parameters.global.max_value_size", max_value)
+    }
+
+    /// Fails if the name or the definition of a policy, or of an operator policy, is too large.
+    pub(crate) fn check_policy_size(&self, policy: &Policy) -> Result<(), TooLarge> {
+        let limits = &self.config.limits;
+        let definition = Value::Object(policy.definition.clone()).to_string();
+        check_size("name", policy.name.len(), "policies.max_name_length", limits.policy_name)?;
+        check_size("definition", definition.len(), "policies.max_definition_size", limits.policy_definition)
     }
 
     /// Fails if setting these parameters, given as (vhost, component, name), would add one beyond a limit.

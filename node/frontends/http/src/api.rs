@@ -90,7 +90,7 @@ async fn route(api: &Arc<Api>, peer: Peer, path: &str, request: Request) -> Resp
     let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
     let Some(route) = matching.iter().filter(|route| route.method == method).max_by_key(|route| route.specificity())
     else {
-        return unrouted(method, &matching);
+        return unrouted(api, method, &matching);
     };
     // Send no authentication challenge to a request with `X-Requested-With`. A challenge would make the browser open
     // its own login dialog over the web UI.
@@ -111,9 +111,12 @@ async fn route(api: &Arc<Api>, peer: Peer, path: &str, request: Request) -> Resp
     error.response()
 }
 
-fn unrouted(method: &str, matching: &[&Route]) -> Response {
+fn unrouted(api: &Api, method: &str, matching: &[&Route]) -> Response {
     if matching.is_empty() {
         return ApiError::not_found().response();
+    }
+    if method == "OPTIONS" && api.settings.hide_allow_header {
+        return StatusCode::OK.into_response();
     }
     let status = if method == "OPTIONS" { StatusCode::OK } else { StatusCode::METHOD_NOT_ALLOWED };
     let allowed: Vec<&str> = matching.iter().map(|route| route.method).chain(["OPTIONS"]).collect();

@@ -18,6 +18,12 @@ pub struct Settings {
     pub max_body_size: usize,
     /// Bytes of a published message's body.
     pub max_message_size: usize,
+    /// The largest `count` of a request that fetches messages.
+    pub max_get_messages: Option<u64>,
+    /// Such a request takes no further message once its payloads have this many bytes.
+    pub max_get_bytes: usize,
+    /// Send `Allow` only with status 405, which requires it.
+    pub hide_allow_header: bool,
     /// Lifetime of a login token.
     pub login_session_timeout: Duration,
     /// Accept no passwords, only OAuth 2 tokens.
@@ -57,6 +63,9 @@ impl Default for Settings {
             path_prefix: String::new(),
             max_body_size: 20_000_000,
             max_message_size: 16 << 20,
+            max_get_messages: None,
+            max_get_bytes: usize::MAX,
+            hide_allow_header: false,
             login_session_timeout: Duration::from_secs(8 * 3600),
             disable_basic_auth: false,
             sign_in: None,

@@ -19,6 +19,7 @@ mod login;
 mod majority;
 mod metrics;
 mod overtaking;
+mod packet_limits;
 mod read_ahead;
 mod retained;
 mod sent;
@@ -34,6 +35,7 @@ mod warnings;
 mod writes;
 
 pub use metrics::metrics;
+pub use packet_limits::PacketLimits;
 pub use service::Mqtt;
 pub use settings::Settings;
 pub use warren_connection::websocket::{RequestLimits, WebSocketSettings};

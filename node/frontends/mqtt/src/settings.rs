@@ -49,6 +49,8 @@ pub struct Settings {
     pub max_connect_size: usize,
     /// Bytes of any other packet.
     pub max_packet_size: usize,
+    /// Topic filters and user properties of a packet.
+    pub packet_limits: crate::PacketLimits,
     /// Topic aliases in each direction.
     pub topic_alias_maximum: u16,
     /// Level separators in a topic or filter.
@@ -97,6 +99,7 @@ impl Default for Settings {
             max_qos: Qos::Two,
             max_connect_size: 65_536,
             max_packet_size: 16 << 20,
+            packet_limits: Default::default(),
             topic_alias_maximum: 16,
             max_topic_slashes: 200,
             durable_queue_type: QueueKind::Classic,

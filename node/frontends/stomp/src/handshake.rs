@@ -21,8 +21,6 @@ use crate::fault::{End, Fault};
 use crate::framed_socket::{FramedSocket, Heartbeats};
 use crate::service::Stomp;
 
-/// Bytes of a CONNECT. There is room for a large token.
-const MAX_CONNECT_SIZE: usize = 64 << 10;
 /// The shortest interval of heartbeats, in ms.
 const MIN_HEARTBEAT: u32 = 1000;
 
@@ -103,7 +101,7 @@ impl Stomp {
 
         let (user, mechanism) = self.log_in(&headers, vhost, transport).await?;
         names.user = Some(user.name.to_string());
-        let slots = (framing == Framing::WebSocket).then_some(&self.websockets);
+        let slots = Some(if framing == Framing::WebSocket { &self.websockets } else { &self.native });
         let admission = warren_connection::admit(&self.broker, &user, vhost, settings.max_connections, slots).await;
         let admission = admission.map_err(|refusal| match refusal {
             Refusal::VhostAccess(_) => Fault::VhostRefused { vhost: vhost.to_owned() },
@@ -128,7 +126,7 @@ impl Stomp {
             transport.upgrade(self.endpoint()).await.map_err(End::Lost)?;
         }
         let mut decoder = Decoder::default();
-        let limit = MAX_CONNECT_SIZE.min(self.settings.max_frame_size);
+        let limit = self.settings.max_connect_size.min(self.settings.max_frame_size);
         let parse = |input: &mut BytesMut| {
             Decoder::skip_padding(input);
             let may_be = |command: &str| command.bytes().zip(input.iter()).all(|(expected, byte)| expected == *byte);

@@ -17,13 +17,16 @@ use crate::settings::Settings;
 pub struct Stomp {
     pub(crate) broker: Arc<Broker>,
     pub(crate) settings: Settings,
+    pub(crate) native: Slots,
     pub(crate) websockets: Slots,
 }
 
 impl Stomp {
     /// A frontend without connections.
     pub fn new(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
-        Arc::new(Stomp { broker, websockets: Slots::new(settings.websocket.max_connections), settings })
+        let native = Slots::new(settings.max_native_connections);
+        let websockets = Slots::new(settings.websocket.max_connections);
+        Arc::new(Stomp { broker, settings, native, websockets })
     }
 
     /// Serves STOMP over TCP or TLS.

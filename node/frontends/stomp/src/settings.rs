@@ -34,6 +34,8 @@ pub struct Settings {
     pub trailing_lf: bool,
     /// Bytes of a client's frame.
     pub max_frame_size: usize,
+    /// Bytes of a CONNECT, if they are fewer.
+    pub max_connect_size: usize,
     /// Bytes of a body.
     pub max_message_size: usize,
     /// Bytes of all open transactions of a connection.
@@ -44,6 +46,8 @@ pub struct Settings {
     pub max_subscriptions: usize,
     /// Connections of the node, of all protocols.
     pub max_connections: Option<usize>,
+    /// STOMP connections of the node, without those over WebSocket.
+    pub max_native_connections: usize,
     /// How long a client may read nothing of its pending output.
     pub send_timeout: Option<Duration>,
     /// The WebSocket listeners.
@@ -68,11 +72,13 @@ impl Default for Settings {
             nack_requeues: true,
             trailing_lf: true,
             max_frame_size: 4 << 20,
+            max_connect_size: 64 << 10,
             max_message_size: 16 << 20,
             max_transaction_size: 128 << 20,
             max_transaction_messages: usize::MAX,
             max_subscriptions: usize::MAX,
             max_connections: None,
+            max_native_connections: usize::MAX,
             send_timeout: None,
             websocket: WebSocketSettings::default(),
             websocket_messages: MessageKind::Text,

@@ -142,6 +142,8 @@ const RENAMED: &[(&str, &[(&str, &str)])] = &[
     (
         "rabbitmq_management",
         &[
+            ("basic_get_max_messages", "management.polling_consumer.max_messages"),
+            ("basic_get_max_payload_bytes", "management.polling_consumer.max_payload_bytes"),
             ("content_security_policy", "management.csp.policy"),
             ("cors_allow_origins", "management.cors.allow_origins"),
             ("cors_max_age", "management.cors.max_age"),

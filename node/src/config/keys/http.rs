@@ -117,6 +117,19 @@ pub(super) const API: &[Key] = &[
         .parsed(|d, _, v| set(&mut d.settings.management.api.path_prefix, management::path_prefix(v))),
     key("management.http.max_body_size", "20000000", "bytes of a request's body")
         .parsed(|d, _, v| set(&mut d.settings.management.api.max_body_size, value::bytes(v).map(|n| n as usize))),
+    key("management.http.hide_allow_header", "false", "responses to `OPTIONS` have no `Allow` header")
+        .boolean(|s| &mut s.management.api.hide_allow_header),
+    key("management.polling_consumer.max_messages", "infinity", "a `get` with a larger `count` fails with 400")
+        .limit(|s| &mut s.management.api.max_get_messages),
+    key(
+        "management.polling_consumer.max_payload_bytes",
+        "",
+        "a `get` takes no further message once its payloads have this size. It also stops at 32 MiB",
+    )
+    .parsed(|d, _, v| match value::bytes(v)? {
+        0 => Err(value::ValueError::Must { rule: "be at least 1" }),
+        size => set(&mut d.settings.management.api.max_get_bytes, Ok(size as usize)),
+    }),
     key("management.login_session_timeout", "480", "lifetime of a login token, minutes").parsed(|d, _, v| {
         set(
             &mut d.settings.management.api.login_session_timeout,

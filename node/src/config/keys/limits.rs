@@ -52,6 +52,12 @@ pub(super) const CLIENTS: &[Key] = &[
         "largest value of a global parameter, as JSON. Outside imports, a limit of 64 KiB also applies",
     )
     .parsed(|d, _, v| set(&mut d.settings.limits.global_parameter_size, value::bytes(v).map(Some))),
+    key("runtime_parameters.global.max_name_length", "", "bytes of its name. A limit of 255 also applies")
+        .limit(|s| &mut s.limits.global_parameter_name),
+    key("policies.max_name_length", "", "bytes of a policy's name. A limit of 255 also applies")
+        .limit(|s| &mut s.limits.policy_name),
+    key("policies.max_definition_size", "", "size of a policy's definition, as JSON. A limit of 64 KiB also applies")
+        .parsed(|d, _, v| set(&mut d.settings.limits.policy_definition, value::bytes(v).map(Some))),
     key("channel_tx_message_max", "infinity", "publishes in one transaction")
         .limit(|s| &mut s.limits.max_transaction_messages),
     key(

@@ -9,7 +9,7 @@ use super::lines;
 use crate::definitions::queue_arguments::InvalidFormerSets;
 use crate::definitions_document::InvalidTags;
 use crate::operations::admin::AdminError;
-use crate::operations::parameter_limits::ValueTooLarge;
+use crate::operations::parameter_limits::TooLarge;
 use crate::operations::policy::SetError;
 use crate::operations::rules::{self, MAX_NAME};
 use crate::uri_cipher;
@@ -56,7 +56,7 @@ pub(super) enum Rejection {
     #[error(transparent)]
     Deprecated(#[from] FeatureDenied),
     #[error(transparent)]
-    TooLarge(#[from] ValueTooLarge),
+    TooLarge(#[from] TooLarge),
     #[error(transparent)]
     Encryption(#[from] uri_cipher::EncryptError),
 }

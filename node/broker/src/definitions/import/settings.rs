@@ -116,7 +116,7 @@ impl Run<'_> {
             return Err(Rejection::ValueNotText);
         }
 
-        self.target.parameters.check_global_parameter_size(&of.value)?;
+        self.target.parameters.check_global_parameter_size(&of.name, &of.value)?;
         let value = self.target.parameters.global_value_to_store(&of.name, of.value.clone())?;
         let bytes = of.name.len() + value.to_string().len();
         Ok(Some((GlobalParameter::set(&of.name, value), bytes)))
@@ -148,6 +148,7 @@ impl Run<'_> {
             definition: Value::Object(definition),
         };
         let policy = checked_except(Kind::Policy, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
+        self.target.parameters.check_policy_size(&policy)?;
         self.target.parameters.check_deprecated_keys(&policy)?;
         // A notice is not enough for this key: workers would rely on commits that an older node applies in parts.
         if policy.definition.contains_key(warren_cluster::policy::ATOMIC_COMMIT_KEY) {
@@ -170,6 +171,7 @@ impl Run<'_> {
 
         let spec = operator_policy(&of.vhost, &of.name, &value).map_err(Rejection::Setting)?;
         let policy = checked_except(Kind::Operator, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
+        self.target.parameters.check_policy_size(&policy)?;
         self.target.parameters.check_deprecated_keys(&policy)?;
         self.note_flagged_keys(&what, &policy);
         Ok(Some(self.target.parameters.with_current_overflow(policy)))

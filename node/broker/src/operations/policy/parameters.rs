@@ -82,7 +82,7 @@ impl Parameters {
         let mut faults = Vec::new();
         faults.extend(name_fault(name));
         faults.extend(value_fault("value", &value));
-        faults.extend(self.check_global_parameter_size(&value).err().map(|error| error.to_string()));
+        faults.extend(self.check_global_parameter_size(name, &value).err().map(|error| error.to_string()));
         if name == "cluster_name" && !value.is_string() {
             faults.push(format!("{name} should be binary, actually was {}", term(&value)));
         }

@@ -63,6 +63,7 @@ impl Parameters {
     pub fn draft_policy(&self, kind: Kind, spec: PolicySpec) -> Result<(Policy, Vec<&'static str>), SetError> {
         let policy = self.with_current_overflow(checked(kind, spec)?);
         self.must_exist(&policy.vhost)?;
+        self.check_policy_size(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
         self.check_deprecated_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
         self.check_upgraded(&policy)?;
 

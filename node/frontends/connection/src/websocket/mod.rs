@@ -19,7 +19,7 @@ pub(crate) use frames::WebSocket;
 pub use frames::{CloseStatus, MessageKind};
 pub use http2::serve_http2;
 pub(crate) use http2_stream::Http2Stream;
-pub use settings::{Endpoint, RequestLimits, WebSocketSettings};
+pub use settings::{Endpoint, RequestLimits, SAME_ORIGIN, WebSocketSettings};
 pub(crate) use upgrade::ForeignPage;
 
 use crate::transport::{Carrier, Peer};

@@ -28,6 +28,9 @@ impl<'a> Endpoint<'a> {
     }
 }
 
+/// Among the allowed origins, it stands for the host and port that a request was sent to.
+pub const SAME_ORIGIN: &str = "same_origin";
+
 /// What an operator sets for a protocol's WebSocket listeners.
 #[derive(Debug, Clone)]
 pub struct WebSocketSettings {
@@ -35,6 +38,8 @@ pub struct WebSocketSettings {
     pub path: String,
     /// The origins that browsers may connect from; empty allows all.
     pub allowed_origins: Vec<String>,
+    /// Whether a request without an origin is refused. Clients other than browsers often send none.
+    pub requires_origin: bool,
     /// The value of `Strict-Transport-Security`.
     pub hsts: Option<String>,
     /// A silent client is pinged after half of this time, and disconnected after all of it.
@@ -54,6 +59,7 @@ impl Default for WebSocketSettings {
         WebSocketSettings {
             path: "/ws".into(),
             allowed_origins: Vec::new(),
+            requires_origin: false,
             hsts: None,
             idle_timeout: Duration::from_secs(60),
             compress: true,

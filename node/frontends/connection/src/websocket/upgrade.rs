@@ -49,11 +49,9 @@ pub(super) fn accept(
     if request.uri().path().trim_end_matches('/') != settings.path.trim_end_matches('/') {
         return Err(StatusCode::NOT_FOUND);
     }
-    if let Some(origin) = request.headers().get(header::ORIGIN)
-        && !settings.allowed_origins.is_empty()
-        && !settings.allowed_origins.iter().any(|allowed| allowed == "*" || allowed.as_bytes() == origin.as_bytes())
-    {
-        tracing::info!(origin = loggable(origin), key = origins_key, "WebSocket origin is not allowed");
+    if !has_allowed_origin(request, settings) {
+        let origin = request.headers().get(header::ORIGIN).map(loggable);
+        tracing::info!(origin, key = origins_key, "WebSocket origin is not allowed");
         return Err(StatusCode::FORBIDDEN);
     }
 
@@ -81,6 +79,26 @@ pub(super) fn accept(
     websocket.authorization =
         request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()).map(Box::from);
     Ok((response, websocket))
+}
+
+fn has_allowed_origin(request: &Request, settings: &super::WebSocketSettings) -> bool {
+    let Some(origin) = request.headers().get(header::ORIGIN) else { return !settings.requires_origin };
+    let admits = |allowed: &String| match allowed.as_str() {
+        "*" => true,
+        super::SAME_ORIGIN => is_same_origin(request, origin),
+        site => site.as_bytes() == origin.as_bytes(),
+    };
+    settings.allowed_origins.is_empty() || settings.allowed_origins.iter().any(admits)
+}
+
+/// Compares hosts and ports. The schemes may differ, since a proxy may have ended the client's TLS.
+fn is_same_origin(request: &Request, origin: &HeaderValue) -> bool {
+    let origin = Uri::try_from(origin.as_bytes()).unwrap_or_default();
+    let Some(page) = origin.authority().filter(|_| origin.scheme().is_some()) else { return false };
+    // HTTP/2 has the host in the request's URI.
+    let target = request.uri().authority().map(|authority| authority.as_str().as_bytes());
+    let target = target.or(request.headers().get(header::HOST).map(HeaderValue::as_bytes));
+    target.is_some_and(|target| target.eq_ignore_ascii_case(page.as_str().as_bytes()))
 }
 
 /// A page of another site that has opened a WebSocket.

@@ -3,7 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 use warren_broker::Settlement;
-use warren_management::messages::{self, Publication, Rendering};
+use warren_management::messages::{self, Amount, Publication, Rendering};
 use warren_management::routing;
 
 use super::{exchanges, queues};
@@ -103,9 +103,12 @@ fn rendering(fields: &Json) -> Result<Rendering> {
 async fn get(call: Call) -> Result {
     let body = call.json()?;
     let queue = queues::existing(&call).await?;
-    let count = size(&body, "count", usize::MAX)?.ok_or_else(|| missing("count"))?;
+    let settings = &call.api.settings;
+    let max_count = settings.max_get_messages.map_or(usize::MAX, |max| max as usize);
+    let count = size(&body, "count", max_count)?.ok_or_else(|| missing("count"))?;
+    let amount = Amount { count, payload_bytes: settings.max_get_bytes };
     let settlement = choice("ackmode", body.text("ackmode")?, ACK_MODES)?;
-    ok(messages::get(&call.broker, &call.context(), &queue.name, count, settlement, rendering(&body)?).await?.into())
+    ok(messages::get(&call.broker, &call.context(), &queue.name, amount, settlement, rendering(&body)?).await?.into())
 }
 
 async fn peek(call: Call) -> Result {

@@ -139,6 +139,7 @@ async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) ->
         .feature_flags()
         .require(Release::V0_2, "MQTT")
         .map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
+    mqtt.settings.packet_limits.check_connect(connect)?;
     let was_drained = broker.maintenance().is_in_maintenance();
     let connected_at = Instant::now();
     let login = mqtt.login(connect, transport).await?;

@@ -184,7 +184,7 @@ impl Connection {
                 self.transport.cooperate().await;
             }
 
-            match frame.packet(self.version)? {
+            match self.mqtt.settings.packet_limits.read(&frame, self.version)? {
                 Packet::Publish(publish) if self.skips_publishes => {
                     // Count only QoS 0 publishes as dropped. With a higher QoS, the client notices the missing
                     // acknowledgement.

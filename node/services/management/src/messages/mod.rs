@@ -12,7 +12,7 @@ use warren_broker::stats::Protocol;
 use warren_broker::{Broker, EventReceiver, Session};
 
 pub use publish::{Publication, publish};
-pub use read::{Peek, Rendering, get, peek, peek_for_peer};
+pub use read::{Amount, Peek, Rendering, get, peek, peek_for_peer};
 
 /// How long a queue may take to confirm a publish or to apply settlements.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);

@@ -34,13 +34,22 @@ pub struct Rendering {
     pub truncate: usize,
 }
 
-/// Fetches up to `count` messages and then settles them all. After an error they are requeued instead.
+/// How much one fetch takes.
+#[derive(Debug, Clone, Copy)]
+pub struct Amount {
+    /// Messages at most.
+    pub count: usize,
+    /// It takes no further message once the payloads have this many bytes.
+    pub payload_bytes: usize,
+}
+
+/// Fetches messages and then settles them all. After an error they are requeued instead.
 #[warren_env::boxed]
 pub async fn get(
     broker: &Broker,
     caller: &Context,
     queue: &str,
-    count: usize,
+    amount: Amount,
     settlement: Settlement,
     rendering: Rendering,
 ) -> Result<Vec<Value>> {
@@ -50,7 +59,7 @@ pub async fn get(
         broker.polls().note(queue.group);
     }
     let (mut session, _events) = open_session(broker, caller);
-    let fetched = fetch(&mut session, &queue, count, rendering).await;
+    let fetched = fetch(&mut session, &queue, amount, rendering).await;
     let _ = session.settle(0, true, if fetched.is_ok() { settlement } else { Settlement::Requeue { failed: false } });
     // Return the messages even if closing times out: the settlements may still be applied and remove them from the
     // queue.
@@ -61,17 +70,24 @@ pub async fn get(
 async fn fetch(
     session: &mut Session,
     queue: &Arc<QueueTarget>,
-    count: usize,
+    amount: Amount,
     rendering: Rendering,
 ) -> Result<Vec<Value>> {
     let mut views = Vec::new();
     let mut bytes = 0;
+    let mut payload_bytes = 0;
     let start = Instant::now();
-    while views.len() < count && bytes < GET_BYTES && start.elapsed() < GET_TIME {
+    while views.len() < amount.count
+        && payload_bytes < amount.payload_bytes
+        && bytes < GET_BYTES
+        && start.elapsed() < GET_TIME
+    {
         let Some((message, behind)) = session.get(queue, false).await? else { break };
         bytes += VIEW_BYTES + message.container.len();
         let counts = (message.acquired_count, message.delivery_count);
-        views.push(view(message.container, message.redelivered, counts, behind, rendering)?);
+        let fetched = view(message.container, message.redelivered, counts, behind, rendering)?;
+        payload_bytes += fetched["payload_bytes"].as_u64().unwrap_or_default() as usize;
+        views.push(fetched);
     }
     Ok(views)
 }
