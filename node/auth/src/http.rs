@@ -1,6 +1,6 @@
 //! The `http` backend, which asks a server, and the `cache` backend in front of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ const MAX_RESPONSE_BYTES: usize = 4096;
 /// The limit on concurrent permission checks. Each check occupies a thread. Checks and logins together take at most
 /// half of the runtime's blocking pool, so that disk work always finds a thread.
 const CONCURRENT_CHECKS: usize = 224;
+/// Reasons that a login keeps. Each is needed only until its refusal has been sent.
+const MAX_REASONS: usize = 8;
 
 #[derive(Clone, Copy, Default)]
 enum Method {
@@ -36,6 +38,7 @@ pub struct HttpSettings {
     connection_timeout: Option<Duration>,
     request_timeout: Option<Duration>,
     tls: TlsOptions,
+    discloses_reasons: bool,
     /// Shared by all entries of both chains, so that the limits hold for the node.
     lines: OnceLock<Lines>,
 }
@@ -58,6 +61,7 @@ impl HttpSettings {
             }
             ["connection_timeout"] => self.connection_timeout = Some(value::milliseconds(text)?),
             ["request_timeout"] => self.request_timeout = Some(value::milliseconds(text)?),
+            ["authorization_failure_disclosure"] => self.discloses_reasons = value::boolean(text)?,
             ["ssl_options"] if text == "none" => self.tls = TlsOptions::default(),
             ["ssl_options", ..] => return tls::set_option(&mut self.tls, &key[1..], text),
             _ => return Err(SettingError::UnknownKey),
@@ -82,6 +86,7 @@ impl HttpSettings {
             fetcher: Fetcher::new(tls, self.connection_timeout.unwrap_or(timeout), timeout)?,
             cache: NodeCache::new(caching),
             lines: lines.clone(),
+            discloses_reasons: self.discloses_reasons,
         })
     }
 }
@@ -92,6 +97,8 @@ pub struct HttpBackend {
     fetcher: Fetcher,
     cache: NodeCache,
     lines: Lines,
+    /// Whether a client is told the text after `deny` when it is refused a permission.
+    discloses_reasons: bool,
 }
 
 impl HttpBackend {
@@ -156,12 +163,14 @@ pub struct HttpSession {
     user: String,
     tags: String,
     allowed: Mutex<Cache>,
+    /// The texts of the latest refusals, oldest first, if they are disclosed.
+    reasons: Mutex<VecDeque<(Key, String)>>,
 }
 
 impl HttpSession {
     pub(crate) fn new(backend: Arc<HttpBackend>, user: &str, tags: &[String]) -> Self {
         let allowed = Mutex::new(Cache::of_session());
-        HttpSession { backend, user: user.to_owned(), tags: tags.join(" "), allowed }
+        HttpSession { backend, user: user.to_owned(), tags: tags.join(" "), allowed, reasons: Mutex::default() }
     }
 
     /// Answers from the caches if possible, and otherwise returns the inquiry to send to the server.
@@ -184,8 +193,33 @@ impl HttpSession {
         let allowed = starts_with_word(reply, "allow");
         if allowed {
             self.allowed.lock().insert(key, "", Instant::now());
+        } else if self.backend.discloses_reasons {
+            self.keep_reason(key, reply);
         }
         allowed
+    }
+
+    fn keep_reason(&self, key: Key, reply: &str) {
+        let mut reasons = self.reasons.lock();
+        reasons.retain(|(other, _)| *other != key);
+        let Some((_, reason)) = reply.trim().split_once(char::is_whitespace) else { return };
+        if reasons.len() == MAX_REASONS {
+            reasons.pop_front();
+        }
+        // The text also goes into the log, where it must not begin a line of its own.
+        reasons.push_back((key, reason.trim_start().replace(char::is_control, " ")));
+    }
+
+    /// Takes the reason for which the server has just refused this, if the client may be told.
+    pub fn take_reason(&self, client: &Client, vhost: &str, question: Question<'_>) -> Option<String> {
+        if !self.backend.discloses_reasons {
+            return None;
+        }
+        let (path, form) = self.request(client, vhost, question);
+        let key = cache::key(path, &form);
+        let mut reasons = self.reasons.lock();
+        let at = reasons.iter().position(|(other, _)| *other == key)?;
+        reasons.remove(at).map(|(_, reason)| reason)
     }
 
     fn request(&self, client: &Client, vhost: &str, question: Question<'_>) -> (&'static str, String) {

@@ -13,7 +13,7 @@ mod watch;
 use std::sync::Arc;
 pub use warren_auth::{Client, PasswordHash, Resource, handshake_until};
 
-use warren_auth::{Passwords, permission_name};
+use warren_auth::{Passwords, Question, permission_name};
 pub use warren_metastore::projections::Access as Permission;
 use warren_metastore::records::{ExchangeKind, User};
 
@@ -126,13 +126,14 @@ pub(crate) fn resource_refused(
     permission: Permission,
     resource: Resource<'_>,
 ) -> BrokerError {
-    BrokerError::from(Refusal::Resource {
+    let refusal = Refusal::Resource {
         permission: permission_name(permission),
         kind: resource.kind(),
         name: resource.name().to_string(),
         vhost: vhost.to_string(),
         user: user.name.to_string(),
-    })
+    };
+    with_reason(refusal, user.take_refusal_reason(vhost, Question::Resource(permission, resource)))
 }
 
 pub(crate) fn topic_refused(
@@ -142,17 +143,32 @@ pub(crate) fn topic_refused(
     permission: Permission,
     topic: &[u8],
 ) -> BrokerError {
-    BrokerError::from(Refusal::Topic {
+    let key = String::from_utf8_lossy(topic);
+    let refusal = Refusal::Topic {
         permission: permission_name(permission),
-        topic: String::from_utf8_lossy(topic).to_string(),
+        topic: key.to_string(),
         exchange: exchange.to_string(),
         vhost: vhost.to_string(),
         user: user.name.to_string(),
-    })
+    };
+    with_reason(refusal, user.take_refusal_reason(vhost, Question::Topic { permission, exchange, key: &key }))
+}
+
+fn with_reason(refusal: Refusal, reason: Option<String>) -> BrokerError {
+    match reason {
+        Some(reason) => Refusal::WithReason { refusal: Box::new(refusal), reason }.into(),
+        None => refusal.into(),
+    }
 }
 
 fn vhost_refused(user: &Principal, vhost: &str) -> BrokerError {
-    BrokerError::from(Restriction::VhostRefused { vhost: vhost.to_string(), user: user.name.to_string() })
+    let reason = user.take_refusal_reason(vhost, Question::Vhost);
+    let vhost = vhost.to_owned();
+    let user = user.name.to_string();
+    match reason {
+        Some(reason) => Restriction::VhostRefusedWithReason { vhost, user, reason }.into(),
+        None => Restriction::VhostRefused { vhost, user }.into(),
+    }
 }
 
 /// A user with a random password and no name.

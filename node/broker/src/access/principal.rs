@@ -174,6 +174,12 @@ impl Principal {
         self.decide(&exchange.vhost, Question::Topic { permission, exchange: &exchange.name, key: &key }, internal)
     }
 
+    /// Why the HTTP backend has just refused this, if the client may be told.
+    pub(super) fn take_refusal_reason(&self, vhost: &str, question: Question<'_>) -> Option<String> {
+        let Authority::Http(session) = &self.authority else { return None };
+        session.take_reason(&self.client, vhost, question)
+    }
+
     /// Asks the authority, without waiting. `internal` gives the metadata's decision.
     fn decide(&self, vhost: &str, question: Question<'_>, internal: impl FnOnce() -> bool) -> Decision {
         if self.time_left() == Some(Duration::ZERO) {

@@ -22,6 +22,8 @@ pub enum Refusal {
          '{user}'"
     )]
     Topic { permission: &'static str, topic: String, exchange: String, vhost: String, user: String },
+    #[error("{refusal} by backend rabbit_auth_backend_http: {reason}")]
+    WithReason { refusal: Box<Refusal>, reason: String },
     #[error("operation not permitted on the default exchange")]
     DefaultExchange,
     #[error("a direct reply-to name cannot be bound")]
@@ -55,6 +57,8 @@ pub enum Restriction {
     NoVhost { vhost: String },
     #[error("access to vhost '{vhost}' refused for user '{user}'")]
     VhostRefused { vhost: String, user: String },
+    #[error("access to vhost '{vhost}' refused for user '{user}' by backend rabbit_auth_backend_http: {reason}")]
+    VhostRefusedWithReason { vhost: String, user: String, reason: String },
     #[error("vhost '{vhost}' is a warm standby: use the primary, or promote this cluster")]
     Standby { vhost: String },
     #[error("{operation} '{object}' is refused on a warm standby: use the primary, or promote this cluster")]
