@@ -47,6 +47,19 @@ impl ResourcePattern {
         if matches_everything(expression) {
             return ResourcePattern::Everything;
         }
+        ResourcePattern::compile(expression)
+    }
+
+    /// Compiles an expression that must match a name from its start to its end. The caller bounds its length.
+    pub fn whole(expression: &str) -> Self {
+        // An expression such as `a)|(b` is valid only inside the group, where it would escape the anchors.
+        match ResourcePattern::compile(expression) {
+            ResourcePattern::Nothing => ResourcePattern::Nothing,
+            _ => ResourcePattern::compile(&format!(r"\A(?:{expression})\z")),
+        }
+    }
+
+    fn compile(expression: &str) -> Self {
         let expression = &crate::pcre::translate(expression);
         if let Ok(linear) = regex::RegexBuilder::new(expression).size_limit(MAX_COMPILED).build() {
             return ResourcePattern::Linear(Box::new(linear));

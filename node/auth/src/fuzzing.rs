@@ -5,7 +5,7 @@ use warren_metastore::projections::Access;
 use crate::Question;
 use crate::ldap::query;
 use crate::ldap::template::{Syntax, Template, Variables};
-use crate::oauth2::scope::Scope;
+use crate::oauth2::scope::{self, Scope};
 
 /// LDAP queries, their way from `advanced.config` through a line, and names in DNs.
 pub fn ldap_query(data: &[u8]) {
@@ -27,8 +27,10 @@ pub fn ldap_query(data: &[u8]) {
 /// An OAuth 2.0 scope grants only the permission that it names.
 pub fn scope(text: &str) {
     let [scope, claim, vhost, exchange, key] = text.split(' ').collect::<Vec<_>>()[..] else { return };
-    let Some(parsed) = Scope::parse(scope, &serde_json::json!({"sub": claim})) else { return };
-    if parsed.allows(vhost, Question::Topic { permission: Access::Read, exchange, key }) {
-        assert!(scope.starts_with("read:") && parsed.allows(vhost, Question::Vhost));
+    for syntax in [scope::Syntax::Wildcard, scope::Syntax::Regex] {
+        let Some(parsed) = Scope::parse(scope, &serde_json::json!({"sub": claim}), syntax) else { continue };
+        if parsed.allows(vhost, Question::Topic { permission: Access::Read, exchange, key }) {
+            assert!(scope.starts_with("read:") && parsed.allows(vhost, Question::Vhost));
+        }
     }
 }

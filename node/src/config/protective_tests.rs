@@ -20,6 +20,8 @@ const RESTRICTIONS: &str = r#"
     auth_failure_delay = 9s
     auth_mechanisms.1 = PLAIN
     auth_oauth2.algorithms.1 = HS512
+    auth_oauth2.discovery.verify_https_endpoints = true
+    auth_oauth2.discovery.verify_issuer = true
     auth_oauth2.verify_issuer = true
     channel_max = 5 | max_channels_per_connection = 5
     channel_max_per_node = 5

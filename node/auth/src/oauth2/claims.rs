@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use warren_net::Applied;
 
+use super::scope::Syntax;
 use crate::SettingError;
 use crate::value::{List, position};
 
@@ -17,6 +18,7 @@ const UNNAMED_USER: &str = "unknown";
 #[derive(Clone, Debug, Default)]
 pub struct ClaimRules {
     pub id: String,
+    pub syntax: Option<Syntax>,
     prefix: Option<String>,
     scope_claims: Option<String>,
     user_claims: List<String>,
@@ -29,6 +31,13 @@ impl ClaimRules {
         let text = if matches!(text, "''" | "\"\"") { String::new() } else { text.to_owned() };
         match *key {
             ["scope_prefix"] => self.prefix = Some(text),
+            ["scope_pattern_syntax"] => {
+                self.syntax = Some(match text.as_str() {
+                    "wildcard" => Syntax::Wildcard,
+                    "regex" | "regexpr" => Syntax::Regex,
+                    _ => return Err(SettingError::Expected("wildcard or regex")),
+                });
+            }
             ["additional_scopes_key"] => self.scope_claims = Some(text),
             ["preferred_username_claims", index] => *self.user_claims.entry(position(index)).or_default() = text,
             ["scope_aliases", alias] => *self.aliases.entry(alias.into()).or_default() = (alias.into(), text),
@@ -48,6 +57,7 @@ impl ClaimRules {
         }
         Ok(ClaimRules {
             id: self.id.clone(),
+            syntax: self.syntax.or(root.syntax),
             prefix: self.prefix.clone().or_else(|| root.prefix.clone()),
             scope_claims: self.scope_claims.clone().or_else(|| root.scope_claims.clone()),
             user_claims: if self.user_claims.is_empty() { root.user_claims.clone() } else { self.user_claims.clone() },

@@ -10,6 +10,7 @@ use serde_json::Value;
 use url::Url;
 use warren_env::time::Instant;
 
+use super::discovery_checks::DiscoveryChecks;
 use super::jwk::{SigningKey, Unusable};
 use crate::fetch::{Fetcher, unavailable};
 use crate::{AuthError, value};
@@ -28,7 +29,7 @@ pub const UNKNOWN_KEY: AuthError = AuthError::Token("its signing key is unknown"
 pub enum Location {
     Jwks(Url),
     /// An OpenID Connect discovery document.
-    Discovery(Url),
+    Discovery(Url, DiscoveryChecks),
 }
 
 pub struct KeySet {
@@ -93,10 +94,14 @@ impl KeySet {
     fn download(&self) -> Result<Vec<Arc<SigningKey>>, AuthError> {
         let url = match &self.location {
             Location::Jwks(url) => url.clone(),
-            Location::Discovery(url) => value::secure_url(self.json(url)?["jwks_uri"].as_str().unwrap_or_default())
-                .ok()
-                .filter(|jwks| jwks.scheme() == url.scheme())
-                .ok_or_else(|| unavailable(url, "jwks_uri is missing, or its scheme is not the issuer's"))?,
+            Location::Discovery(url, checks) => {
+                let document = self.json(url)?;
+                checks.check(url, &document)?;
+                value::secure_url(document["jwks_uri"].as_str().unwrap_or_default())
+                    .ok()
+                    .filter(|jwks| jwks.scheme() == url.scheme())
+                    .ok_or_else(|| unavailable(url, "jwks_uri is missing, or its scheme is not the issuer's"))?
+            }
         };
         let set = self.json(&url)?;
         let keys = set["keys"].as_array().ok_or_else(|| unavailable(&url, "the body is not a key set"))?;

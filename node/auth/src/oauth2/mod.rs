@@ -1,6 +1,8 @@
 //! The `oauth2` backend: the password is a signed JWT (RFC 7519), and its scopes are the permissions.
 
 mod claims;
+mod discovery_checks;
+mod expression;
 mod jwk;
 mod keys;
 mod provider;
@@ -76,11 +78,12 @@ impl OAuth2 {
         let claims = server.provider.verify(token)?;
         let expires = self.check_lifetime(&claims)?;
         let scopes = server.rules.scopes(&claims);
+        let syntax = server.rules.syntax.unwrap_or_default();
         Ok(Token {
             backend: Arc::clone(self),
             user: server.rules.user(&claims).to_owned(),
             tags: scopes.iter().filter_map(|scope| scope.strip_prefix("tag:")).map(str::to_owned).collect(),
-            scopes: scopes.iter().filter_map(|scope| Scope::parse(scope, &claims)).collect(),
+            scopes: scopes.iter().filter_map(|scope| Scope::parse(scope, &claims, syntax)).collect(),
             expires,
         })
     }

@@ -11,6 +11,7 @@ use serde_json::Value;
 use warren_net::{Applied, TlsOptions};
 
 use super::MALFORMED;
+use super::discovery_checks::DiscoveryChecks;
 use super::jwk::SigningKey;
 use super::keys::{KeySet, Location, UNKNOWN_KEY};
 use super::sign_in::EndpointSettings;
@@ -22,7 +23,7 @@ pub struct ProviderSettings {
     /// As it was written, which is how tokens name it.
     pub(super) issuer: Option<String>,
     verify_issuer: bool,
-    discovery_path: Option<String>,
+    pub(super) discovery: DiscoveryChecks,
     discovery_params: BTreeMap<String, String>,
     jwks_uri: Option<url::Url>,
     keys: BTreeMap<String, Arc<SigningKey>>,
@@ -38,7 +39,9 @@ impl ProviderSettings {
         match *key {
             ["issuer"] => self.issuer = Some(value::secure_url(text).map(|_| text.to_owned())?),
             ["verify_issuer"] => self.verify_issuer = value::boolean(text)?,
-            ["discovery_endpoint_path"] => self.discovery_path = Some(text.to_owned()),
+            ["discovery_endpoint_path"] => self.discovery.path = Some(text.to_owned()),
+            ["discovery", "verify_issuer"] => self.discovery.issuer = value::boolean(text)?,
+            ["discovery", "verify_https_endpoints"] => self.discovery.https_endpoints = value::boolean(text)?,
             ["discovery_endpoint_params", name] => {
                 self.discovery_params.insert(name.to_owned(), text.to_owned());
             }
@@ -81,7 +84,7 @@ impl ProviderSettings {
             "issuer" if downloads && !self.verify_issuer => {
                 Some("jwks_uri names the keys, and tokens of any issuer are accepted unless verify_issuer is true")
             }
-            "discovery_endpoint_path" | "discovery_endpoint_params" if !discovers => {
+            "discovery" | "discovery_endpoint_path" | "discovery_endpoint_params" if !discovers => {
                 Some("discovery needs issuer, and jwks_uri replaces it")
             }
             "https" | "proxy" if !discovers && !downloads => Some("no keys are downloaded without issuer or jwks_uri"),
@@ -97,13 +100,13 @@ impl ProviderSettings {
         }
         let location = match (&self.jwks_uri, &self.issuer) {
             (Some(url), _) => Location::Jwks(url.clone()),
-            (None, Some(issuer)) => Location::Discovery(self.discovery_url(issuer)?),
+            (None, Some(issuer)) => Location::Discovery(self.discovery_url(issuer)?, self.discovery.clone()),
             (None, None) if self.keys.is_empty() => {
                 return Err(SettingError::Missing(format!("{prefix}.issuer, jwks_uri or signing_keys")));
             }
             (None, None) => return Ok(Provider::new(self, prefix, None)),
         };
-        let (Location::Jwks(url) | Location::Discovery(url)) = &location;
+        let (Location::Jwks(url) | Location::Discovery(url, _)) = &location;
         let is_secure = url.scheme() == "https";
         if self.proxy.is_some() && !is_secure {
             return Err(SettingError::Unsupported("a proxy for a provider without https"));
@@ -113,7 +116,7 @@ impl ProviderSettings {
     }
 
     pub(super) fn discovery_url(&self, issuer: &str) -> Result<url::Url, SettingError> {
-        let path = self.discovery_path.as_deref().unwrap_or(".well-known/openid-configuration");
+        let path = self.discovery.path.as_deref().unwrap_or(".well-known/openid-configuration");
         let mut url = value::url(&format!("{}/{}", issuer.trim_end_matches('/'), path.trim_start_matches('/')))?;
         for (name, value) in &self.discovery_params {
             url.query_pairs_mut().append_pair(name, value);
@@ -139,9 +142,10 @@ pub struct Provider {
 /// Shows no URL, since one may hold credentials.
 impl fmt::Debug for Provider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ProviderSettings { verify_issuer, algorithms, keys, default_key, .. } = &self.settings;
+        let ProviderSettings { verify_issuer, discovery, algorithms, keys, default_key, .. } = &self.settings;
         f.debug_struct("Provider")
             .field("verify_issuer", verify_issuer)
+            .field("discovery", discovery)
             .field("algorithms", &algorithms.values())
             .field("signing_keys", &keys.keys())
             .field("default_key", default_key)

@@ -4,7 +4,16 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use warren_metastore::projections::Access;
 
+use super::expression::Expression;
 use crate::{Question, permission_name};
+
+/// How the parts of a scope are read: `scope_pattern_syntax`.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Syntax {
+    #[default]
+    Wildcard,
+    Regex,
+}
 
 pub struct Scope {
     permission: Access,
@@ -16,11 +25,14 @@ pub struct Scope {
 
 impl Scope {
     /// `None` if the text is no such scope, or uses a claim that the token lacks.
-    pub fn parse(text: &str, claims: &Value) -> Option<Scope> {
+    pub fn parse(text: &str, claims: &Value, syntax: Syntax) -> Option<Scope> {
         let (word, path) = text.split_once(':')?;
         let permission =
             [Access::Configure, Access::Write, Access::Read].into_iter().find(|p| permission_name(*p) == word)?;
-        let pattern = |text| Pattern::parse(text, claims);
+        let pattern = |text| match syntax {
+            Syntax::Wildcard => Wildcard::parse(text, claims).map(Pattern::Wildcard),
+            Syntax::Regex => Expression::parse(text, claims).map(|expression| Pattern::Regex(Box::new(expression))),
+        };
         let (vhost, name, key) = match path.split('/').collect::<Vec<_>>()[..] {
             [vhost, name] => (vhost, name, None),
             [vhost, name, key] => (vhost, name, Some(pattern(key)?)),
@@ -42,13 +54,27 @@ impl Scope {
     }
 }
 
-/// The literals between wildcards. Each is a list of pieces with `{vhost}` between them.
-struct Pattern(Vec<Vec<String>>);
+enum Pattern {
+    Wildcard(Wildcard),
+    Regex(Box<Expression>),
+}
 
 impl Pattern {
-    fn parse(text: &str, claims: &Value) -> Option<Pattern> {
+    fn matches(&self, text: &str, vhost: &str) -> bool {
+        match self {
+            Pattern::Wildcard(wildcard) => wildcard.matches(text, vhost),
+            Pattern::Regex(expression) => expression.matches(text, vhost),
+        }
+    }
+}
+
+/// The literals between wildcards. Each is a list of pieces with `{vhost}` between them.
+struct Wildcard(Vec<Vec<String>>);
+
+impl Wildcard {
+    fn parse(text: &str, claims: &Value) -> Option<Wildcard> {
         let literal = |literal: &str| literal.split("{vhost}").map(|piece| expand(piece, claims)).collect();
-        text.split('*').map(literal).collect::<Option<Vec<Vec<String>>>>().map(Pattern)
+        text.split('*').map(literal).collect::<Option<Vec<Vec<String>>>>().map(Wildcard)
     }
 
     fn matches(&self, text: &str, vhost: &str) -> bool {
@@ -83,7 +109,7 @@ mod tests {
     fn only_a_scope_with_a_routing_key_grants_topics() {
         let topic = Question::Topic { permission: Access::Write, exchange: "events", key: "eu.1" };
         for (text, expected) in [("write:*/*", false), ("write:*/*/us.*", false), ("write:*/*/eu.*", true)] {
-            let scope = Scope::parse(text, &Value::Null).unwrap();
+            let scope = Scope::parse(text, &Value::Null, Syntax::Wildcard).unwrap();
             assert!(scope.allows("/", Question::Resource(Access::Write, Resource::Exchange("events"))));
             assert_eq!(scope.allows("/", topic), expected, "{text}");
         }
@@ -107,7 +133,8 @@ mod tests {
             ("read:*/{missing}*", "q", false),
         ] {
             let question = Question::Resource(Access::Read, Resource::Queue(queue));
-            let allowed = Scope::parse(scope, &claims).is_some_and(|scope| scope.allows("/", question));
+            let allowed =
+                Scope::parse(scope, &claims, Syntax::Wildcard).is_some_and(|scope| scope.allows("/", question));
             assert_eq!(allowed, expected, "{scope} {queue}");
         }
     }

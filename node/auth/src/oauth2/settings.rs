@@ -19,6 +19,7 @@ use crate::{SettingError, value};
 struct ServerSettings {
     rules: ClaimRules,
     provider: Option<String>,
+    verify_aud: Option<bool>,
 }
 
 /// A provider's settings, and the lines that they came from.
@@ -42,7 +43,7 @@ impl ProviderLines {
 
     /// Whether it has a value of its own for this key, or for the list that the key belongs to.
     fn overrides(&self, key: &[&str]) -> bool {
-        let parts = if key.first() == Some(&"https") { 2 } else { 1 };
+        let parts = if matches!(key, ["https" | "discovery", ..]) { 2 } else { 1 };
         self.lines().any(|(own, _)| own.iter().take(parts).eq(key.iter().take(parts)))
     }
 }
@@ -52,7 +53,7 @@ fn is_restriction(key: &[&str]) -> bool {
     match key {
         // These keys restrict nothing, because the server's certificate is always verified.
         ["https", "verify" | "peer_verification"] => false,
-        _ => matches!(key, ["verify_issuer" | "algorithms" | "https", ..]),
+        _ => matches!(key, ["verify_issuer" | "algorithms" | "https" | "discovery", ..]),
     }
 }
 
@@ -62,7 +63,6 @@ pub struct OAuth2Settings {
     root_provider: ProviderLines,
     servers: BTreeMap<String, ServerSettings>,
     providers: BTreeMap<String, ProviderLines>,
-    verify_aud: Option<bool>,
     require_exp: Option<bool>,
 }
 
@@ -71,10 +71,11 @@ impl OAuth2Settings {
         match *key {
             ["resource_server_id"] => self.root.rules.id = text.to_owned(),
             ["default_oauth_provider"] => self.root.provider = Some(text.to_owned()),
-            ["verify_aud"] => self.verify_aud = Some(value::boolean(text)?),
+            ["verify_aud"] => self.root.verify_aud = Some(value::boolean(text)?),
             ["require_exp"] => self.require_exp = Some(value::boolean(text)?),
             ["resource_servers", name, "id"] => self.server(name).rules.id = text.to_owned(),
             ["resource_servers", name, "oauth_provider_id"] => self.server(name).provider = Some(text.to_owned()),
+            ["resource_servers", name, "verify_aud"] => self.server(name).verify_aud = Some(value::boolean(text)?),
             ["resource_servers", name, ..] => return self.server(name).rules.set(&key[2..], text),
             ["oauth_providers", name, ..] => {
                 return self.providers.entry(name.into()).or_default().set(&key[2..], text);
@@ -108,10 +109,24 @@ impl OAuth2Settings {
         self.all_servers().any(|server| self.provider_name(server) == provider)
     }
 
+    /// The position among all servers of the one that takes tokens of any audience. Of several, none does.
+    fn fallback(&self) -> Option<usize> {
+        // The root's `verify_aud = false` speaks for the named servers only if the root is no server itself.
+        let inherited = self.root.verify_aud.filter(|_| self.root.rules.id.is_empty());
+        let servers = self.all_servers().enumerate();
+        let mut open = servers.filter(|(_, server)| server.verify_aud.or(inherited) == Some(false));
+        match (open.next(), open.next()) {
+            (Some((position, _)), None) => Some(position),
+            _ => None,
+        }
+    }
+
     /// Whether a key at the root applies to a named provider. While the root provider is in use, its algorithms and
     /// certificates are its own, as in RabbitMQ.
     fn inherits(&self, provider: &ProviderLines, key: &[&str]) -> bool {
-        is_restriction(key) && (key == ["verify_issuer"] || !self.uses(None)) && !provider.overrides(key)
+        is_restriction(key)
+            && (matches!(key, ["verify_issuer"] | ["discovery", _]) || !self.uses(None))
+            && !provider.overrides(key)
     }
 
     /// A named provider's settings, with those that it inherits.
@@ -127,6 +142,10 @@ impl OAuth2Settings {
     /// Why a key has no effect beside the others. All keys must have been set.
     pub fn ignores(&self, key: &[&str]) -> Option<&'static str> {
         match *key {
+            ["resource_servers", name, "verify_aud"] => {
+                let is_one_of_several = self.servers.get(name)?.verify_aud == Some(false) && self.fallback().is_none();
+                is_one_of_several.then_some("only one resource server can take the tokens of any audience")
+            }
             ["oauth_providers", name, ..] if !self.uses(Some(name)) => Some("no resource server uses this provider"),
             ["oauth_providers", name, option, ..] => self.named_provider(name).ok()?.ignores(option),
             _ if self.root_provider.lines().all(|(own, _)| own != key) => None,
@@ -140,8 +159,9 @@ impl OAuth2Settings {
     }
 
     pub fn build(&self) -> Result<OAuth2, SettingError> {
-        let fallback = (self.verify_aud == Some(false)).then_some(0);
-        if self.root.rules.id.is_empty() && (self.servers.is_empty() || fallback.is_some()) {
+        let fallback = self.fallback();
+        let lacks_fallback = self.root.verify_aud == Some(false) && fallback.is_none();
+        if self.root.rules.id.is_empty() && (self.servers.is_empty() || lacks_fallback) {
             return Err(SettingError::Missing("auth_oauth2.resource_server_id".to_owned()));
         }
         // Refuse a provider that has restrictions but no source of keys. Its name is probably misspelt, which would
@@ -213,6 +233,34 @@ mod tests {
             let own =
                 format!("{lines}\noauth_providers.p.verify_issuer = false\noauth_providers.p.algorithms.2 = HS256");
             assert!(admits(&own, Algorithm::HS256, "any") && !admits(&own, Algorithm::HS512, OURS));
+        }
+    }
+
+    #[test]
+    fn one_resource_server_may_take_the_tokens_of_any_audience() {
+        let base = "signing_keys.default = KEY\nresource_servers.a.id = a\nresource_servers.b.verify_aud = false";
+        assert!(admits(base, Algorithm::HS256, OURS));
+        assert_eq!(settings(base).fallback(), Some(1));
+
+        let both = format!("{base}\nresource_servers.a.verify_aud = false");
+        assert!(!admits(&both, Algorithm::HS256, OURS));
+        assert!(settings(&both).ignores(&["resource_servers", "a", "verify_aud"]).is_some());
+    }
+
+    #[test]
+    fn a_resource_server_reads_scopes_in_its_own_syntax_or_that_of_the_root() {
+        let claims = json!({"aud": "mq", "scope": "mq.read:s.+/.*", "exp": 1e10});
+        let key = EncodingKey::from_secret(b"abc").unwrap();
+        let token = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &key).unwrap();
+        for (lines, expected) in [
+            ("", false),
+            ("scope_pattern_syntax = regex", true),
+            ("resource_servers.mq.scope_pattern_syntax = regexpr", true),
+            ("scope_pattern_syntax = regex\nresource_servers.mq.scope_pattern_syntax = wildcard", false),
+        ] {
+            let settings = settings(&format!("signing_keys.default = KEY\nresource_servers.mq.id = mq\n{lines}"));
+            let token = Arc::new(settings.build().unwrap()).verify(token.as_bytes()).unwrap();
+            assert_eq!(token.allows("shop", crate::Question::Vhost), expected, "{lines}");
         }
     }
 

@@ -9,6 +9,7 @@ use url::Url;
 use warren_env::time::Instant;
 
 use crate::fetch::{Fetcher, unavailable};
+use crate::oauth2::discovery_checks::DiscoveryChecks;
 use crate::{AuthError, value};
 
 /// Age at which the document is downloaded again.
@@ -35,6 +36,7 @@ pub struct Metadata {
 pub struct Discovery {
     url: Url,
     configured: EndpointSettings,
+    checks: DiscoveryChecks,
     /// Locked during a download, so that those who wait share its outcome.
     last: Mutex<Option<(Instant, Download)>>,
     /// Serves while a download is under way, and after one has failed.
@@ -42,8 +44,8 @@ pub struct Discovery {
 }
 
 impl Discovery {
-    pub fn new(url: Url, configured: EndpointSettings) -> Self {
-        Discovery { url, configured, last: Mutex::new(None), last_good: Mutex::new(None) }
+    pub fn new(url: Url, configured: EndpointSettings, checks: DiscoveryChecks) -> Self {
+        Discovery { url, configured, checks, last: Mutex::new(None), last_good: Mutex::new(None) }
     }
 
     /// The last good document, however old.
@@ -73,6 +75,7 @@ impl Discovery {
 
     pub fn parse(&self, text: &str) -> Result<Metadata, AuthError> {
         let document: Value = serde_json::from_str(text).map_err(|_| unavailable(&self.url, "the body is not JSON"))?;
+        self.checks.check(&self.url, &document)?;
         let endpoint = |name: &str| match self.configured.get(name) {
             Some(url) => value::secure_url(url).ok(),
             // Require the same scheme as the discovery URL, so that a remote document cannot direct the node to an

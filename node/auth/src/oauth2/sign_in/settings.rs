@@ -180,7 +180,7 @@ impl ResourceSettings {
             issuer: backend.issuer.clone(),
             authorization_params: client.authorization_params.unwrap_or_default(),
             token_params: client.token_params.unwrap_or_default(),
-            discovery: Discovery::new(discovery_url, backend.endpoints.clone()),
+            discovery: Discovery::new(discovery_url, backend.endpoints.clone(), backend.discovery.clone()),
             fetcher: Fetcher::unpooled(backend.proxy.as_ref(), needs_tls.then_some(&backend.tls))
                 .map_err(|cause| self.unusable("https", cause))?,
             steps: step_turns(),
@@ -202,7 +202,7 @@ impl ResourceSettings {
     fn provider_keys(&self) -> Vec<&'static str> {
         let mut keys = Vec::from_iter(self.client.provider_url.is_none().then_some("issuer"));
         if self.client.initiator != Some(Initiator::Provider) {
-            keys.extend(["authorization_endpoint", "token_endpoint", "end_session_endpoint", "proxy"]);
+            keys.extend(["authorization_endpoint", "token_endpoint", "end_session_endpoint", "proxy", "discovery."]);
             keys.extend(["https.cacertfile", "https.certfile", "https.keyfile", "https.depth", "https.crl"]);
             if self.client.metadata_url.is_none() {
                 keys.extend(["issuer", "discovery_endpoint_"]);

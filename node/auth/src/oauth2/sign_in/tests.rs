@@ -55,7 +55,7 @@ fn a_refusal_quotes_no_secret() {
 #[test]
 fn discovered_endpoints_need_tls_and_configured_ones_replace_them() {
     let configured = [("authorization_endpoint".to_owned(), "https://own.invalid/".to_owned())];
-    let discovery = Discovery::new("https://login.invalid".parse().unwrap(), configured.into());
+    let discovery = Discovery::new("https://login.invalid".parse().unwrap(), configured.into(), Default::default());
     let parse = |url: &str| discovery.parse(&json!({"authorization_endpoint": url, "token_endpoint": url}).to_string());
     assert_eq!(parse("https://login.invalid/").unwrap().authorization.as_str(), "https://own.invalid/");
     for url in ["http://login.invalid/", "http://127.0.0.1/", "javascript:alert(1)", ""] {
