@@ -13,7 +13,7 @@ pub const COMMANDS: &[Command] = &[
         .about("Lists the commands that start with a prefix")
         .example("list"),
     query("version", &[], "", Kind::Own(Own::Version))
-        .about("Prints the RabbitMQ version that Warren reports to clients"),
+        .about("Prints the RabbitMQ version that needs no feature flag; server_version asks a node"),
     query("check_config", &["file?"], "", Kind::Own(Own::CheckConfig))
         .check()
         .about("Validates a configuration file")
