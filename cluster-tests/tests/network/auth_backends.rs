@@ -2,8 +2,8 @@
 
 use warren_cluster_tests::{PortBlock, Program, Setup};
 
-use super::TIMEOUT;
 use super::pki::Pki;
+use super::{TIMEOUT, assert_exit};
 
 #[test]
 fn tokens_and_an_http_server_decide_who_may_do_what() {
@@ -19,6 +19,7 @@ fn tokens_and_an_http_server_decide_who_may_do_what() {
         .line(&format!("auth_oauth2.issuer = {server}"))
         .line(&pki.options("auth_oauth2.https", "client"))
         .line("auth_cache.cached_backend = http\nauth_cache.cache_ttl = 600000")
+        .line("auth_http.authorization_failure_disclosure = true")
         .line("auth_http.http_method = post\nauth_http.request_timeout = 60000")
         .line(&paths.concat())
         .line(&format!("stream.listeners.tcp.1 = 127.0.0.1:{}", claim.amqp(1)))
@@ -110,4 +111,27 @@ fn a_chain_that_cannot_work_stops_the_start() {
         let (status, output) = cluster[0].refused_start(TIMEOUT);
         assert!(status == Some(78) && output.contains(expected), "{lines}: {output}");
     }
+}
+
+#[test]
+fn users_with_pbkdf2_hashes_log_in() {
+    let cluster = Setup::new().http().line("password_hashing_module = rabbit_password_hashing_pbkdf2_sha256").start(1);
+    Program::python("auth/pbkdf2.py").arg("--ports", cluster.ports()).arg("--http", cluster.http_port(0)).pass();
+}
+
+#[test]
+fn pbkdf2_hashes_wait_for_their_feature_flag() {
+    let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.9.0").start(1);
+    let node = &cluster[0];
+    let hash = node.ctl_ok(&["-s", "hash_password", "secret", "--hashing-algorithm", "pbkdf2-sha256"]);
+    let file = cluster.directory().join("definitions.json");
+    let document = serde_json::json!({"users": [{"name": "shop", "password_hash": hash.trim()}]});
+    std::fs::write(&file, document.to_string()).unwrap();
+    let add = ["add_user", "shop", hash.trim(), "--pre-hashed-password"];
+    assert_exit(&node.ctl(&add), 65, "warren_0.9.0");
+    assert_exit(&node.ctl(&["import_definitions", file.to_str().unwrap()]), 69, "warren_0.9.0");
+
+    node.ctl_ok(&["enable_feature_flag", "warren_0.9.0"]);
+    node.ctl_ok(&add);
+    node.ctl_ok(&["authenticate_user", "shop", "secret"]);
 }

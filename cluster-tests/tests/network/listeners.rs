@@ -1,11 +1,11 @@
-//! The PROXY protocol, TCP options and the descriptor limit.
+//! The PROXY protocol, Unix sockets, TCP options and the descriptor limit.
 
 use std::io::{ErrorKind, Read};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use lapin::{Connection, ConnectionProperties};
-use warren_cluster_tests::{PortBlock, Setup, amqp, runtime, wait_for};
+use warren_cluster_tests::{PortBlock, Program, Setup, Stop, amqp, runtime, wait_for};
 
 use super::pki::Pki;
 use super::tap::Tap;
@@ -126,4 +126,26 @@ fn only_a_linger_time_of_zero_resets_a_closed_connection() {
         client.shutdown(Shutdown::Write).unwrap();
         assert_eq!(client.read(&mut [0]).map_err(|error| error.kind()), expected);
     }
+}
+
+#[test]
+fn a_unix_socket_serves_clients_and_outlasts_a_drain_and_a_crash() {
+    // The path of a socket must be short.
+    let directory = tempfile::tempdir_in("/tmp").unwrap();
+    let path = directory.path().join("amqp");
+    let mut cluster = Setup::new().http().line(&format!("listeners.tcp.2 = unix:{}:0", path.display())).start(1);
+    assert_exit(&cluster[0].ctl(&["listeners"]), 0, &format!("Interface: {}, port: 0, protocol: amqp", path.display()));
+    cluster[0].ctl_ok(&["check_port_connectivity"]);
+
+    cluster[0].ctl_ok(&["drain"]);
+    assert!(!path.exists());
+    cluster[0].ctl_ok(&["revive"]);
+    cluster[0].stop(Stop::Kill);
+    assert!(path.exists());
+
+    cluster.start_all();
+    let program = Program::python("unix_socket.py").arg("--ports", cluster.ports());
+    program.arg("--socket", path.display()).arg("--http", cluster.http_port(0)).pass();
+    std::fs::remove_file(&path).unwrap();
+    assert_exit(&cluster[0].ctl(&["check_port_connectivity"]), 69, "port: 0");
 }

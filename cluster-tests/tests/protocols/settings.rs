@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use lapin::options::{BasicConsumeOptions, ExchangeDeclareOptions, QueueDeclareOptions};
 use lapin::types::FieldTable;
 use lapin::{Connection, ConnectionProperties, Error, ExchangeKind};
-use warren_cluster_tests::{Cluster, Node, Program, Setup, amqp, wait_for};
+use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Setup, amqp, wait_for};
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Runtime::new().expect("a runtime can be started")
@@ -191,4 +191,23 @@ fn a_node_with_data_starts_beside_what_would_stop_a_first_boot() {
     cluster.start_all();
     assert!(cluster[0].ctl_ok(&["list_vhosts"]).contains("kept"));
     assert!(cluster[0].log().contains("MNESIA_DIR has no effect"));
+}
+
+#[test]
+fn optional_limits_apply_once_they_are_set() {
+    let ports = PortBlock::new();
+    let [mqtt, stomp, web_stomp] = [0, 1, 2].map(|index| ports.amqp(index));
+    let cluster = Setup::new()
+        .http()
+        .line(include_str!("../../clients/python/optional_limits.conf"))
+        .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}\nstomp.listeners.tcp.1 = 127.0.0.1:{stomp}"))
+        .line(&format!("web_stomp.tcp.listener = 127.0.0.1:{web_stomp}"))
+        .start(1);
+    Program::python("optional_limits.py")
+        .arg("--ports", cluster.ports())
+        .arg("--http", cluster.http_port(0))
+        .arg("--mqtt", mqtt)
+        .arg("--stomp", stomp)
+        .arg("--web-stomp", web_stomp)
+        .pass();
 }

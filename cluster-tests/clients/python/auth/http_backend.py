@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from harness.wait import eventually
 from scenario import Scenario, run
 
-from auth.server import PASSWORD, Server, arguments, confirming, login, refused
+from auth.server import PASSWORD, Server, arguments, confirming, failure, login, refused
 
 ODD_ANSWERS = {"error": (500, "allow"), "moved": (302, "allow"), "garbage": (200, "allowance"), "empty": (200, "")}
 SLOW_CLIENTS = 12
@@ -19,7 +19,7 @@ def answer(path: str, fields: dict[str, str]) -> tuple[int, str]:
         return ODD_ANSWERS.get(fields["username"], (200, verdict))
     if fields.get("name") == "slow":
         release.wait()
-    return 200, "deny" if "forbidden" in fields.values() else "allow"
+    return 200, "deny Ask the owner" if "forbidden" in fields.values() else "allow"
 
 
 def decisions(s: Scenario, server: Server) -> None:
@@ -38,9 +38,12 @@ def decisions(s: Scenario, server: Server) -> None:
         ("POST", "/topic", {**write, "resource": "topic", "routing_key": "k", **variables}),
     ]
     s.equal("each question is asked once", server.requests, expected)
-    refused(s, "a topic", 403, channel.basic_publish, "amq.topic", "forbidden", b"")
-    refused(s, "a queue", 403, connection.channel().queue_declare, "forbidden")
-    refused(s, "a virtual host", 530, login, s, PASSWORD, "forbidden")
+    for what, code, text in [
+        ("a topic", 403, failure(channel.basic_publish, "amq.topic", "forbidden", b"")),
+        ("a queue", 403, failure(connection.channel().queue_declare, "forbidden")),
+        ("a virtual host", 530, failure(login, s, PASSWORD, "forbidden")),
+    ]:
+        s.check(f"refuses {what}, and says why", f"({code})" in text and "rabbit_auth_backend_http: Ask the owner" in text, text)
     refused(s, "a cached user's wrong password", 403, login, s, "wrong", "app")
     for name in ODD_ANSWERS:
         refused(s, name, 403, login, s, PASSWORD, name)
