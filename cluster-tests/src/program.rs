@@ -23,8 +23,12 @@ fn environment_directory() -> PathBuf {
 }
 
 /// The Python that `make setup` laid out.
+pub fn python_binary() -> PathBuf {
+    environment_directory().join("python/bin/python")
+}
+
 pub(crate) fn python() -> Command {
-    let mut command = Command::new(environment_directory().join("python/bin/python"));
+    let mut command = Command::new(python_binary());
     // Container images often turn the bytecode cache off, and each test would then compile its cases again.
     command.env_remove("PYTHONDONTWRITEBYTECODE");
     command

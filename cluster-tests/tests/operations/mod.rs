@@ -10,3 +10,4 @@ mod planned;
 mod probes;
 mod rolling_restart;
 mod runbook;
+mod try_command;

@@ -13,6 +13,8 @@ mod program;
 mod recording;
 mod report;
 mod risks;
+#[cfg(test)]
+mod tests;
 mod verdict;
 mod wording;
 

@@ -1,0 +1,140 @@
+//! `warren try`: a broker for one command, and the drill of the manual's programs.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use warren_cluster_tests::{python_binary, wait_for, warren_binary};
+
+/// `warren try` with its temporary data in `directory`.
+fn warren_try(directory: &Path) -> Command {
+    let mut command = Command::new(warren_binary());
+    command.arg("try").env("TMPDIR", directory).env("WARREN", warren_binary());
+    command
+}
+
+fn is_empty(directory: &Path) -> bool {
+    fs::read_dir(directory).unwrap().next().is_none()
+}
+
+fn has_ended(pid: &str) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, |stat| stat.contains(") Z "))
+}
+
+/// The first Python program on a page of the manual.
+fn program_of(page: &str) -> String {
+    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides").join(page)).unwrap();
+    let (_, rest) = text.split_once("```python\n").unwrap();
+    rest.split_once("```").unwrap().0.to_owned()
+}
+
+/// Returns the exit status and the report.
+fn drill(options: &[&str], program: &str) -> (Option<i32>, Value) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = warren_try(directory.path());
+    command.args(options).args(["--json", "--"]).arg(python_binary()).args(["-c", program]);
+    let Output { status, stdout, stderr } = command.output().unwrap();
+
+    println!("{}", String::from_utf8_lossy(&stderr));
+    assert!(is_empty(directory.path()));
+    (status.code(), serde_json::from_slice(&stdout).expect("the output is the report alone"))
+}
+
+fn results(report: &Value) -> Vec<&str> {
+    report["faults"].as_array().unwrap().iter().map(|fault| fault["result"].as_str().unwrap()).collect()
+}
+
+#[test]
+fn a_command_gets_a_broker_with_its_definitions_and_passes_its_output_and_status_through() {
+    let files = tempfile::tempdir().unwrap();
+    let definitions = files.path().join("definitions.json");
+    let queue = json!({"name": "orders", "vhost": "shop", "durable": true, "auto_delete": false, "arguments": {}});
+    fs::write(&definitions, json!({"queues": [queue]}).to_string()).unwrap();
+    let configuration = files.path().join("rabbitmq.conf");
+    fs::write(&configuration, "listeners.tcp.default = 1\ndefault_pass = p@ss/word\ndefault_vhost = shop\n").unwrap();
+
+    let directory = tempfile::tempdir().unwrap();
+    let program = "import os, pika, subprocess
+channel = pika.BlockingConnection(pika.URLParameters(os.environ['AMQP_URL'])).channel()
+channel.confirm_delivery()
+channel.basic_publish('', 'orders', b'first', mandatory=True)
+subprocess.run([os.environ['WARREN'], 'ctl', '-s', '-p', 'shop', 'list_queues'], check=True)
+raise SystemExit(7)";
+    let mut command = warren_try(directory.path());
+    command.arg("--definitions").arg(&definitions).arg("--config").arg(&configuration);
+    let output = command.arg("--").arg(python_binary()).args(["-c", program]).output().unwrap();
+
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(7), "{errors}");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "orders\t1\n");
+    assert!(errors.contains("rabbitmq.conf:1: `warren try` leaves out listeners.tcp.default"), "{errors}");
+    assert!(is_empty(directory.path()));
+}
+
+#[test]
+fn without_a_command_it_prints_the_addresses_and_serves_until_its_input_closes() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut run = warren_try(directory.path()).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let line = BufReader::new(run.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+
+    let addresses: Value = serde_json::from_str(&line).unwrap();
+    for name in ["AMQP_URL", "MQTT_URL", "STOMP_URL", "STREAM_URL", "MANAGEMENT_URL"] {
+        let (_, address) = addresses[name].as_str().unwrap().split_once("guest:guest@").unwrap();
+        std::net::TcpStream::connect(address).expect(name);
+    }
+
+    drop(run.stdin.take());
+    assert!(run.wait().unwrap().success());
+    assert!(is_empty(directory.path()));
+}
+
+#[test]
+fn a_killed_run_leaves_no_process_and_no_data() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = r#"sleep 600 & echo $$ $! $(cat "$WARREN_DATA_DIR/w1@localhost.pid"); wait"#;
+    let mut run = warren_try(directory.path()).args(["--", "sh", "-c", script]).stdout(Stdio::piped()).spawn().unwrap();
+    let line = BufReader::new(run.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let pids: Vec<&str> = line.split(' ').collect();
+    assert!(pids.len() == 3 && !pids.iter().copied().any(has_ended), "{line}");
+
+    run.kill().unwrap();
+    run.wait().unwrap();
+    wait_for("the processes and the data to go", Duration::from_secs(60), || {
+        (pids.iter().copied().all(has_ended) && is_empty(directory.path())).then_some(())
+    });
+}
+
+#[test]
+fn a_consumer_that_ignores_a_cancel_fails_for_that_reason() {
+    let (status, report) = drill(&["--faults", "cancel", "--timeout", "1"], &program_of("try.md"));
+    assert_eq!((status, results(&report)), (Some(1), vec!["not_recovered"]), "{report}");
+    assert_eq!(
+        report["problems"][0]["text"],
+        "The consumer of `orders` did not subscribe again after it was cancelled."
+    );
+    assert_eq!(report["risks"][0]["risk"], "no_prefetch_limit");
+}
+
+#[test]
+fn the_whole_drill_passes_the_program_of_getting_started() {
+    let ports = "[int(url.rpartition(':')[2]) for url in os.environ['AMQP_URLS'].split(',')]";
+    let program = format!("import os\n{}", program_of("getting-started.md").replace("(5672, 5673, 5674)", ports));
+    let (status, report) = drill(&["--faults"], &program);
+    let expected = vec!["recovered", "not_judged", "recovered", "recovered", "recovered", "recovered"];
+    assert_eq!((status, results(&report)), (Some(0), expected), "{report}");
+    assert_eq!(report["risks"], json!([]));
+}
+
+#[test]
+fn the_whole_drill_passes_a_consumer_that_subscribes_again_at_once() {
+    let subscribes_again = "channel.add_on_cancel_callback(lambda frame: channel.basic_consume('orders', print))
+        channel.basic_consume(";
+    let program = program_of("try.md").replace("channel.basic_consume(", subscribes_again);
+    let program = program.replace("os.environ[\"AMQP_URL\"]", "os.environ[\"AMQP_URL\"] + '?heartbeat=5'");
+    let (status, report) = drill(&["--faults"], &program);
+    let expected = vec!["recovered", "recovered", "not_judged", "recovered", "recovered", "recovered"];
+    assert_eq!((status, results(&report)), (Some(0), expected), "{report}");
+}
