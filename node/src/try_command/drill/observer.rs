@@ -6,8 +6,9 @@ use std::time::Instant;
 use serde_json::Value;
 use warren_broker::stats::Metric;
 use warren_management::stats::{Kind, Query, Row};
+use warren_management::wire::Request;
 
-use super::admin::Admin;
+use super::admin::{Admin, in_vhost};
 use super::recording::{Activity, Connection, Consumer, Name, Protocol, Sample};
 use crate::try_command::Error;
 
@@ -52,11 +53,12 @@ impl Observer {
 
     pub async fn sample(&mut self) -> Result<Sample, Error> {
         let mut sample = Sample { at: self.now(), ..Sample::default() };
-        let nodes: Vec<usize> = (0..self.admin.node_count()).filter(|node| self.away != Some(*node)).collect();
+        let away = self.away;
         let mut subscriptions = Vec::new();
-        for &node in &nodes {
-            let query = Query::all(Kind::Connections).fields(&["timeout", "protocol"]);
+        for node in (0..self.admin.node_count()).filter(|node| away != Some(*node)) {
+            let query = Query::all(Kind::Connections).fields(&["timeout", "protocol", "vhost", "user"]);
             let connections = self.admin.stats(node, query).await?;
+            sample.consumers.extend(self.qos0_subscribers(node, &connections).await?);
             let has_streams = connections.iter().any(|row| Protocol::of(row.text("protocol")) == Protocol::Stream);
             sample.connections.extend(connections.into_iter().map(|row| {
                 let heartbeat = row.fields.get("timeout").and_then(Value::as_u64).unwrap_or_default();
@@ -86,6 +88,32 @@ impl Observer {
             }
         }
         Ok(sample)
+    }
+
+    /// An MQTT client's subscriptions with QoS 0 show only as a queue that it owns, and that has no consumer.
+    async fn qos0_subscribers(&self, node: usize, connections: &[Row]) -> Result<Vec<Consumer>, Error> {
+        let is_mqtt = |row: &&Row| Protocol::of(row.text("protocol")) == Protocol::Mqtt;
+        let vhosts: BTreeSet<&str> = connections.iter().filter(is_mqtt).map(|row| row.text("vhost")).collect();
+        let mut subscribers = Vec::new();
+        for vhost in vhosts {
+            // These columns come from the metadata, so the listing waits for no other node.
+            let columns = ["name", "type", "owner_pid"].map(str::to_owned).to_vec();
+            let queues = self.admin.call(node, "list_queues", Request { columns, ..in_vhost(vhost) }).await?.rows;
+            for queue in queues.into_iter().map(Value::Object).filter(|queue| queue["type"] == "MQTT QoS 0") {
+                let owner = connections.iter().find(|row| queue["owner_pid"] == row.key.as_str());
+                subscribers.extend(owner.map(|owner| Consumer {
+                    queue: Name { vhost: vhost.to_owned(), name: text(&queue["name"]) },
+                    session: owner.key.clone(),
+                    tag: String::new(),
+                    node,
+                    user: owner.text("user").to_owned(),
+                    protocol: Protocol::Mqtt,
+                    acknowledges: false,
+                    prefetch: 0,
+                }));
+            }
+        }
+        Ok(subscribers)
     }
 
     async fn read_counters(&self, node: usize, has_streams: bool) -> Result<Vec<(Activity, Counts)>, Error> {

@@ -166,14 +166,12 @@ impl Report {
         lines
     }
 
+    /// Counts the results, as in "Faults: 4 recovered, 2 not judged."
     fn summary(&self) -> String {
-        let failed = self.verdicts().filter(|(_, verdict)| matches!(verdict, Verdict::Failed(_))).count();
-        let judged = self.verdicts().filter(|(_, verdict)| !matches!(verdict, Verdict::Unjudged(_))).count();
-        let result = match (failed, judged) {
-            (_, 0) => "No fault could be judged.".to_owned(),
-            (0, _) => format!("The program recovered from every fault that was judged ({judged})."),
-            _ => format!("The program did not recover from {failed} of the faults that were judged ({judged})."),
-        };
-        if self.results.len() < self.planned.len() { format!("The drill ended early. {result}") } else { result }
+        let counted = ["recovered", "NOT RECOVERED", "not judged", "not run"].into_iter().filter_map(|wanted| {
+            let count = self.rows().filter(|(_, _, result, _)| *result == wanted).count();
+            (count > 0).then(|| format!("{count} {wanted}"))
+        });
+        format!("Faults: {}.", counted.collect::<Vec<_>>().join(", "))
     }
 }
