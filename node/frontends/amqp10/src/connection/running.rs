@@ -22,7 +22,7 @@ use super::frames::Unhandled;
 use super::open::{Opened, replaced};
 use crate::context::Context;
 use crate::fault::Fault;
-use crate::session::{Io, Session};
+use crate::session::{Completion, Io, Session};
 use crate::settings::Settings;
 
 /// Interval of the timer while the connection is busy. It doubles while nothing happens.
@@ -148,7 +148,10 @@ impl Running {
                 ready = transport.writable(), if transport.has_output() => ready.map_err(End::Lost)?,
                 Some(event) = self.events.recv() => self.handle_events(event)?,
                 Some((session, completion)) = self.io.operations.next() => {
-                    self.check_access()?;
+                    // The reply to a refresh of the token goes out before the close that a refused token brings.
+                    if !matches!(completion, Completion::Responded { .. }) {
+                        self.check_access()?;
+                    }
                     self.with_owner(session, |session, io| session.complete(completion, io));
                 }
                 () = self.gate.changed(Blocking::All) => self.refresh_alarm(),
