@@ -148,4 +148,8 @@ fn a_unix_socket_serves_clients_and_outlasts_a_drain_and_a_crash() {
     program.arg("--socket", path.display()).arg("--http", cluster.http_port(0)).pass();
     std::fs::remove_file(&path).unwrap();
     assert_exit(&cluster[0].ctl(&["check_port_connectivity"]), 69, "port: 0");
+
+    let file = directory.path().join("other.conf");
+    std::fs::write(&file, format!("listeners.tcp.1 = unix:{}/amqp:0", path.display())).unwrap();
+    assert_exit(&cluster[0].ctl(&["check_config", file.to_str().unwrap()]), 0, "its directory does not exist");
 }

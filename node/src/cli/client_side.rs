@@ -490,6 +490,10 @@ fn check_config(call: &Call) -> Exit {
     if let Err(error) = crate::boot::first_boot::check_directory(&configuration) {
         complain!("Warning: a first boot would stop: {error}");
     }
+    // Only warn, since the file may be meant for another host, or a service manager may create the directory.
+    if let Err(error) = crate::server::listeners::check_socket_paths(&configuration.settings) {
+        complain!("Warning: a boot on this host would stop: {error}");
+    }
     let files: Vec<String> = configuration.files.iter().map(|file| file.display().to_string()).collect();
     let mut text = match files.is_empty() {
         true => "There is no configuration file: the defaults are valid.".to_owned(),

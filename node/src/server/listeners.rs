@@ -242,10 +242,7 @@ pub fn check(settings: &Settings) -> Result<(), ListenError> {
             Listen::Unix(_) if addresses[..at].contains(listen) => {
                 return Err(unusable(io::Error::other("another listener of this node has that path")));
             }
-            Listen::Unix(path) => {
-                warren_net::check_socket_path(path).map_err(unusable)?;
-                continue;
-            }
+            Listen::Unix(_) => continue,
         };
         if let Some(ip) = ip {
             std::net::TcpListener::bind((ip, 0)).map_err(unusable)?;
@@ -255,6 +252,15 @@ pub fn check(settings: &Settings) -> Result<(), ListenError> {
             return Err(unusable(io::Error::other("another listener of this node has that port")));
         }
         claimed.push((ip, port));
+    }
+    check_socket_paths(settings)
+}
+
+/// Finds paths that cannot hold a Unix socket on this host.
+pub fn check_socket_paths(settings: &Settings) -> Result<(), ListenError> {
+    for listen in required_addresses(settings) {
+        let Listen::Unix(path) = &listen else { continue };
+        warren_net::check_socket_path(path).map_err(|error| ListenError::Unusable(listen.to_string(), error))?;
     }
     Ok(())
 }
