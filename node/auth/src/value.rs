@@ -15,7 +15,11 @@ pub fn position(index: &str) -> (u64, String) {
 }
 
 pub fn boolean(text: &str) -> Result<bool, SettingError> {
-    text.parse().map_err(|_| SettingError::Expected("true or false"))
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "on" => Ok(true),
+        "false" | "off" => Ok(false),
+        _ => Err(SettingError::Expected("true or false")),
+    }
 }
 
 pub fn milliseconds(text: &str) -> Result<Duration, SettingError> {

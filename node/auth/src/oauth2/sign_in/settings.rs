@@ -220,15 +220,6 @@ impl ResourceSettings {
     }
 }
 
-/// Takes the same spellings as the other keys under `management`.
-fn boolean(text: &str) -> Result<bool, SettingError> {
-    match text.to_ascii_lowercase().as_str() {
-        "on" => Ok(true),
-        "off" => Ok(false),
-        other => value::boolean(other),
-    }
-}
-
 /// The keys that have been read.
 #[derive(Default)]
 pub struct SignInSettings {
@@ -243,11 +234,11 @@ impl SignInSettings {
     /// Sets a key, given as its parts after `management`.
     pub fn set(&mut self, key: &[&str], text: &str) -> Result<Applied, SettingError> {
         match *key {
-            ["oauth_enabled"] => self.enabled = boolean(text)?,
-            ["oauth_disable_basic_auth"] => self.allow_basic_auth = !boolean(text)?,
+            ["oauth_enabled"] => self.enabled = value::boolean(text)?,
+            ["oauth_disable_basic_auth"] => self.allow_basic_auth = !value::boolean(text)?,
             ["oauth_resource_servers", name, "id"] => self.resource(name).id = text.to_owned(),
             ["oauth_resource_servers", name, "label"] => self.resource(name).label = Some(text.to_owned()),
-            ["oauth_resource_servers", name, "disabled"] => self.resource(name).disabled = boolean(text)?,
+            ["oauth_resource_servers", name, "disabled"] => self.resource(name).disabled = value::boolean(text)?,
             ["oauth_resource_servers", name, ..] => return self.resource(name).client.set(&key[2..], text),
             _ => return self.root.set(key, text),
         }
