@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::sleep;
+use warren_management::stats::{Kind, Query, Row};
 use warren_management::wire::Request;
 
 use super::admin::in_vhost;
@@ -13,7 +14,7 @@ use super::baseline::Baseline;
 use super::fault::Fault;
 use super::recording::{Activity, Consumer, Sample};
 use super::verdict::{self, Doubt};
-use super::{CLOSE_TIMEOUT, Drill};
+use super::{CLOSE_TIMEOUT, Drill, sockets};
 use crate::local_cluster::STOP_TIMEOUT;
 use crate::try_command::Error;
 
@@ -25,8 +26,11 @@ const RESTART_TIME: Duration = Duration::from_secs(3);
 /// The pause between two restarts, in which the replicas catch up.
 const RESTART_PAUSE: Duration = Duration::from_secs(2);
 const KILL_TIME: Duration = Duration::from_secs(10);
-/// Seconds that a freeze lasts beyond two heartbeat timeouts, which is how long most libraries take to notice.
-const FREEZE_MARGIN: u64 = 10;
+/// Libraries notice a silent node after one to three heartbeat timeouts.
+const FREEZE_HEARTBEATS: u64 = 3;
+/// The longest freeze is this much longer than those timeouts. A node also stays frozen for this long after the program
+/// has noticed, so that its first attempt to connect again hangs.
+const FREEZE_MARGIN: Duration = Duration::from_secs(5);
 /// The longest heartbeat timeout in seconds that a freeze waits for.
 const MAX_HEARTBEAT: u64 = 120;
 /// The time for requests of a paused program, or for a change of permissions, to reach all nodes.
@@ -142,10 +146,11 @@ impl Drill<'_> {
     async fn kill(&mut self, index: usize, step: &str) -> Result<Injection, Error> {
         let name = self.name(index);
         complain!("{step} killing {name}, which comes back in {} s", KILL_TIME.as_secs());
+        let began = Instant::now();
         self.take_away(index, Signal::KILL).await?;
         self.pass(KILL_TIME).await?;
         self.bring_back(index).await?;
-        Ok(Injection::Done(format!("{name} killed, and away for {} s", KILL_TIME.as_secs())))
+        Ok(Injection::Done(format!("{name} killed, and away for {} s", began.elapsed().as_secs())))
     }
 
     /// Keeps the program's own heartbeat timeout. A shorter one would cut off programs that are well in production.
@@ -160,17 +165,29 @@ impl Drill<'_> {
         };
 
         let name = self.name(index);
-        let seconds = 2 * heartbeat + FREEZE_MARGIN;
-        complain!("{step} freezing {name} for up to {seconds} s, since the heartbeat timeout is {heartbeat} s");
+        let sockets = self.sockets_with_heartbeats(index).await?;
+        let limit = Duration::from_secs(FREEZE_HEARTBEATS * heartbeat) + FREEZE_MARGIN;
+        complain!("{step} freezing {name} until the program notices, for up to {} s", limit.as_secs());
         let began = self.observer.now();
         self.observer.away = Some(index);
         self.cluster.nodes[index].signal(Signal::STOP);
         let is_over = |drill: &Self| drill.program.has_ended() || verdict::is_whole_since(&drill.recording, began);
-        self.watch(Duration::from_secs(seconds), is_over).await?;
+        if self.watch(limit, |drill| is_over(drill) || sockets::are_abandoned(&sockets)).await? {
+            self.watch(FREEZE_MARGIN, is_over).await?;
+        }
 
         self.cluster.nodes[index].signal(Signal::CONT);
         self.observer.away = None;
         Ok(Injection::Done(format!("{name} frozen for {:.0} s", self.observer.now() - began)))
+    }
+
+    async fn sockets_with_heartbeats(&self, node: usize) -> Result<BTreeSet<sockets::Ports>, Error> {
+        let ports = |row: Row| {
+            let number = |field: &str| u16::try_from(row.fields.get(field)?.as_u64()?).ok();
+            number("timeout").filter(|timeout| *timeout > 0)?;
+            number("port").zip(number("peer_port"))
+        };
+        Ok(self.admin.stats(node, Query::all(Kind::Connections)).await?.into_iter().filter_map(ports).collect())
     }
 
     /// Ends a node with a signal, and waits until it has ended.

@@ -13,6 +13,7 @@ mod program;
 mod recording;
 mod report;
 mod risks;
+mod sockets;
 #[cfg(test)]
 mod tests;
 mod verdict;

@@ -47,6 +47,8 @@ pub enum Doubt {
     /// With the timeout in seconds.
     LongHeartbeat(u64),
     Untouched,
+    /// It kept its connections to the frozen node, and so never had to recover.
+    FreezeUnnoticed,
     /// It had only idle connections, and did not open them again.
     OnlyIdle,
     EndsByItself,
@@ -90,6 +92,9 @@ pub fn judge(fault: Fault, recording: &Recording) -> Verdict {
     problems.extend(stalled(&baseline, &recording.after, recording.ended_at).into_iter().map(Problem::NotResumed));
 
     match (problems.is_empty(), gap) {
+        (true, None) if fault == Fault::Freeze && baseline.connections.is_subset(&last.connections) => {
+            Verdict::Unjudged(Doubt::FreezeUnnoticed)
+        }
         (true, None) => recovered(&baseline, &recording.before, &recording.after),
         (true, Some(_)) => Verdict::Unjudged(Doubt::OnlyIdle),
         (false, _) if last.connections.is_empty() && !baseline.connections.is_empty() => {

@@ -84,6 +84,7 @@ pub fn doubt(doubt: Doubt) -> String {
         Doubt::NoHeartbeats => "Without heartbeats, the program cannot notice a frozen node.".into(),
         Doubt::LongHeartbeat(seconds) => format!("The heartbeat timeout of {seconds} s is too long to wait for."),
         Doubt::Untouched => "The fault touched nothing of this program.".into(),
+        Doubt::FreezeUnnoticed => "The program did not notice the frozen node, and went on when that woke up.".into(),
         Doubt::OnlyIdle => "The program was idle and did not connect again. It may do so when it has work.".into(),
         Doubt::EndsByItself => "The program ends by itself too soon.".into(),
     }
