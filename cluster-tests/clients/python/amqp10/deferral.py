@@ -89,6 +89,14 @@ def test_invalid_tokens_are_refused_and_lose_nothing(case):
     becomes(case.depth, 1)
 
 
+def test_a_classic_queue_ignores_an_invalid_token(case):
+    raw = case.raw()
+    link = raw.receiver(case.queue(messages=1, queue_type="classic"), 2)
+    equal(raw.bodies(link, 1), [0])
+    defer(raw, 0, 0, 7)
+    equal(raw.bodies(link, 1), [0])
+
+
 def test_a_restored_message_keeps_its_token(case, tmp_path):
     deferred_two(case)
     messages = ["messages" if word == "ctl" else word for word in case.nodes[0]["ctl"]]

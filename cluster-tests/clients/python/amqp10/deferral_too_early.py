@@ -13,3 +13,7 @@ def test_a_token_only_delays_and_a_claim_ends_its_link(case):
     equal(error.condition, "amqp:precondition-failed")
     assert "warren_0.9.0" in error.description or "machine version 9" in error.description
     equal(case.depth(), 2)
+
+
+def test_a_token_may_have_any_value(case):
+    deferred_two(case, token=7)

@@ -4,7 +4,7 @@ use warren_broker::feature_flags::Release;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp10::{Map, Performative, Value, condition};
-use warren_proto::message::directives::{MAX_TOKEN_BYTES, deferral_digest};
+use warren_proto::message::directives::{DEFERRAL_TOKEN, MAX_TOKEN_BYTES, deferral_digest};
 
 use super::outgoing::consumer_tag;
 use super::{Link, Session};
@@ -23,7 +23,7 @@ const MACHINE_VERSION: u16 = 9;
 pub type Digest = [u8; 16];
 
 /// Fails unless the value is a valid token.
-pub fn digest(token: Value<'_>) -> Result<Digest, Fault> {
+fn digest(token: Value<'_>) -> Result<Digest, Fault> {
     let digest = if let Value::String(text) = token { deferral_digest(text) } else { None };
     digest.ok_or_else(|| Fault::invalid(format!("a deferral token is a string of at most {MAX_TOKEN_BYTES} bytes")))
 }
@@ -44,6 +44,17 @@ impl Session {
         queue.kind == QueueKind::Quorum
             && broker.feature_flags().has(Release::V0_9)
             && broker.supported_version(&queue.record()) >= MACHINE_VERSION
+    }
+
+    /// Refuses an invalid token among the annotations of an outcome, if a link of the session offers deferral. For any
+    /// other session the token is an ordinary annotation, which may have any value.
+    pub(super) fn check_token(&self, annotations: Map<'_>) -> Result<(), Fault> {
+        let Some(Err(fault)) = annotations.get(DEFERRAL_TOKEN).map(digest) else { return Ok(()) };
+        let can_defer = |link: &Link| {
+            let Link::Outgoing(link) = link else { return false };
+            matches!(&link.origin, Origin::Queue(queue) if self.offers_deferral(queue))
+        };
+        if self.links.values().any(can_defer) { Err(fault) } else { Ok(()) }
     }
 
     /// Claims the tokens in the properties of a link's `flow`.

@@ -8,10 +8,8 @@ use warren_broker::queue_rpc::protocol::Modification;
 use warren_proto::amqp10::{
     Decode, DeliveryId, DeliveryState, Disposition, Encoded, Modified, Released, Role, Value, check_annotations,
 };
-use warren_proto::message::directives::DEFERRAL_TOKEN;
 
 use super::confirms::ranges;
-use super::deferral;
 use super::windows::delivery_id;
 use super::{Io, Link, Session};
 use crate::fault::Fault;
@@ -31,7 +29,10 @@ impl Session {
             Some(DeliveryState::Modified(m)) => Settlement::Requeue { failed: m.delivery_failed },
         };
         let modification = match state {
-            Some(DeliveryState::Modified(m)) if !m.message_annotations.is_empty() => Some(modification(&m)?),
+            Some(DeliveryState::Modified(m)) if !m.message_annotations.is_empty() => {
+                self.check_token(m.message_annotations)?;
+                Some(modification(&m)?)
+            }
             _ => None,
         };
 
@@ -117,8 +118,6 @@ fn numbers(first: DeliveryId, last: DeliveryId, next: u64) -> RangeInclusive<u64
 fn modification(modified: &Modified<'_>) -> Result<Modification, Fault> {
     let annotations = modified.message_annotations;
     check_annotations(annotations).map_err(Fault::invalid)?;
-    annotations.get(DEFERRAL_TOKEN).map(deferral::digest).transpose()?;
-
     let encode = |(name, value): (&str, Value<'_>)| (Bytes::from(name.to_owned()), Encoded::new(value).into_bytes());
     Ok(Modification {
         failed: modified.delivery_failed,
