@@ -193,7 +193,15 @@ fn blob_files_wait_for_the_feature_flag() {
 fn an_initial_offset_waits_for_the_feature_flag_and_outlasts_changes_of_an_empty_stream() {
     let numbered = |node: &Node, from, to| log(node, from, to).arg("--initial-offset", 1000);
     let mut cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.9.0").start(2);
-    numbered(&cluster[0], 0, 0).arg("--refusal", "warren_0.9.0").pass();
+
+    // Until then, a stream is created with any value and begins at 0, as in release 0.8.
+    for offset in [-1, 1000] {
+        log(&cluster[0], 0, 0).arg("--initial-offset", offset).pass();
+        log(&cluster[0], 0, 2).pass();
+        cluster[0].ctl_ok(&["delete_queue", "log"]);
+    }
+    wait_for("a warning", LIMIT, || cluster[0].log().contains("initial offset has no effect: ").then_some(()));
+
     cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.9.0"]);
     numbered(&cluster[0], 0, 0).pass();
 

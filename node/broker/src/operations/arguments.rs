@@ -4,6 +4,7 @@
 //! its dead letters loses messages later. What RabbitMQ stores without looking at it is accepted with a warning,
 //! because programs and exported definitions contain it.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use warren_cluster::feature_flags::{FeatureFlags, Release};
@@ -105,6 +106,23 @@ pub(crate) fn check_imported(kind: QueueKind, arguments: &FieldTable, queue: Nam
     check(kind, &checked, queue)
 }
 
+/// The arguments that a declare has to [`check`]. Until `warren_0.9.0` is enabled, they lack the initial offset: release
+/// 0.8 accepts any value, and its programs must go on working during an upgrade.
+pub(crate) fn to_check<'a>(arguments: &'a FieldTable, flags: &FeatureFlags) -> Cow<'a, FieldTable> {
+    let mut checked = Cow::Borrowed(arguments);
+    if !flags.has(Release::V0_9) && arguments.get(INITIAL_OFFSET_ARGUMENT).is_some() {
+        checked.to_mut().remove(INITIAL_OFFSET_ARGUMENT);
+    }
+    checked
+}
+
+/// The warning for a new stream whose valid initial offset has no effect, because its feature flag is not enabled.
+pub(crate) fn ignored_offset(kind: QueueKind, arguments: &FieldTable, flags: &FeatureFlags) -> Option<String> {
+    initial_offset(arguments).filter(|offset| kind == QueueKind::Stream && *offset > 0)?;
+    let error = flags.require(Release::V0_9, INITIAL_OFFSET_ARGUMENT).err()?;
+    Some(format!("its initial offset has no effect: {error}"))
+}
+
 /// Refuses arguments that the queue's node might ignore because it is not upgraded yet.
 pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &FeatureFlags) -> Result<(), BrokerError> {
     if arguments.get("x-delivery-limit").is_some_and(|limit| limit.as_int().is_none()) {
@@ -112,9 +130,6 @@ pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &Featu
     }
     if arguments.get(ZONE_ARGUMENT).is_some() && Capabilities::of(kind).replicated {
         flags.require(Release::V0_3, &format!("arg '{}'", ZONE_ARGUMENT))?;
-    }
-    if kind == QueueKind::Stream && initial_offset(arguments).is_some_and(|offset| offset > 0) {
-        flags.require(Release::V0_9, &format!("arg '{INITIAL_OFFSET_ARGUMENT}'"))?;
     }
     for (name, setting) in options_turned_on(arguments) {
         if let Some(release) = setting.release.filter(|_| kind == QueueKind::Quorum) {
@@ -222,9 +237,9 @@ pub(crate) fn unusable(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>
 }
 
 /// What an operator should know about the arguments of a new queue, though they are accepted.
-pub(super) fn warn(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) {
+pub(super) fn warn(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>, flags: &FeatureFlags) {
     let Named { vhost, name } = queue;
-    for reason in unusable(kind, arguments, queue) {
+    for reason in unusable(kind, arguments, queue).into_iter().chain(ignored_offset(kind, arguments, flags)) {
         tracing::warn!(queue = name, vhost, reason, "unusable queue argument");
     }
 }

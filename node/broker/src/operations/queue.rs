@@ -176,7 +176,7 @@ impl Topology {
     ) -> Result<Option<QueueDeclared>, BrokerError> {
         let named = Named { vhost: &cx.vhost, name: &spec.name };
         self.check_arguments(&spec.arguments)?;
-        arguments::check(kind, &spec.arguments, named)?;
+        arguments::check(kind, &arguments::to_check(&spec.arguments, &self.flags), named)?;
         arguments::check_flags(kind, &spec.arguments, &self.flags)?;
         if !Capabilities::of(kind).temporary {
             check_quorum_flags(spec, named)?;
@@ -186,7 +186,7 @@ impl Topology {
         self.check_queue_limit(&cx.vhost, &spec.name)?;
         self.check_dead_letter(cx, spec).await?;
 
-        arguments::warn(kind, &spec.arguments, named);
+        arguments::warn(kind, &spec.arguments, named, &self.flags);
         if Capabilities::of(kind).quorum_arguments {
             let policies = policy::merged(&self.metadata.queue_policies(&cx.vhost, &spec.name, kind));
             let config = policy::quorum_config(&spec.arguments, &policies, &Config::default());

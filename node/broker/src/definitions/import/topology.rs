@@ -156,7 +156,8 @@ impl Run<'_> {
             return left_out(error.to_string());
         }
         arguments::check_imported(kind, &spec.arguments, named)?;
-        for reason in arguments::unusable(kind, &spec.arguments, named) {
+        let ignored_offset = arguments::ignored_offset(kind, &spec.arguments, self.target.flags);
+        for reason in arguments::unusable(kind, &spec.arguments, named).into_iter().chain(ignored_offset) {
             self.notice(format!("queue '{}' in virtual host '{vhost}' is imported, but {reason}", of.name));
         }
         if !Capabilities::of(kind).temporary {

@@ -164,7 +164,7 @@ impl Broker {
     fn check_as_declare(&self, stored: &Queue, plan: &Plan) -> Result<(), AdminError> {
         let named = Named { vhost: &stored.vhost, name: &stored.name };
         let wanted = table(&plan.queue.arguments);
-        arguments::check(stored.kind, &wanted, named)?;
+        arguments::check(stored.kind, &arguments::to_check(&wanted, &self.flags), named)?;
         arguments::check_flags(stored.kind, &wanted, &self.flags)?;
         if stored.kind == QueueKind::Quorum {
             arguments::check_version(&wanted, self.supported_version(stored), named)?;
