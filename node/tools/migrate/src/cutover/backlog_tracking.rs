@@ -142,7 +142,10 @@ impl Cutover<'_, '_> {
     /// What had become of all messages by the last look.
     pub(super) fn balance(&self) -> Ledger {
         let mut ledger = self.ledger_with_doubts();
-        self.state.backlogs.iter().for_each(|count| ledger.find(count.ready));
+        for count in &self.state.backlogs {
+            let delayed = count.backlog.as_ref().map_or(0, |backlog| backlog.delayed);
+            ledger.find(count.ready + delayed);
+        }
         ledger
     }
 

@@ -21,6 +21,9 @@ use crate::error::Result;
 pub struct SourceBacklog {
     /// The messages that no consumer has.
     pub found: u64,
+    /// The delayed messages of a RabbitMQ queue that `found` lacks. They are only for reports, because the number comes
+    /// from statistics that lag behind.
+    pub delayed: u64,
     /// The queue is an exchange's holding queue. The messages that it releases are counted again in other queues.
     is_holding: bool,
     /// The queue's identity, latest purge and counters, to compare with a later reading. For RabbitMQ, only the depth
@@ -54,6 +57,7 @@ impl SourceBacklog {
         let depth = queue.messages.unwrap_or(0);
         SourceBacklog {
             found: depth.saturating_sub(queue.unacknowledged),
+            delayed: 0,
             is_holding: queue.is_holding,
             mark: QueueMark { depth, ..QueueMark::default() },
             transient: queue.transient.saturating_sub(queue.unacknowledged),
@@ -68,6 +72,7 @@ impl SourceBacklog {
         let mut backlog =
             SourceBacklog { found: u64::from(counts.message_count) + held, ..SourceBacklog::estimate(queue, nodes) };
         backlog.mark.depth = backlog.found;
+        backlog.delayed = queue.delayed.map_or(0, |delayed| delayed.count);
 
         if let Some(mark) = source.with(&name.0, |channel| queue_marks::ask(channel, &name.1))? {
             // Prefer the mark's depth, which includes delayed messages, but only without consumers, since it also
