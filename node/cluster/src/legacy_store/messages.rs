@@ -17,6 +17,9 @@ pub(super) struct View {
     /// The number of the latest view in the tables' history that had a majority of the nodes. 0 if it is not recorded.
     #[prost(uint64, tag = "3")]
     pub last_majority: u64,
+    /// Whether an operator has forced these tables to boot, and no majority has loaded them since.
+    #[prost(bool, tag = "4")]
+    pub is_forced: bool,
 }
 
 /// Stored with every change of the rows.

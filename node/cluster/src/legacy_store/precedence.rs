@@ -9,9 +9,6 @@
 
 use super::messages::{Header, View};
 
-/// The [`View::last_majority`] of tables that an operator has forced to boot, until a majority has loaded them.
-pub(super) const FORCED: u64 = u64::MAX;
-
 impl View {
     /// Whether the nodes record their majorities, which they do once `warren_0.9.0` is enabled.
     pub fn records_majorities(&self) -> bool {
@@ -27,7 +24,7 @@ impl View {
 impl Header {
     /// Whether these tables must not be replaced by those of another side, which has the header `other`.
     pub fn prevails_over(&self, other: &Header) -> bool {
-        if self.gives_way || other.view.last_majority == FORCED {
+        if self.gives_way || other.view.is_forced {
             return false;
         }
         let has_unshared_change = self.minority_change.is_some() && self.minority_change != other.minority_change;
@@ -37,6 +34,7 @@ impl Header {
     /// Takes over what `source` records about the history that this node has just loaded from it.
     pub fn inherit(&mut self, source: &Header) {
         self.view.last_majority = source.view.last_majority;
+        self.view.is_forced = source.view.is_forced;
         self.minority_change = source.minority_change;
     }
 }

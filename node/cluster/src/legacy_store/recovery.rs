@@ -11,7 +11,6 @@ use std::sync::Arc;
 use warren_metastore::legacy::{Position, Replica, Tables};
 
 use super::messages::{Call, Header};
-use super::precedence::FORCED;
 use super::round::Locked;
 use super::{LegacyStore, PartitionHandling, is_majority};
 
@@ -43,7 +42,7 @@ impl LegacyStore {
             state.header.inherit(&header);
             state.header.gives_way = false;
             if std::mem::take(&mut state.is_forced) && is_first && store.env.records_majorities() {
-                state.header.view.last_majority = FORCED;
+                state.header.view.is_forced = true;
             }
             state.loaded = true;
             store.env.resume(&state.replica);
@@ -148,7 +147,8 @@ impl LegacyStore {
     }
 }
 
-/// Decides whether `me` has the newest tables while no node of its side is running. Otherwise returns the nodes to wait for.
+/// Decides whether `me` has the newest tables while no node of its side is running. Otherwise returns the nodes to wait
+/// for.
 ///
 /// Any node in the last view of `me` may have run for longer and have newer tables. The same holds for the nodes in
 /// those nodes' views, so all of them must be present.

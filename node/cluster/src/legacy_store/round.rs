@@ -216,6 +216,7 @@ impl<'s> Round<'s> {
         } else {
             views().map(|view| view.last_majority).max().unwrap_or(0)
         };
-        View { number, nodes, last_majority }
+        let is_forced = !has_majority && views().any(|view| view.is_forced);
+        View { number, nodes, last_majority, is_forced }
     }
 }

@@ -257,6 +257,13 @@ fn only_an_orderly_stop_discards_a_minoritys_change_of_policy() {
     });
 }
 
+async fn force_boot(world: &Arc<World>, node: &str) {
+    world.disks.lock().get_mut(node).unwrap().header.view.nodes = vec![node.to_owned()];
+    world.start(node);
+    world.store(node).state.lock().is_forced = true;
+    sleep(SETTLE).await;
+}
+
 #[test]
 fn a_majority_that_was_down_loads_the_tables_of_a_forced_boot() {
     simulate(async {
@@ -265,13 +272,27 @@ fn a_majority_that_was_down_loads_the_tables_of_a_forced_boot() {
         world.write("n1", add_user("given up")).await.unwrap();
         ["n1", "n2"].into_iter().for_each(|node| world.crash(node));
 
-        world.disks.lock().get_mut("n0").unwrap().header.view.nodes = vec!["n0".to_owned()];
-        world.start("n0");
-        world.store("n0").state.lock().is_forced = true;
-        sleep(SETTLE).await;
+        force_boot(&world, "n0").await;
         world.start_all();
         sleep(SETTLE).await;
         assert!(world.names.iter().all(|node| users(&world, node).is_empty()));
+    });
+}
+
+#[test]
+fn a_forced_node_that_has_stopped_again_loads_the_tables_of_a_later_majority() {
+    simulate(async {
+        let world = World::form(0, 3, PartitionHandling::Ignore).await;
+        world.crash("n0");
+        world.write("n1", add_user("kept")).await.unwrap();
+        ["n1", "n2"].into_iter().for_each(|node| world.crash(node));
+
+        force_boot(&world, "n0").await;
+        world.crash("n0");
+        restart_side(&world, &["n1", "n2"], false).await;
+        world.start("n0");
+        sleep(SETTLE).await;
+        assert_eq!(users(&world, "n0"), ["kept"]);
     });
 }
 
