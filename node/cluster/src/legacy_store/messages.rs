@@ -34,12 +34,15 @@ pub(super) struct Header {
     /// The migration attempt that froze the tables. Only its abort, read from the Raft log, thaws them.
     #[prost(uint64, optional, tag = "4")]
     pub frozen_by: Option<u64>,
-    /// The latest batch that changed a queue's settings, unless a majority of the nodes has it.
-    #[prost(message, optional, tag = "5")]
-    pub minority_change: Option<Position>,
+    /// The latest batches in the tables' history with which a minority changed a queue's settings, oldest first.
+    #[prost(message, repeated, tag = "5")]
+    pub minority_changes: Vec<Position>,
     /// Whether the node was stopped in order while its tables were reported as diverged.
     #[prost(bool, tag = "6")]
     pub gives_way: bool,
+    /// Whether this node has been in no majority since the last of the `minority_changes`.
+    #[prost(bool, tag = "7")]
+    pub has_unshared_change: bool,
 }
 
 #[derive(Clone, Message)]

@@ -49,7 +49,7 @@ impl LegacyStore {
             // Store the view before the batches. After a crash, a node that has a batch must know which other nodes may
             // have newer ones.
             if state.header.view != view {
-                state.header.minority_change.take_if(|_| !view.is_minority());
+                state.header.has_unshared_change &= view.is_minority();
                 state.header.view = view;
                 store.persist(state, &[]);
                 store.env.set_side(&state.header.view.nodes);
@@ -74,7 +74,7 @@ impl LegacyStore {
         if !applied.is_empty() {
             let rows: Vec<Row> = applied.iter_mut().flat_map(|committed| committed.rows.drain(..)).collect();
             if before.is_some_and(|before| state.replica.tables().changes_queue_settings(&before, &rows)) {
-                state.header.minority_change = Some(state.replica.position());
+                state.header.note_minority_change(state.replica.position());
             }
             self.persist(state, &rows);
         }

@@ -7,7 +7,12 @@
 //!
 //! Any two majorities share a node, so a later majority has a higher view number than an earlier one.
 
+use warren_metastore::legacy::Position;
+
 use super::messages::{Header, View};
+
+/// Bounds the header. A node that has missed more changes than this waits for a node of its last view.
+const MAX_MINORITY_CHANGES: usize = 32;
 
 impl View {
     /// Whether the nodes record their majorities, which they do once `warren_0.9.0` is enabled.
@@ -27,14 +32,27 @@ impl Header {
         if self.gives_way || other.view.is_forced {
             return false;
         }
-        let has_unshared_change = self.minority_change.is_some() && self.minority_change != other.minority_change;
-        has_unshared_change || self.view.last_majority > other.view.last_majority
+
+        // The other side may have got the change from a third node while this one was down.
+        let unshared = self.minority_changes.last().filter(|_| self.has_unshared_change);
+        let would_lose_change = unshared.is_some_and(|change| !other.minority_changes.contains(change));
+        would_lose_change || self.view.last_majority > other.view.last_majority
+    }
+
+    /// Records that a minority has changed a queue's settings with the batch at `position`.
+    pub fn note_minority_change(&mut self, position: Position) {
+        if self.minority_changes.len() >= MAX_MINORITY_CHANGES {
+            self.minority_changes.remove(0);
+        }
+        self.minority_changes.push(position);
+        self.has_unshared_change = true;
     }
 
     /// Takes over what `source` records about the history that this node has just loaded from it.
     pub fn inherit(&mut self, source: &Header) {
         self.view.last_majority = source.view.last_majority;
         self.view.is_forced = source.view.is_forced;
-        self.minority_change = source.minority_change;
+        self.minority_changes.clone_from(&source.minority_changes);
+        self.has_unshared_change = source.has_unshared_change;
     }
 }

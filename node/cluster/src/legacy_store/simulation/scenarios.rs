@@ -257,6 +257,29 @@ fn only_an_orderly_stop_discards_a_minoritys_change_of_policy() {
     });
 }
 
+#[test]
+fn a_node_does_not_wait_for_its_side_if_the_majority_has_its_change_of_policy() {
+    simulate(async {
+        let world = World::form(0, 5, PartitionHandling::Ignore).await;
+        let set_policy = |name: &str| Policy { vhost: "/".into(), name: name.into(), ..Policy::default() }.set();
+        world.write("n0", Vhost::named("/").create(None)).await.unwrap();
+        ["n0", "n1", "n2"].into_iter().for_each(|node| world.crash(node));
+        world.write("n3", set_policy("shared")).await.unwrap();
+        world.crash("n4");
+        world.write("n3", set_policy("missed")).await.unwrap();
+
+        // The second restart makes the majority forget the batches with which `n4` could catch up.
+        restart_side(&world, &["n0", "n1", "n2"], false).await;
+        for node in ["n0", "n1", "n2"] {
+            restart_side(&world, &[node], false).await;
+        }
+        world.crash("n3");
+        world.start("n4");
+        sleep(SETTLE).await;
+        assert_eq!(Policy::list(&world.tree("n4").unwrap(), "/").unwrap().len(), 2);
+    });
+}
+
 async fn force_boot(world: &Arc<World>, node: &str) {
     world.disks.lock().get_mut(node).unwrap().header.view.nodes = vec![node.to_owned()];
     world.start(node);
