@@ -252,10 +252,14 @@ impl FramedSocket {
         (self.transport.framing() == Framing::WebSocket).then_some(self.stomp.settings.websocket.idle_timeout)
     }
 
-    fn read_deadline(&self) -> Option<Instant> {
+    /// How long the client may send nothing.
+    fn read_timeout(&self) -> Option<Duration> {
         let missed = interval(self.heartbeats.receive).map(|interval| interval * MISSED_HEARTBEATS);
-        let silence = missed.into_iter().chain(self.websocket_timeout()).min().filter(|_| !self.paused)?;
-        Some(self.transport.last_read + silence)
+        missed.into_iter().chain(self.websocket_timeout()).min().filter(|_| !self.paused)
+    }
+
+    fn read_deadline(&self) -> Option<Instant> {
+        self.read_timeout().map(|timeout| self.transport.last_read + timeout)
     }
 
     fn write_deadline(&self) -> Option<Instant> {
@@ -283,7 +287,7 @@ impl FramedSocket {
             // Read before giving up. After a stall of this process, the timer can fire although input is waiting in the
             // socket.
             self.read();
-            if has_passed(self.read_deadline()) {
+            if self.read_timeout().is_some_and(|timeout| self.transport.confirm_silence(timeout)) {
                 return self.give_up(io::Error::other("missed heartbeats from the client"));
             }
         }

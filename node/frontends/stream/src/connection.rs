@@ -289,16 +289,17 @@ impl Connection {
         if self.wire.transport.output.is_empty() && self.wire.transport.last_write().elapsed() >= heartbeat / 2 {
             self.wire.send(FrameWriter::new(key::HEARTBEAT));
         }
+
+        let timeout = heartbeat * 3;
         let transport = &mut self.wire.transport;
         if self.held.is_some() || transport.is_throttled() {
             // The client's heartbeats are not being read, so count a successful write to it as a sign of life instead.
             transport.last_read = transport.last_read.max(transport.last_write());
+        } else if transport.last_read.elapsed() >= timeout {
+            // The timer can fire although input is waiting in the socket.
+            transport.try_read()?;
         }
-        if transport.last_read.elapsed() > heartbeat * 3 {
-            Err(io::Error::other("missed heartbeats").into())
-        } else {
-            Ok(())
-        }
+        if transport.confirm_silence(timeout) { Err(io::Error::other("missed heartbeats").into()) } else { Ok(()) }
     }
 
     /// Ends the use of streams that are deleted or no longer permitted.

@@ -338,9 +338,14 @@ impl Running {
         Ok(())
     }
 
+    /// How long the client may send nothing; zero for no limit.
+    fn read_timeout(&self) -> Duration {
+        Duration::from_secs(self.cx.settings.heartbeat.into())
+    }
+
     /// When a heartbeat is due, and when the client counts as lost.
     fn deadlines(&self) -> [Option<Instant>; 2] {
-        let silence = Duration::from_secs(self.cx.settings.heartbeat.into());
+        let silence = self.read_timeout();
         [
             self.idle_timeout
                 .filter(|_| self.io.transport.output.is_empty() && !self.io.transport.is_muted())
@@ -356,7 +361,7 @@ impl Running {
 
     fn tick(&mut self) -> Result<(), End> {
         let [beat, lost] = self.deadlines().map(is_due);
-        if lost {
+        if lost && self.io.transport.confirm_silence(self.read_timeout()) {
             let text = format!("no frame received for {} seconds", self.cx.settings.heartbeat);
             return Err(Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, text).into());
         }

@@ -43,6 +43,9 @@ const MAX_REST: usize = 1 << 20;
 /// can usually still take the end of the stream as the sign that its queues are gone.
 const RELEASE_AFTER: Duration = Duration::from_millis(500);
 
+/// The least time that a silent client gets beyond its timeout. See [`Transport::confirm_silence`].
+const MIN_GRACE: Duration = Duration::from_millis(50);
+
 /// How a protocol's bytes are wrapped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
@@ -75,6 +78,8 @@ pub struct Transport {
     /// When bytes last arrived; at first, when the connection was accepted. A frontend that does not read moves it
     /// forward.
     pub last_read: Instant,
+    /// The client has had its grace period since bytes last arrived.
+    has_had_grace: bool,
     last_write: Instant,
     stalled_since: Option<Instant>,
     carrier: Carrier,
@@ -107,6 +112,7 @@ impl Transport {
             input: BytesMut::new(),
             output: Egress::new(),
             last_read: opened_at,
+            has_had_grace: false,
             last_write: opened_at,
             stalled_since: None,
             carrier,
@@ -313,7 +319,23 @@ impl Transport {
         self.traffic.read(len);
         self.slice.count_bytes(len);
         self.last_read = Instant::now();
+        self.has_had_grace = false;
         self.websocket.as_mut().map_or(Ok(()), |websocket| websocket.decode(&mut self.input)).map(|()| true)
+    }
+
+    /// Whether a client that must send something within `timeout` is lost.
+    ///
+    /// After a stall of this process, timers fire before the runtime has polled the sockets, and until then a read finds
+    /// nothing. So the first call after the timeout only moves [`last_read`](Self::last_read) forward, which gives the
+    /// client as much more time as the call was late, and at most another `timeout`.
+    pub fn confirm_silence(&mut self, timeout: Duration) -> bool {
+        let now = Instant::now();
+        let Some(overdue) = now.checked_duration_since(self.last_read + timeout) else { return false };
+        if std::mem::replace(&mut self.has_had_grace, true) {
+            return true;
+        }
+        self.last_read += overdue + overdue.max(MIN_GRACE).min(timeout);
+        false
     }
 
     /// To be called after `len` bytes were split off the input, so that a large frame's memory can go when the frame

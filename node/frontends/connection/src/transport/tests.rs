@@ -56,6 +56,27 @@ fn the_read_size_follows_the_traffic_within_its_bounds() {
 }
 
 #[tokio::test]
+async fn a_client_whose_input_waited_during_a_stall_is_not_lost() {
+    let timeout = Duration::from_secs(10);
+    let stall = |transport: &mut Transport| transport.last_read -= timeout * 2;
+    let (mut transport, mut client) = pair().await;
+    assert!(!transport.confirm_silence(timeout));
+
+    for _ in 0..2 {
+        client.write_all(b"beat").await.unwrap();
+        stall(&mut transport);
+        assert!(!transport.confirm_silence(timeout));
+        assert!(!transport.confirm_silence(timeout), "the grace period has only begun");
+        receive(&mut transport, 4).await.unwrap();
+    }
+
+    stall(&mut transport);
+    assert!(!transport.confirm_silence(timeout));
+    transport.last_read -= timeout;
+    assert!(transport.confirm_silence(timeout), "a silent client gets one grace period");
+}
+
+#[tokio::test]
 async fn shrinking_frees_an_empty_input_and_keeps_a_partial_frame() {
     let (mut transport, mut client) = pair().await;
     client.write_all(b"wholepart").await.unwrap();

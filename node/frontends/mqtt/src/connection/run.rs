@@ -129,7 +129,7 @@ impl Connection {
             self.gate.arm();
             result
         };
-        Violation { reason: Reason::KEEP_ALIVE_TIMEOUT, text: "keep alive timeout" }.unless(!self.is_silent())?;
+        Violation { reason: Reason::KEEP_ALIVE_TIMEOUT, text: "keep alive timeout" }.unless(!self.confirm_silence())?;
         self.handle_input().await?;
         self.pacing.defer(result).map_err(End::Lost)
     }

@@ -22,10 +22,14 @@ impl Connection {
         (self.transport.framing() == Framing::WebSocket).then_some(self.mqtt.settings.websocket.idle_timeout)
     }
 
-    /// When a client that sends nothing counts as lost.
-    fn read_deadline(&self) -> Option<Instant> {
+    /// How long the client may send nothing.
+    fn read_timeout(&self) -> Option<Duration> {
         let keep_alive = (self.keep_alive > 0).then(|| Duration::from_millis(u64::from(self.keep_alive) * 1500));
-        keep_alive.into_iter().chain(self.websocket_timeout()).min().map(|silence| self.transport.last_read + silence)
+        keep_alive.into_iter().chain(self.websocket_timeout()).min()
+    }
+
+    fn read_deadline(&self) -> Option<Instant> {
+        self.read_timeout().map(|timeout| self.transport.last_read + timeout)
     }
 
     fn write_deadline(&self) -> Option<Instant> {
@@ -38,6 +42,10 @@ impl Connection {
 
     pub(super) fn is_silent(&self) -> bool {
         has_passed(self.read_deadline())
+    }
+
+    pub(super) fn confirm_silence(&mut self) -> bool {
+        self.read_timeout().is_some_and(|timeout| self.transport.confirm_silence(timeout))
     }
 
     pub(super) fn next_tick(&self) -> Instant {
