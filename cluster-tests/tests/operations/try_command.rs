@@ -108,6 +108,17 @@ fn a_killed_run_leaves_no_process_and_no_data() {
 }
 
 #[test]
+fn a_run_that_is_killed_as_its_command_starts_leaves_no_process() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = "echo $$; kill -9 $PPID; exec sleep 600 >/dev/null 2>&1";
+    let output = warren_try(directory.path()).args(["--", "sh", "-c", script]).output().unwrap();
+    let pid = String::from_utf8(output.stdout).unwrap();
+    wait_for("the command and the data to go", Duration::from_secs(60), || {
+        (has_ended(pid.trim()) && is_empty(directory.path())).then_some(())
+    });
+}
+
+#[test]
 fn a_consumer_that_ignores_a_cancel_fails_for_that_reason() {
     let (status, report) = drill(&["--faults", "cancel", "--timeout", "1"], &program_of("try.md"));
     assert_eq!((status, results(&report)), (Some(1), vec!["not_recovered"]), "{report}");

@@ -60,12 +60,23 @@ pub fn is_in_foreground() -> bool {
     Stat::read(getpid()).is_some_and(|stat| stat.group == stat.foreground_group)
 }
 
+fn all() -> impl Iterator<Item = Pid> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
+}
+
+/// The processes that were started with a variable whose `NAME=value` begins with `prefix`.
+pub fn with_variable(prefix: &str) -> impl Iterator<Item = Pid> {
+    all().filter(move |pid| {
+        let environment = std::fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero())).unwrap_or_default();
+        environment.split(|byte| *byte == 0).any(|variable| variable.starts_with(prefix.as_bytes()))
+    })
+}
+
 /// The process `root`, the members of the process group that it leads, and all their descendants. Processes that have
 /// ended are left out.
 pub fn family(root: Pid) -> Vec<Pid> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
-    let mut others: Vec<(Pid, Stat)> = pids.filter_map(|pid| Some((pid, Stat::read(pid)?))).collect();
+    let mut others: Vec<(Pid, Stat)> = all().filter_map(|pid| Some((pid, Stat::read(pid)?))).collect();
     others.retain(|(_, stat)| !stat.has_ended());
 
     let mut family: Vec<Pid> = Vec::new();

@@ -121,9 +121,10 @@ impl Cluster {
         command.args(words.iter().skip(1)).envs(&self.variables);
         adjust(&mut command);
 
-        let child = command.spawn().map_err(|error| Error::Command(program, error))?;
-        self.janitor.set_command(Some(Pid::from_child(&child)));
-        Ok(child)
+        self.janitor.expect_command();
+        let child = command.spawn();
+        self.janitor.set_command(child.as_ref().ok().map(Pid::from_child));
+        child.map_err(|error| Error::Command(program, error))
     }
 
     /// The failure of a node that has ended otherwise than by an orderly stop.

@@ -17,6 +17,8 @@ use crate::server::app::INSTALLED;
 
 /// Begins the name of every run's directory.
 const PREFIX: &str = "warren-try-";
+/// The line in the pipe that stands for a command whose process id is not known yet.
+const STARTING: &str = "starting";
 /// Bounds the wait for a process that cannot be killed, such as one of another user.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -51,12 +53,21 @@ impl Janitor {
         Pid::from_child(&self.process)
     }
 
+    /// Call it before starting a command, which may run for a while before its process id can be sent.
+    pub fn expect_command(&mut self) {
+        self.send(STARTING);
+    }
+
     /// Names the command that it kills with its children. Call it with `None` once the command has ended, since
     /// another process may get that id.
     pub fn set_command(&mut self, command: Option<Pid>) {
+        self.send(&Pid::as_raw(command).to_string());
+    }
+
+    fn send(&mut self, line: &str) {
         if let Some(pipe) = &mut self.process.stdin {
             // If somebody has killed the janitor, the run can still go on.
-            let _ = pipe.write_all(format!("{}\n", Pid::as_raw(command)).as_bytes());
+            let _ = pipe.write_all(format!("{line}\n").as_bytes());
         }
     }
 }
@@ -76,6 +87,10 @@ pub fn work(directory: &Path, keep: bool) {
         return;
     }
 
+    if last_line.as_deref() == Some(STARTING) {
+        let variable = format!("WARREN_DATA_DIR={}/", directory.display());
+        status::with_variable(&variable).for_each(kill_family);
+    }
     if let Some(command) = last_line.and_then(|line| line.parse().ok()).filter(|id| *id > 1).and_then(Pid::from_raw) {
         kill_family(command);
     }
