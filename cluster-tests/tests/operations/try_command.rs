@@ -119,6 +119,13 @@ fn a_run_that_is_killed_as_its_command_starts_leaves_no_process() {
 }
 
 #[test]
+fn a_run_under_nohup_outlasts_a_hangup() {
+    let mut command = Command::new("nohup");
+    command.arg(warren_binary()).args(["try", "--", "sh", "-c", "kill -HUP $PPID $$; exit 7"]);
+    assert_eq!(command.output().unwrap().status.code(), Some(7));
+}
+
+#[test]
 fn a_consumer_that_ignores_a_cancel_fails_for_that_reason() {
     let (status, report) = drill(&["--faults", "cancel", "--timeout", "1"], &program_of("try.md"));
     assert_eq!((status, results(&report)), (Some(1), vec!["not_recovered"]), "{report}");

@@ -1,7 +1,7 @@
 //! The state of processes on this machine: whether they have ended, and how they are related.
 
 use rustix::io::Errno;
-use rustix::process::{Pid, getpid, test_kill_process};
+use rustix::process::{Pid, Signal, getpid, test_kill_process};
 
 /// The fields of `/proc/PID/stat` that are needed (see `proc_pid_stat(5)`).
 #[derive(Debug, PartialEq, Eq)]
@@ -58,6 +58,13 @@ pub fn has_ended(pid: Pid) -> bool {
 /// Whether Ctrl-C on a terminal reaches this process's group.
 pub fn is_in_foreground() -> bool {
     Stat::read(getpid()).is_some_and(|stat| stat.group == stat.foreground_group)
+}
+
+/// Whether this process ignores a signal, as one that `nohup` has started ignores SIGHUP.
+pub fn ignores(signal: Signal) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1_u64 << (signal.as_raw() - 1)) != 0)
 }
 
 fn all() -> impl Iterator<Item = Pid> {

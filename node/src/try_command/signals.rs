@@ -5,11 +5,14 @@ use std::io;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
 
+use crate::process::status;
+
 /// While this exists, none of these signals ends the process.
 pub struct Signals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
-    hangup: unix::Signal,
+    /// None under `nohup`. With a handler here, the command would no longer inherit that the signal is ignored.
+    hangup: Option<unix::Signal>,
 }
 
 impl Signals {
@@ -17,7 +20,7 @@ impl Signals {
         Ok(Signals {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            hangup: signal(SignalKind::hangup())?,
+            hangup: if status::ignores(Signal::HUP) { None } else { Some(signal(SignalKind::hangup())?) },
         })
     }
 
@@ -25,7 +28,7 @@ impl Signals {
         tokio::select! {
             _ = self.interrupt.recv() => Signal::INT,
             _ = self.terminate.recv() => Signal::TERM,
-            _ = self.hangup.recv() => Signal::HUP,
+            Some(()) = async { self.hangup.as_mut()?.recv().await } => Signal::HUP,
         }
     }
 }
