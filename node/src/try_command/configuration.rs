@@ -24,6 +24,9 @@ const RESERVED_PREFIXES: [&str; 9] = [
     "log.audit.",
 ];
 
+/// A node that imports definitions at boot lacks the default user, which the URLs name.
+const IMPORT_KEYS: [&str; 3] = ["load_definitions", "management.load_definitions", "definitions.local.path"];
+
 /// Writes the file of each node, and returns the login that they have. Warns of the user's lines that are left out.
 pub fn write(options: &Options, directory: &Directory, layouts: &[Layout]) -> Result<Login, Error> {
     let users_lines = options.config.as_deref().map(read).transpose()?.unwrap_or_default();
@@ -47,7 +50,9 @@ fn read(file: &Path) -> Result<String, Error> {
             return Err(Error::Configuration(vec![problem]));
         }
 
-        if is_reserved(key) {
+        if IMPORT_KEYS.contains(&key) {
+            complain!("Warning: {}:{number}: `warren try` leaves out {key}; use --definitions", file.display());
+        } else if is_reserved(key) {
             complain!("Warning: {}:{number}: `warren try` leaves out {key}", file.display());
         } else {
             kept.push_str(line);
@@ -105,6 +110,9 @@ mod tests {
             read(&file).unwrap(),
             "\nheartbeat = 5\n\n#management.tcp.port = 1\n\n\nlog.console.level = debug\n"
         );
+
+        std::fs::write(&file, "load_definitions = /etc/rabbitmq/definitions.json").unwrap();
+        assert_eq!(read(&file).unwrap(), "\n");
 
         std::fs::write(&file, "include conf.d/*.conf").unwrap();
         assert!(matches!(read(&file), Err(Error::Configuration(_))));
