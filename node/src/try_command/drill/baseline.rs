@@ -10,7 +10,7 @@ use super::recording::{Activity, Connection, Consumer, Sample};
 /// Seconds for which a connection or a consumer must have lasted.
 const WINDOW: f64 = 5.0;
 /// Seconds after which a program that keeps changing, or does nothing, is taken as it is.
-const MAX_SETTLING: f64 = 15.0;
+pub const MAX_SETTLING: f64 = 15.0;
 /// An activity is steady once it shows in this many samples, over this many seconds.
 const STEADY_SAMPLES: usize = 3;
 const STEADY_SPAN: f64 = 3.0;
@@ -71,6 +71,13 @@ pub fn is_settled(samples: &[Sample]) -> bool {
         && window(samples).all(is_unchanged)
         && baseline.activities.len() == activities(samples).len();
     last.at - first.at >= if is_steady { WINDOW } else { MAX_SETTLING }
+}
+
+/// Whether a program that has connected has gone without an activity for longer than a steady one can pause.
+pub fn has_paused(activity: &Activity, samples: &[Sample]) -> bool {
+    let connected = samples.iter().find(|sample| sample.shows_program()).map(|sample| sample.at);
+    let latest = times_of(activity, samples).pop().or(connected);
+    latest.zip(samples.last()).is_some_and(|(latest, last)| last.at - latest >= MAX_SETTLING)
 }
 
 fn window(samples: &[Sample]) -> impl Iterator<Item = &Sample> {

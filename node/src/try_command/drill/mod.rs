@@ -34,7 +34,7 @@ pub use fault::Fault;
 use inject::Injection;
 use observer::Observer;
 use program::Program;
-use recording::Recording;
+use recording::{Activity, Recording};
 use report::Report;
 use risks::Inventory;
 use verdict::{Doubt, Verdict};
@@ -48,7 +48,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// How long the nodes get to notice that a client has gone, or to close it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How much longer than before a program may take to end by itself.
+/// How much longer than before a program may take to end or to pause by itself.
 const LIFETIME_MARGIN: Duration = Duration::from_secs(10);
 
 struct Drill<'a> {
@@ -119,6 +119,7 @@ impl Drill<'_> {
 
     /// Returns what was done, and how the program took it.
     async fn try_fault(&mut self, fault: Fault, step: &str) -> Result<(String, Verdict), Error> {
+        let mut has_checked_pace = false;
         loop {
             self.settle().await?;
             let event = match self.inject(fault, step).await? {
@@ -128,8 +129,22 @@ impl Drill<'_> {
                     return Ok((String::new(), Verdict::Unjudged(doubt)));
                 }
             };
+            let age = self.program.lifetime();
             let verdict = self.await_recovery(fault).await?;
             let is_first_fault = !std::mem::replace(&mut self.program.has_had_fault, true);
+
+            // Publishing may have stopped because a batch was done. A new start tells.
+            let stalled = verdict::only_stalled(&verdict, &self.recording);
+            if !stalled.is_empty() && !std::mem::replace(&mut has_checked_pace, true) {
+                complain!("{step} the program has stopped its work; checking whether it also does so without a fault");
+                if !self.pauses_by_itself(&stalled, age).await? {
+                    return Ok((event, verdict));
+                }
+                complain!("{step} it does; repeating the fault during the pause");
+                self.report.has_own_pauses = true;
+                self.program.has_had_fault = true;
+                continue;
+            }
 
             // Status 0 may mean that the program gave up, or that its work was done. A new start tells which.
             let lifetime = self.program.lifetime();
@@ -151,6 +166,16 @@ impl Drill<'_> {
             }
             return Ok((event, verdict));
         }
+    }
+
+    /// Starts the program again, and returns whether these activities stop before it is much older than `age`.
+    async fn pauses_by_itself(&mut self, activities: &[Activity], age: Duration) -> Result<bool, Error> {
+        self.restart_program().await?;
+        let limit = age + LIFETIME_MARGIN + Duration::from_secs_f64(baseline::MAX_SETTLING);
+        let has_paused =
+            |drill: &Self| activities.iter().all(|activity| baseline::has_paused(activity, &drill.recording.after));
+        self.watch(limit, |drill| has_paused(drill) || drill.program.has_ended()).await?;
+        Ok(has_paused(self))
     }
 
     async fn restart_program(&mut self) -> Result<(), Error> {

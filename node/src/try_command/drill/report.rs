@@ -14,6 +14,8 @@ use super::wording::{self, Remedy};
 
 pub struct Report {
     pub risks: Risks,
+    /// A fault was repeated because the program's activities pause without one too.
+    pub has_own_pauses: bool,
     planned: Vec<Fault>,
     /// What was done and its verdict, for the planned faults that have been tried.
     results: Vec<(String, Verdict)>,
@@ -23,7 +25,13 @@ pub struct Report {
 
 impl Report {
     pub fn new(planned: &[Fault]) -> Self {
-        Report { risks: Risks::default(), planned: planned.to_vec(), results: Vec::new(), program: None }
+        Report {
+            risks: Risks::default(),
+            has_own_pauses: false,
+            planned: planned.to_vec(),
+            results: Vec::new(),
+            program: None,
+        }
     }
 
     pub fn describe_program(&mut self, baseline: &Baseline) {
@@ -161,6 +169,9 @@ impl Report {
         }
         if !lost_idle.is_empty() {
             lines.push(wording::idle_connections(&wording::list(lost_idle)));
+        }
+        if self.has_own_pauses {
+            lines.push(wording::OWN_PAUSES.to_owned());
         }
         lines.push(wording::UNSEEN.to_owned());
         lines

@@ -6,13 +6,13 @@ use std::path::Path;
 use clap::ValueEnum as _;
 use serde::Deserialize;
 
-use super::baseline::{Baseline, is_settled};
+use super::baseline::{Baseline, has_paused, is_settled};
 use super::fault::Fault;
 use super::observer::Counts;
 use super::recording::{Activity, Connection, Consumer, Ending, Name, Protocol, Recording, Sample};
 use super::report::Report;
 use super::risks::{Inventory, Risk, Risks};
-use super::verdict::{Doubt, Problem, Verdict, has_recovered, judge};
+use super::verdict::{Doubt, Problem, Verdict, has_recovered, judge, only_stalled};
 use super::wording;
 
 /// A file that `--keep` has left, with the fault and the sentences that are right for it.
@@ -114,6 +114,24 @@ fn what_came_and_went_is_not_expected_back() {
     let baseline = Baseline::of(&start_up);
     assert!(baseline.activities.is_empty());
     assert_eq!(baseline.consumers.iter().map(|consumer| consumer.queue.name.as_str()).collect::<String>(), "a");
+}
+
+#[test]
+fn publishing_that_stops_is_compared_with_a_run_without_faults() {
+    let stalled = |steady: &str, after: &str| {
+        let recording = recording(steady, ".", after);
+        only_stalled(&judge(Fault::Close, &recording), &recording)
+    };
+    let publishing = Activity::Publishing(name(""));
+    assert_eq!(stalled("1a+", "2a 2a 2a 2a"), std::slice::from_ref(&publishing));
+    assert_eq!(stalled("1+", ". . . ."), std::slice::from_ref(&publishing));
+    assert!(stalled("1a+", "2 2 2 2").is_empty() && stalled("1a+", ". . . .").is_empty());
+
+    let pauses =
+        |start: &str, rest: &str| has_paused(&publishing, &samples(0, &format!("{start} {}", rest.repeat(15))));
+    assert!(pauses("1a+ 1a+", "1a "));
+    assert!(!pauses("1a+", "1a 1a 1a+ "));
+    assert!(!pauses(".", ". "), "a slow start is no pause");
 }
 
 #[test]

@@ -104,6 +104,23 @@ pub fn judge(fault: Fault, recording: &Recording) -> Verdict {
     }
 }
 
+/// The activities that have stopped, if a failure consists of nothing else. The program may then just be out of work.
+pub fn only_stalled(verdict: &Verdict, recording: &Recording) -> Vec<Activity> {
+    let Verdict::Failed(problems) = verdict else { return Vec::new() };
+    let baseline = Baseline::of(&recording.before);
+    let mut activities = Vec::new();
+    for problem in problems {
+        match problem {
+            Problem::NotResumed(activity) => activities.push(activity.clone()),
+            Problem::NotConnected if baseline.consumers.is_empty() => {
+                activities.extend(baseline.activities.keys().cloned());
+            }
+            Problem::NotConnected | Problem::NotSubscribed { .. } | Problem::Exited(_) => return Vec::new(),
+        }
+    }
+    activities
+}
+
 /// The samples up to the last one in which a program that then finished was whole again.
 fn recovery_before_exit<'a>(baseline: &Baseline, recording: &'a Recording) -> Option<&'a [Sample]> {
     // It may have recovered from one node's absence while the fault went on.

@@ -11,6 +11,7 @@ use super::verdict::{Doubt, Problem, Verdict};
 /// Names that a sentence lists before it counts the rest.
 const MAX_NAMES: usize = 3;
 
+pub const OWN_PAUSES: &str = "Some publishing or polling stops without a fault too, so its recovery was not judged.";
 pub const UNSEEN: &str = "The broker cannot see whether a job was done twice or not at all, or whether an unconfirmed \
                           message was sent again.";
 
