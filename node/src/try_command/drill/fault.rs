@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use clap::ValueEnum as _;
 use serde::Serialize;
 
 /// Something that production does to every program sooner or later.
@@ -29,13 +30,6 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Fault::Close => "close",
-            Fault::Cancel => "cancel",
-            Fault::Alarm => "alarm",
-            Fault::Restart => "restart",
-            Fault::Kill => "kill",
-            Fault::Freeze => "freeze",
-        })
+        self.to_possible_value().map_or(Ok(()), |value| f.write_str(value.get_name()))
     }
 }

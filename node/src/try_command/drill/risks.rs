@@ -7,7 +7,7 @@ use serde_json::Value;
 use warren_management::stats::{Kind, Query};
 use warren_management::wire::Request;
 
-use super::admin::Admin;
+use super::admin::{Admin, in_vhost};
 use super::baseline::Baseline;
 use super::observer::Counts;
 use super::recording::{Activity, Name, Sample};
@@ -43,7 +43,7 @@ impl Inventory {
         for vhost in admin.call(0, "list_vhosts", names).await?.rows.into_iter().map(Value::Object) {
             let vhost = vhost["name"].as_str().unwrap_or_default();
             let columns = ["name", "exclusive", "auto_delete", "members"].map(str::to_owned).to_vec();
-            let request = Request { vhost: vhost.to_owned(), columns, ..Request::default() };
+            let request = Request { columns, ..in_vhost(vhost) };
             for queue in admin.call(0, "list_queues", request).await?.rows.into_iter().map(Value::Object) {
                 let name =
                     Name { vhost: vhost.to_owned(), name: queue["name"].as_str().unwrap_or_default().to_owned() };
