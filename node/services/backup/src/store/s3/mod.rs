@@ -14,6 +14,7 @@ mod xml;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -28,6 +29,9 @@ pub use self::settings::{AddressingStyle, S3Settings};
 use super::address::is_segment;
 use super::{Address, Listing, Store};
 use crate::{Error, Result};
+
+/// How long a writer waits for a rival's upload to arrive, in a store without conditional writes.
+const RIVAL_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 2000 });
 
 struct Client {
     bucket: String,
@@ -168,7 +172,8 @@ impl Store for Prefix {
         match self.send(name, &self.upload(name, content).with_header("if-none-match", "*")) {
             // The object may be from an earlier attempt of this call, whose reply was lost.
             Err(Error::Bucket { cause: S3Error::Refused { status: 412, .. }, .. }) => is_own(),
-            // Backblaze B2 has no conditional writes. Reading before and after leaves only a narrow race.
+            // Backblaze B2 has no conditional writes. A rival that has also found no object uploads its own during the
+            // pause, so both read the same winner afterwards. This is Fischer's mutual exclusion.
             Err(Error::Bucket { cause: S3Error::Refused { status, code, .. }, .. })
                 if status == 501 || code == "NotImplemented" =>
             {
@@ -176,6 +181,7 @@ impl Store for Prefix {
                     return Ok(false);
                 }
                 self.put(name, content)?;
+                std::thread::sleep(RIVAL_PAUSE);
                 is_own()
             }
             reply => reply.map(|_| true),
