@@ -109,11 +109,6 @@ impl Chain {
         Err(reasons)
     }
 
-    /// Whether a permission check can wait for an HTTP or LDAP server.
-    pub fn asks_servers(&self) -> bool {
-        self.backends().any(|backend| matches!(backend, Backend::Http(_) | Backend::Ldap(_)))
-    }
-
     /// Forgets the replies that the `cache` backend holds. Open connections keep their own.
     pub fn clear_cache(&self) {
         for backend in self.backends() {

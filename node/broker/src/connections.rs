@@ -21,6 +21,7 @@ use warren_queue_host::stats::{Metric, Stats};
 pub(crate) use self::counts::Counts;
 pub use self::hold::HoldReason;
 use self::hold::{HeldTime, Hold};
+use crate::access::BackendLag;
 use crate::session_state::SessionState;
 
 /// The counters of a connection's socket. The frontend updates them at each read and write.
@@ -168,6 +169,7 @@ pub struct Connection {
     /// When it was opened, ms since 1970.
     pub connected_at: u64,
     protocol_state: OnceLock<Box<dyn ProtocolState>>,
+    backend_lag: Option<Arc<BackendLag>>,
     channels: Mutex<BTreeMap<u16, Arc<Channel>>>,
     /// The node's counts, until the connection is removed from them. Locked while `channels` is.
     counts: Mutex<Option<Arc<Mutex<Counts>>>>,
@@ -271,6 +273,11 @@ impl Connection {
         self.info.container_id.is_some() && property == Some(ValueRef::Bool(true))
     }
 
+    /// Whether the client's input waits for an authorisation backend, or has piled up during such a wait.
+    pub fn is_behind_backend(&self) -> bool {
+        self.backend_lag.as_ref().is_some_and(|lag| lag.is_behind())
+    }
+
     /// `peer -> local`, as RabbitMQ names a connection.
     pub fn name(&self) -> String {
         // The clients of Unix sockets have no ports to tell them apart. The time does so across nodes and restarts.
@@ -328,13 +335,14 @@ impl Connections {
     }
 
     /// Adds a connection.
-    pub fn add(&self, info: ConnectionInfo) -> Arc<Connection> {
+    pub fn add(&self, info: ConnectionInfo, backend_lag: Option<Arc<BackendLag>>) -> Arc<Connection> {
         let id = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         let connection = Arc::new(Connection {
             id,
             info,
             connected_at: now_ms(),
             protocol_state: OnceLock::new(),
+            backend_lag,
             channels: Mutex::default(),
             counts: Mutex::new(Some(Arc::clone(&self.counts))),
             stats: Arc::clone(&self.stats),

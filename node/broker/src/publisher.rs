@@ -83,6 +83,7 @@ impl Publisher {
     /// Waits for the answers that the latest routing lacked. The next routing uses them. Cancel safe.
     #[warren_env::boxed]
     pub async fn ask_backend(&mut self) {
+        let _wait = self.user.begin_wait();
         self.inquiries.ask().await;
     }
 

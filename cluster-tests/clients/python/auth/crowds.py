@@ -28,6 +28,7 @@ HTTP_CHECKS = 224
 LDAP_POOL = 4
 BEYOND_TAKEOVER_TIMEOUT = 6
 BEYOND_COMMIT_GRACE = 7
+REPORTS = 300
 EXPORTS = 10
 EXPORTED = 40
 
@@ -159,7 +160,7 @@ def takeover(s: Scenario, gate: Gate) -> None:
 
 
 def drain(s: Scenario, gate: Gate) -> None:
-    """Clients publish twice without confirms and close in order, and their node is drained while the checks wait."""
+    """Clients publish more than their node reads ahead, and close in order. The node is drained while their checks wait."""
     ctl = json.loads(s.options.ctl)
     channel = s.connect(heartbeat=0).channel()
     channel.queue_declare("reports", durable=True)
@@ -172,15 +173,21 @@ def drain(s: Scenario, gate: Gate) -> None:
     publisher = login(s, PASSWORD, "web")
     channel = publisher.channel()
     stomp = stomp_login(s, "web")
+    body = b"x" * 2000
+    topics = ["first"] * (REPORTS - 1) + ["last"]
+
+    def report_over_amqp() -> None:
+        for topic in topics:
+            channel.basic_publish("amq.topic", f"reports.{topic}", body)
+        publisher.close()
+
+    over_stomp = b"".join(f"SEND\ndestination:/topic/reports.{topic}\n\n".encode() + body + b"\0" for topic in topics)
+    over_mqtt = b"".join(packet(0x30, text(f"reports/{topic}") + body) for topic in topics)
     with ThreadPoolExecutor() as pool:
         with gate.shut():
-            for topic in ["first", "second"]:
-                channel.basic_publish("amq.topic", f"reports.{topic}", b"")
-                device.publish(f"reports/{topic}", qos=0)
-                stomp.sendall(f"SEND\ndestination:/topic/reports.{topic}\n\n\0".encode())
-            pool.submit(publisher.close)
-            device.send(packet(0xE0))
-            stomp.sendall(b"DISCONNECT\n\n\0")
+            pool.submit(report_over_amqp)
+            pool.submit(stomp.sendall, over_stomp + b"DISCONNECT\n\n\0")
+            pool.submit(device.send, over_mqtt + packet(0xE0))
             becomes(lambda: gate.held, 3)
 
             draining = pool.submit(run_ctl, ctl, "drain", tool="upgrade")
@@ -190,7 +197,7 @@ def drain(s: Scenario, gate: Gate) -> None:
 
     run_ctl(ctl, "revive", tool="upgrade")
     observer = s.connect(heartbeat=0).channel()
-    becomes(lambda: observer.queue_declare("reports", True).method.message_count, 6)
+    becomes(lambda: observer.queue_declare("reports", True).method.message_count, 3 * REPORTS)
 
 
 def exports(s: Scenario) -> None:

@@ -4,6 +4,7 @@
 
 mod account;
 mod inquiries;
+mod lag;
 mod login;
 mod passwords;
 mod principal;
@@ -20,6 +21,7 @@ use warren_metastore::records::{ExchangeKind, User};
 use crate::config::NodeConfig;
 pub use account::{Account, AccountRevoked};
 pub(crate) use inquiries::Inquiries;
+pub use lag::BackendLag;
 pub use principal::Principal;
 use warren_cluster::metadata::Metadata;
 use warren_queue_host::error::{BrokerError, Refusal, Restriction};
@@ -59,14 +61,14 @@ impl Access {
         permission: Permission,
         resource: Resource<'_>,
     ) -> Result<(), BrokerError> {
-        let allowed = user.may_use(&self.metadata, vhost, permission, resource).resolve().await;
+        let allowed = user.resolve(user.may_use(&self.metadata, vhost, permission, resource)).await;
         if allowed { Ok(()) } else { Err(resource_refused(user, vhost, permission, resource)) }
     }
 
     /// Checks that the user has any of the three permissions: what a passive declare needs.
     pub async fn check_any(&self, user: &Principal, vhost: &str, resource: Resource<'_>) -> Result<(), BrokerError> {
         for permission in [Permission::Configure, Permission::Write, Permission::Read] {
-            if user.may_use(&self.metadata, vhost, permission, resource).resolve().await {
+            if user.resolve(user.may_use(&self.metadata, vhost, permission, resource)).await {
                 return Ok(());
             }
         }
@@ -90,7 +92,11 @@ impl Access {
             };
             user.may_use_topic(vhost, exchange, Permission::Read, key)
         };
-        if decision.resolve().await { Ok(()) } else { Err(topic_refused(user, vhost, exchange, Permission::Read, key)) }
+        if user.resolve(decision).await {
+            Ok(())
+        } else {
+            Err(topic_refused(user, vhost, exchange, Permission::Read, key))
+        }
     }
 
     /// Checks a permission that is in use, after a [`Watch`] has reported a change. This never waits. If a server has

@@ -13,6 +13,7 @@ use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::VhostView;
 use warren_metastore::records::{Exchange, User};
 
+use super::lag::{BackendLag, Wait};
 use super::verdicts::Verdicts;
 use super::{Permission, Resource};
 
@@ -31,6 +32,7 @@ pub struct Principal {
     verdicts: Verdicts,
     /// The rights that were rechecked with a server since the token was replaced, and whether each is still allowed.
     rechecks: Mutex<HashMap<InquiryId, bool>>,
+    lag: Option<Arc<BackendLag>>,
 }
 
 impl fmt::Debug for Principal {
@@ -44,6 +46,7 @@ impl Principal {
         Arc::new(Principal {
             name: login.name.into(),
             tags: login.tags,
+            lag: matches!(login.authority, Authority::Http(_) | Authority::Ldap(_)).then(Arc::default),
             authority: login.authority,
             has_record: login.has_record,
             token: ArcSwapOption::new(login.token.map(Arc::new)),
@@ -98,6 +101,22 @@ impl Principal {
     #[inline]
     pub(crate) fn has_remote_authority(&self) -> bool {
         matches!(self.authority, Authority::Http(_) | Authority::Ldap(_))
+    }
+
+    /// This login's waits for its backend. `None` if the node decides its rights itself.
+    pub fn backend_lag(&self) -> Option<Arc<BackendLag>> {
+        self.lag.clone()
+    }
+
+    /// Records a wait for the backend until the result is dropped.
+    pub(crate) fn begin_wait(&self) -> Option<Wait<'_>> {
+        self.lag.as_deref().map(BackendLag::begin_wait)
+    }
+
+    /// Whether the action is allowed. Waits for the backend if the decision is open.
+    pub(super) async fn resolve(&self, decision: Decision) -> bool {
+        let _wait = if matches!(decision, Decision::Open(_)) { self.begin_wait() } else { None };
+        decision.resolve().await
     }
 
     /// A counter that grows when the token is replaced, and when a server then refuses a right that is in use.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use warren_broker::access::Principal;
+use warren_broker::access::{BackendLag, Principal};
 use warren_broker::limits::Admission;
 use warren_broker::{Broker, BrokerError};
 
@@ -61,6 +61,7 @@ fn take_slots(slots: [Option<&Slots>; 2]) -> Result<HeldSlots, Refusal> {
 pub struct Admitted {
     pub(crate) admission: Admission,
     pub(crate) slots: HeldSlots,
+    pub(crate) backend_lag: Option<Arc<BackendLag>>,
 }
 
 /// Checks, in this order: the limit on the node's connections, access to the virtual host, and what [`reserve`] does.
@@ -92,7 +93,7 @@ pub async fn reserve(
     // Check this node's limits first, because checking the cluster-wide limits may ask every node.
     let slots = take_slots(slots)?;
     let admission = broker.admit_connection(&user.name, vhost).await.map_err(Refusal::ClusterLimit)?;
-    Ok(Admitted { admission, slots })
+    Ok(Admitted { admission, slots, backend_lag: user.backend_lag() })
 }
 
 #[cfg(test)]

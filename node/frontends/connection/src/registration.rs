@@ -22,7 +22,7 @@ impl Admitted {
     /// Lists the connection. The receiver gets the events of the sessions that are opened with the sender, and the
     /// broker's request to close.
     pub fn register(self, broker: &Arc<Broker>, info: ConnectionInfo) -> (Registration, EventSender, EventReceiver) {
-        let connection = broker.connections().add(info);
+        let connection = broker.connections().add(info, self.backend_lag);
         // The admission counted this connection towards the limits until it was listed. Dropping the admission earlier
         // would let another client slip past a limit.
         drop(self.admission);

@@ -76,12 +76,6 @@ impl CloseReason {
     /// How long a drain or a stop lets a connection finish the commits that it has begun.
     pub const COMMIT_GRACE: Duration = Duration::from_secs(5);
 
-    /// How long a connection may go on with publishes that wait for an authorisation backend. A drain outlasts the
-    /// default timeout of an HTTP check, but a stop has to end before its supervisor kills the process.
-    pub fn check_grace(&self) -> Duration {
-        if *self == CloseReason::Maintenance { Duration::from_secs(30) } else { Self::COMMIT_GRACE }
-    }
-
     /// Whether the close is part of planned maintenance, and so can wait for a commit that has begun.
     pub fn is_planned(&self) -> bool {
         matches!(self, CloseReason::Shutdown | CloseReason::Maintenance)

@@ -315,7 +315,7 @@ impl Running {
         };
 
         let next = Instant::now() + pause;
-        let close_at = self.deferred_close.as_ref().map(|close| close.next_deadline());
+        let close_at = self.deferred_close.as_ref().map(|close| close.deadline);
         let due = [self.framed.heartbeat.deadline(), close_at, self.registration.access_expiry()]
             .into_iter()
             .flatten()

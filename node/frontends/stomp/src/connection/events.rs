@@ -103,9 +103,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Fails if a drain or a stop has asked for a close, and the commit or the checks that deferred it are over.
+    /// Fails if a drain or a stop has asked for a close during a commit, and that commit has finished or is overdue.
     pub(super) fn check_deferred_close(&mut self) -> Result<(), Fault> {
-        let due = self.deferred_close.take_if(|close| close.is_due(self.is_committing, self.is_behind_backend));
+        let due = self.deferred_close.take_if(|close| close.is_due(self.is_committing));
         due.map_or(Ok(()), |close| Err(Fault::Forced(close.reason)))
     }
 
@@ -124,7 +124,7 @@ impl Connection {
             SessionEvent::Queue(to) => self.session.handle(to, &mut outputs),
             SessionEvent::Missed { group, .. } => self.session.missed(group),
             SessionEvent::NodeUp(node) => self.session.node_up(node),
-            SessionEvent::Close(reason) if reason.is_planned() && (self.is_committing || self.is_behind_backend) => {
+            SessionEvent::Close(reason) if reason.is_planned() && self.is_committing => {
                 self.deferred_close.get_or_insert_with(|| DeferredClose::new(reason));
             }
             SessionEvent::Close(reason) => return Err(Fault::Forced(reason)),

@@ -35,10 +35,7 @@ impl Connection {
             }
 
             let buffered = self.socket.transport.input.len();
-            let Some(frame) = self.socket.next_frame()? else {
-                self.is_behind_backend = false;
-                return Ok(self.check_deferred_close()?);
-            };
+            let Some(frame) = self.socket.next_frame()? else { return Ok(()) };
             let left = self.socket.transport.input.len();
             armed_for = armed_for.checked_sub(buffered - left).unwrap_or_else(|| {
                 self.gate.arm();

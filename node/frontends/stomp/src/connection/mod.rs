@@ -64,8 +64,6 @@ pub struct Connection {
     receipts: Receipts,
     transactions: transaction::Transactions,
     is_committing: bool,
-    /// Whether a SEND has waited for an authorisation backend since the input was last empty.
-    is_behind_backend: bool,
     deferred_close: Option<Box<DeferredClose>>,
     /// The queues that it has declared. Later frames need not repeat their arguments.
     declared: FxHashSet<GroupId>,
@@ -120,7 +118,6 @@ impl Connection {
             receipts: Receipts::default(),
             transactions: Default::default(),
             is_committing: false,
-            is_behind_backend: false,
             deferred_close: None,
             declared: FxHashSet::default(),
             subscriptions: HashMap::new(),

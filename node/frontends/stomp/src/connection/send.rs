@@ -82,7 +82,6 @@ impl Connection {
     /// Waits for the backend's decision on a SEND. Pending deliveries and receipts are sent first, as they are before a
     /// declare.
     async fn ask_backend(&mut self) -> Result<(), Fault> {
-        self.is_behind_backend = true;
         self.catch_up(None)?;
         self.flush()?;
         self.socket.while_waiting(self.publisher.ask_backend()).await;

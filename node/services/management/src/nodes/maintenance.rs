@@ -12,8 +12,12 @@ use warren_proto::table::FieldTable;
 
 use crate::{Actor, Process, ProcessFuture, Result};
 
-/// How long clients may take to complete the close handshake. Their commits and permission checks finish first.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long clients may take to complete the close handshake. Their commits finish first.
+const CLOSE_TIMEOUT: Duration = CloseReason::COMMIT_GRACE.saturating_add(Duration::from_secs(1));
+/// How long a connection stays open while it is behind an authorisation backend. It exceeds the default timeout of an
+/// HTTP check, and still lets a drain end within the 30 s that the chart's stop hook gives it.
+const BACKEND_GRACE: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between comparisons of the node with its stored state.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a stop hook's drain waits for the metadata. It is longer than an election takes.
@@ -80,15 +84,11 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
     tracing::info!(%actor, "entering maintenance mode");
     // Wait for shovels and federation links, which stop by themselves, before closing client connections. Those that
     // are connected to this node still need their confirms.
-    let has_no_workers =
-        || broker.parameters().extension().is_none_or(|extension| extension.worker_states().is_empty());
-    await_closed(CloseReason::COMMIT_GRACE, has_no_workers).await;
+    await_closed(|| broker.parameters().extension().is_none_or(|extension| extension.worker_states().is_empty())).await;
     let staying = shut_out_clients(process, broker).await?;
     *drained = true;
     drop(drained);
-    let asks_servers = broker.config().auth_backends.asks_servers();
-    let grace = if asks_servers { CloseReason::Maintenance.check_grace() } else { CloseReason::COMMIT_GRACE };
-    await_closed(grace, || broker.sessions().connection_count() <= staying).await;
+    await_closed(|| broker.sessions().connection_count() <= staying).await;
     let connections = broker.sessions().connection_count().saturating_sub(staying);
     let leaders = broker.maintenance().hand_over().await;
     // In a rolling restart, this node may still be sending what closed channels left for the previous node.
@@ -132,10 +132,10 @@ fn name_kept(broker: &Broker) -> Vec<String> {
     warnings
 }
 
-async fn await_closed(grace: Duration, is_closed: impl Fn() -> bool) {
-    let deadline = Instant::now() + grace + CLOSE_TIMEOUT;
+async fn await_closed(is_closed: impl Fn() -> bool) {
+    let deadline = Instant::now() + CLOSE_TIMEOUT;
     while !is_closed() && Instant::now() < deadline {
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -184,11 +184,21 @@ async fn apply_stored_state(process: &(impl Drainable + ?Sized)) -> Result<()> {
 /// Closes the listeners and asks connections to close. Returns how many are exempt.
 async fn shut_out_clients(process: &(impl Drainable + ?Sized), broker: &Broker) -> Result<usize> {
     process.suspend_listeners().await?;
-    let (staying, leaving): (Vec<_>, Vec<_>) =
+    let (staying, mut leaving): (Vec<_>, Vec<_>) =
         broker.connections().list().into_iter().partition(|connection| connection.ignores_maintenance());
-    for connection in leaving {
-        broker.sessions().close_connection(connection.id, CloseReason::Maintenance);
+
+    let deadline = Instant::now() + BACKEND_GRACE;
+    loop {
+        let is_overdue = Instant::now() >= deadline;
+        for connection in leaving.extract_if(.., |connection| is_overdue || !connection.is_behind_backend()) {
+            broker.sessions().close_connection(connection.id, CloseReason::Maintenance);
+        }
+        if leaving.is_empty() {
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     broker.metadata().events().emit(EventKind::MaintenanceConnectionsClosed, FieldTable::new);
     Ok(staying.len())
 }

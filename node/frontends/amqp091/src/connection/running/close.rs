@@ -76,9 +76,9 @@ impl Running {
         let Some(close) = &self.deferred_close else { return Ok(()) };
         let is_committing =
             |number| matches!(self.channels.get(number), Some(Slot::Open(channel)) if channel.is_committing());
-        let is_due =
-            close.is_due(self.parked.keys().any(is_committing), self.channels.values().any(Slot::awaits_backend));
-        if is_due { Err(forced(&close.reason).into()) } else { Ok(()) }
+        // The client may have closed in order behind a publish that waits for its permission check.
+        let is_unfinished = self.parked.keys().any(is_committing) || self.channels.values().any(Slot::awaits_backend);
+        if close.is_due(is_unfinished) { Err(forced(&close.reason).into()) } else { Ok(()) }
     }
 
     fn close_timeout(&self) -> Duration {
