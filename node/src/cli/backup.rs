@@ -1,5 +1,6 @@
 //! `warren backup` and `warren messages`: connects [`warren_backup`] to a node.
 
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -7,18 +8,22 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use warren_backup::cli::{Command, Invocation, NodeOptions};
 use warren_backup::{Link, METHOD, Reply, Request, S3Settings};
+use warren_config::files::Files;
 use warren_management::{Code, Error};
 
 use super::arguments::Globals;
 use super::target::Target;
 use crate::config::environment::{self, Environment};
-use crate::config::{self, Overrides};
+use crate::config::{self, Origin, Overrides, Problem};
 use crate::process::exit::Exit;
 
 /// For one request. The longest is the import of all definitions.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a tool may take to finish its page after a signal. One that waits for its pipe never does.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Without these keys a command could bypass a proxy, upload without its KMS key, or use another address or identity.
+const BINDING_KEYS: [&str; 4] =
+    ["backup.s3.proxy", "backup.s3.kms_key_id", "backup.s3.addressing_style", "backup.s3.instance_role"];
 
 struct Remote {
     runtime: Runtime,
@@ -79,15 +84,8 @@ impl Remote {
 }
 
 impl Link for Remote {
-    fn s3_settings(&self) -> S3Settings {
-        match config::load(&Overrides::default(), &Environment::new(&environment::process)) {
-            Ok(configuration) => configuration.settings.backup.s3,
-            // A restore must work on a machine whose configuration is broken, or is not readable for this user.
-            Err(_) => {
-                complain!("Warning: the configuration does not load, so only the AWS_* variables apply");
-                S3Settings::default()
-            }
-        }
+    fn s3_settings(&self) -> Result<S3Settings, Error> {
+        load_s3_settings(&Overrides::default(), &Environment::new(&environment::process))
     }
 
     fn is_interrupted(&self) -> bool {
@@ -102,5 +100,68 @@ impl Link for Remote {
         request.node = Some(self.target.node.to_string());
         let call = async { self.target.start(METHOD, request.encode(), TIMEOUT).await?.one().await };
         Reply::decode(self.runtime.block_on(call))
+    }
+}
+
+fn load_s3_settings(overrides: &Overrides, environment: &Environment<'_>) -> Result<S3Settings, Error> {
+    let problems = match config::load(overrides, environment) {
+        Ok(configuration) => return Ok(configuration.settings.backup.s3),
+        Err(problems) => problems,
+    };
+    if let Some(key) = find_binding_key(overrides, environment, &problems) {
+        let lines: Vec<String> = problems.iter().map(Problem::to_string).collect();
+        let text = format!("the configuration does not load, so {key} cannot apply:\n{}", lines.join("\n"));
+        return Err(Error::new(Code::Invalid, text));
+    }
+
+    // A restore must work on a machine whose configuration is broken, or is not readable for this user.
+    complain!("Warning: the configuration does not load, so only the AWS_* variables apply");
+    Ok(S3Settings::default())
+}
+
+/// One of the [`BINDING_KEYS`] that a broken configuration sets, or tries to set.
+fn find_binding_key(
+    overrides: &Overrides,
+    environment: &Environment<'_>,
+    problems: &[Problem],
+) -> Option<&'static str> {
+    let mut paths = Files::load(Path::new("/etc"), overrides, environment, &mut Vec::new()).paths;
+    paths.extend(problems.iter().filter_map(|problem| match &problem.origin {
+        Origin::Line(path, _) => Some(path.clone()),
+        Origin::File(_) | Origin::Environment(_) => None,
+    }));
+    paths.dedup();
+
+    // Search the text, because a line with a syntax error yields no key. The problem of a misspelt key names the right
+    // one.
+    let contents: Vec<Vec<u8>> = paths.iter().filter_map(|path| std::fs::read(path).ok()).collect();
+    let text = String::from_utf8_lossy(&contents.join(&b'\n')).replace('\u{feff}', "");
+    BINDING_KEYS.into_iter().find(|key| {
+        text.lines().any(|line| line.trim_start().starts_with(*key))
+            || problems.iter().any(|problem| problem.text.contains(*key))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broken_configuration_fails_a_command_only_if_it_has_a_binding_key() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("warren.conf");
+        let overrides = Overrides { config: Some(file.clone()), ..Overrides::default() };
+        for (text, fails) in [
+            ("backup.s3.proxy = htp:/proxy", true),
+            ("backup.s3.proxy = $(UNSET)", true),
+            ("backup.s3.porxy = http://127.0.0.1:3128", true),
+            ("backup.s3.kms_key_id = alias/backups\nheartbeat = soon", true),
+            ("backup.s3.kms_key_id = alias/backups", false),
+            ("# backup.s3.proxy = http://127.0.0.1:3128\nheartbeat = soon", false),
+            ("backup.s3.endpoint = nowhere", false),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            assert_eq!(load_s3_settings(&overrides, &Environment::new(&|_| None)).is_err(), fails, "{text}");
+        }
     }
 }

@@ -141,7 +141,7 @@ pub trait Command: Subcommand {
 
 impl Command for Backup {
     fn run(&self, link: &dyn Link, progress: &Progress) -> Result<Option<&'static str>> {
-        let open = |dir: &Path| Address::parse(dir)?.open(|| link.s3_settings());
+        let open = |dir: &Path| Address::parse(dir)?.open(|| Ok(link.s3_settings()?));
         match self {
             Backup::Create { dir, options } => {
                 crate::create(link, &*open(dir)?, options, progress).map(|()| Some("Copied"))

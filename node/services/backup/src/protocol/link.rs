@@ -26,8 +26,8 @@ pub trait Link: Sync {
     fn call(&self, request: Request) -> Result<Reply, NodeError>;
 
     /// The keys `backup.s3.*` of the configuration on the tool's machine.
-    fn s3_settings(&self) -> S3Settings {
-        S3Settings::default()
+    fn s3_settings(&self) -> Result<S3Settings, NodeError> {
+        Ok(S3Settings::default())
     }
 
     /// Where the tool may keep a temporary file.

@@ -98,6 +98,6 @@ impl Listed {
 }
 
 fn scheduled(destination: &Address, settings: S3Settings, progress: &Progress) -> Result<Vec<Row>> {
-    let rows = list::list(&*destination.open(|| settings)?, progress)?;
+    let rows = list::list(&*destination.open(|| Ok(settings))?, progress)?;
     Ok(rows.into_iter().rev().filter(|row| row.scheduled_by.is_some()).collect())
 }

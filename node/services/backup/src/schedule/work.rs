@@ -60,7 +60,7 @@ impl Work {
 
     /// Returns an error if pruning is not worth trying.
     fn carry_out(&self, link: &dyn Link) -> Result<Outcome> {
-        let destination = self.destination.open(|| self.settings.s3.clone())?;
+        let destination = self.destination.open(|| Ok(self.settings.s3.clone()))?;
         // A missing directory is not created, since it is probably a volume that was not mounted.
         if let Some(directory) = destination.directory() {
             std::fs::read_dir(directory).map_err(at(directory))?;

@@ -47,11 +47,11 @@ impl Address {
     }
 
     /// Sends no request yet. `settings` is called only for a bucket.
-    pub(crate) fn open(&self, settings: impl FnOnce() -> S3Settings) -> Result<Arc<dyn Store>> {
+    pub(crate) fn open(&self, settings: impl FnOnce() -> Result<S3Settings>) -> Result<Arc<dyn Store>> {
         match self {
             Address::Directory(path) => Ok(Directory::at(path)),
             Address::Bucket { bucket, prefix } => {
-                let settings = settings().or_variables(&|name| std::env::var(name).ok());
+                let settings = settings()?.or_variables(&|name| std::env::var(name).ok());
                 let opened = Prefix::new(bucket, prefix, &settings);
                 Ok(Arc::new(opened.map_err(|cause| Error::Bucket { path: self.to_path(), cause })?))
             }
