@@ -169,7 +169,7 @@ impl Archive {
                 loop {
                     let mut slot = window.reserve();
                     let Some(page) = reader.read().transpose() else { break };
-                    slot.fill(page.as_ref().map_or(0, Bytes::len));
+                    slot.resize(page.as_ref().map_or(0, Bytes::len));
                     let is_last = page.is_err();
                     if sender.send((page, slot)).is_err() || is_last {
                         break;

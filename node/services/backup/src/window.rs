@@ -1,7 +1,8 @@
 //! Bounds the bytes of the pages that a tool has under way.
 //!
-//! A page has at least one message, so its size is known only once it is read. Pages are therefore read one at a time,
-//! and no read begins while the window is full. It is exceeded by at most one page.
+//! A page has at least one message, so its size is known only once it is read. Until then it counts with the most that
+//! it can have, or with the whole window if that is unknown. No read begins while the window is full, so the window is
+//! exceeded by at most one page.
 
 use parking_lot::{Condvar, Mutex};
 
@@ -12,55 +13,39 @@ pub const WINDOW_BYTES: usize = CONCURRENT_PAGES * PAGE_BYTES;
 
 #[derive(Default)]
 pub struct Window {
-    state: Mutex<State>,
+    bytes: Mutex<usize>,
     changed: Condvar,
 }
 
-#[derive(Default)]
-struct State {
-    is_reading: bool,
+/// The right to read one page, and that page's share of the window.
+pub struct Slot<'a> {
+    window: &'a Window,
     bytes: usize,
 }
 
-/// The right to read one page, and then that page's share of the window.
-pub struct Slot<'a> {
-    window: &'a Window,
-    /// `None` until the page is read.
-    bytes: Option<usize>,
-}
-
 impl Window {
-    /// Blocks until a page may be read. The caller must hold no other slot.
+    /// Blocks until a page may be read. The slot fills the window until it is resized. The caller must hold no other
+    /// slot.
     pub fn reserve(&self) -> Slot<'_> {
-        let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| state.is_reading || state.bytes >= WINDOW_BYTES);
-        state.is_reading = true;
-        Slot { window: self, bytes: None }
-    }
-
-    fn change(&self, change: impl FnOnce(&mut State)) {
-        change(&mut self.state.lock());
-        self.changed.notify_all();
+        let mut bytes = self.bytes.lock();
+        self.changed.wait_while(&mut bytes, |bytes| *bytes >= WINDOW_BYTES);
+        *bytes += WINDOW_BYTES;
+        Slot { window: self, bytes: WINDOW_BYTES }
     }
 }
 
 impl Slot<'_> {
-    /// Counts the page that was read, and lets the next read begin if there is room.
-    pub fn fill(&mut self, bytes: usize) {
-        debug_assert!(self.bytes.is_none());
-        self.bytes = Some(bytes);
-        self.window.change(|state| {
-            state.is_reading = false;
-            state.bytes += bytes;
-        });
+    /// Sets the page's share, and lets further reads begin if that leaves room.
+    pub fn resize(&mut self, bytes: usize) {
+        let mut total = self.window.bytes.lock();
+        *total = *total - self.bytes + bytes;
+        self.bytes = bytes;
+        self.window.changed.notify_all();
     }
 }
 
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
-        self.window.change(|state| match self.bytes {
-            Some(bytes) => state.bytes -= bytes,
-            None => state.is_reading = false,
-        });
+        self.resize(0);
     }
 }

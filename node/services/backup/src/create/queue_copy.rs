@@ -7,7 +7,7 @@ use warren_management::Code;
 
 use super::{Backup, now};
 use crate::format::manifest::{PageFile, QueueEntry};
-use crate::format::page::CONCURRENT_PAGES;
+use crate::format::page::{CONCURRENT_PAGES, PAGE_BYTES};
 use crate::leases::Gap;
 use crate::protocol::{Cursor, Operation, Purpose, retry};
 use crate::window::Slot;
@@ -34,6 +34,8 @@ pub(super) struct ScanState {
     cursor: Option<Cursor>,
     /// The messages that the queue listed.
     pub found: Option<u64>,
+    /// A bound on the bytes of the largest message, if the queue's node has given one.
+    largest: Option<u64>,
     pub messages: u64,
     pub warnings: Vec<String>,
     pub is_complete: bool,
@@ -102,6 +104,10 @@ impl Backup<'_> {
     fn copy_page_in(&self, slot: &mut Slot<'_>, copy: &QueueCopy) -> Result<()> {
         let mut scan = copy.scan.lock();
         let Some(cursor) = scan.cursor.take() else { return Ok(()) };
+        if let Some(largest) = scan.largest {
+            // A page ends with the message that takes it beyond `PAGE_BYTES`.
+            slot.resize(PAGE_BYTES + largest as usize);
+        }
         self.fetch(slot, copy, scan, Operation::Read(cursor))
     }
 
@@ -113,10 +119,11 @@ impl Backup<'_> {
         operation: Operation,
     ) -> Result<()> {
         let (part, page) = self.scans.read(operation)?;
-        slot.fill(page.len());
+        slot.resize(page.len());
         scan.cursor = part.cursor;
         scan.is_complete = part.cursor.is_none();
         scan.found = scan.found.or(part.found);
+        scan.largest = scan.largest.or(part.largest);
         scan.messages += part.messages;
         part.notices.iter().for_each(|notice| self.progress.notify(format!("{}: {notice}", copy.queue)));
         self.progress.update(|status| status.queues_done += usize::from(scan.is_complete));

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use warren_management::Code;
 
 use super::*;
 use crate::format::manifest::{DEFINITIONS, FORMAT_FILES, FORMAT_OBJECTS};
+use crate::format::page::CONCURRENT_PAGES;
 use crate::protocol::Cursor;
 use crate::protocol::answers::{Done, Drains, Leased, Moves, QueuePart, Survey};
 use crate::store::Directory;
@@ -174,6 +176,7 @@ fn a_backup_warns_if_new_sources_never_stop_coming() {
 struct LargePages<'a> {
     store: &'a dyn Store,
     page: Bytes,
+    largest: Option<u64>,
     /// For each page that was read, how many had been stored by then.
     stored_before: Mutex<Vec<usize>>,
 }
@@ -187,7 +190,7 @@ impl Link for LargePages<'_> {
             }
             Operation::Scan { .. } => {
                 let cursor = Some(Cursor { node: 1, id: 1, is_export: false });
-                Reply::new(QueuePart { cursor, ..QueuePart::default() })
+                Reply::new(QueuePart { cursor, largest: self.largest, ..QueuePart::default() })
             }
             Operation::Read(_) => {
                 let files = fs::read_dir(self.store.address()).unwrap().flatten();
@@ -202,11 +205,11 @@ impl Link for LargePages<'_> {
 
 #[test]
 fn a_large_page_is_stored_before_the_next_is_read_and_comes_back_whole() {
-    for format in [FORMAT_FILES, FORMAT_OBJECTS] {
+    for (format, largest) in [(FORMAT_FILES, None), (FORMAT_OBJECTS, Some(WINDOW_BYTES as u64))] {
         let directory = tempfile::tempdir().unwrap();
         let store = Directory::at(directory.path());
         let cluster =
-            LargePages { store: &*store, page: vec![7; WINDOW_BYTES].into(), stored_before: Mutex::default() };
+            LargePages { store: &*store, page: vec![7; WINDOW_BYTES].into(), largest, stored_before: Mutex::default() };
         let options = CreateOptions { format: Some(format), ..CreateOptions::default() };
         create(&cluster, &*store, &options, &Progress::default()).unwrap();
         assert_eq!(*cluster.stored_before.lock(), [0, 1, 2, 3]);
@@ -220,6 +223,44 @@ fn a_large_page_is_stored_before_the_next_is_read_and_comes_back_whole() {
         archive.read(&archive.manifest.queues[0].pages(), &mut keep).unwrap();
         assert!(pages == [cluster.page.clone()]);
     }
+}
+
+/// Queues of small messages, none of which answers a read before all have got one.
+#[derive(Default)]
+struct SmallPages {
+    reads: Mutex<usize>,
+    arrived: Condvar,
+}
+
+impl Link for SmallPages {
+    fn call(&self, request: Request) -> Result<Reply, warren_management::Error> {
+        Ok(match request.operation {
+            Operation::Catalog | Operation::Queues => {
+                let entry = |index: usize| QueueEntry { name: index.to_string(), ..QueueEntry::default() };
+                Reply::new(CatalogPart { queues: (0..CONCURRENT_PAGES).map(entry).collect(), ..CatalogPart::default() })
+            }
+            Operation::Scan { .. } => {
+                let cursor = Some(Cursor { node: 1, id: 1, is_export: false });
+                Reply::new(QueuePart { cursor, largest: Some(50_000), ..QueuePart::default() })
+            }
+            Operation::Read(_) => {
+                let mut reads = self.reads.lock();
+                *reads += 1;
+                self.arrived.notify_all();
+                self.arrived.wait_while_for(&mut reads, |reads| *reads < CONCURRENT_PAGES, Duration::from_secs(30));
+                scanned(*reads == CONCURRENT_PAGES)
+            }
+            other => idle(&other),
+        })
+    }
+}
+
+#[test]
+fn queues_of_small_messages_are_read_at_the_same_time() {
+    let directory = tempfile::tempdir().unwrap();
+    let progress = Progress::default();
+    create(&SmallPages::default(), &*Directory::at(directory.path()), &CreateOptions::default(), &progress).unwrap();
+    assert_eq!(progress.status().messages, CONCURRENT_PAGES as u64);
 }
 
 /// A stream whose retention overtakes its copy.

@@ -33,7 +33,7 @@ use crate::{Error, QueueName, Reply, Request};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The timeout for renewing the scans of one peer, so that a silent peer cannot make those of the others expire.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a scan waits for its queue to store acknowledgements.
+/// How long a scan waits for its queue to store acknowledgements, or to name its largest message.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -103,8 +103,10 @@ impl Node {
         defer_stream: bool,
     ) -> Result<Reply> {
         let target = self.target(queue).await?;
+        let is_backup = matches!(purpose, Purpose::Backup);
         let mut charge = self.admit(purpose).await?;
         let mut found = None;
+        let mut largest = None;
         let source = match target.kind {
             QueueKind::MqttQos0 => return Ok(Reply::new(QueuePart::default())),
             QueueKind::Stream => self.scan_stream(&target).await?,
@@ -113,6 +115,11 @@ impl Node {
                 let scan = self.scan_queue(&target).await?;
                 charge.set(charge.bytes() + scan.inventory().memory());
                 found = Some(scan.inventory().len() as u64);
+                if is_backup && found > Some(0) {
+                    // This misses a message that was consumed since the scan opened, whose page counts once it is read.
+                    let measured = tokio::time::timeout(SETTLE_TIMEOUT, self.broker.largest_local_message(&target));
+                    largest = measured.await.ok().flatten();
+                }
                 Source::Queue(Box::new(scan))
             }
         };
@@ -121,7 +128,7 @@ impl Node {
         // A stream has no `found` count, and gets its first page at once even with `only_open`, because its retention
         // keeps deleting during a scan. A tool defers that page only if it has no room for it.
         if only_open && found.map_or(defer_stream, |count| count > 0) {
-            return Ok(Reply::new(QueuePart { found, cursor: Some(self.park(open)), ..QueuePart::default() }));
+            return Ok(Reply::new(QueuePart { found, largest, cursor: Some(self.park(open)), ..QueuePart::default() }));
         }
         self.advance_queue(open, found).await
     }

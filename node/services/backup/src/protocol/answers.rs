@@ -67,6 +67,10 @@ pub struct QueuePart {
     pub cursor: Option<Cursor>,
     /// The queue's total number of messages. It is set only in the first part, and never for a stream.
     pub found: Option<u64>,
+    /// A bound on the bytes of the queue's largest message. It is set only in a backup's first part, and neither for a
+    /// stream nor by Warren 0.8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub largest: Option<u64>,
     /// The messages in the page.
     pub messages: u64,
     /// What a stream's retention or an operator has removed since the scan began. That is no fault of the copy.
