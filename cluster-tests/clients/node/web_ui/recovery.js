@@ -238,6 +238,7 @@ module.exports = {
     await ui.sees('not clean: <b>full</b>');
     await ui.sees("warren backup restore '/mnt/it'\\''s/old'");
     await ui.sees('Made by another cluster');
+    await ui.sees('No manual backups on this node.');
     await ui.page.unroute('**/api/backup-schedule');
     await ui.page.unroute('**/api/backup-schedule/backups');
   },

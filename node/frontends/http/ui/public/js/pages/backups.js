@@ -9,6 +9,7 @@ import {
   button,
   card,
   code,
+  empty,
   facts,
   heading,
   note,
@@ -194,6 +195,6 @@ export const backupsPage = async () => {
       button("Create backup", createBackup, "primary"),
     ),
     await part("The schedule", scheduleCard()),
-    panel(table("backups", backups, COLUMNS)),
+    panel(backups.length ? table("backups", backups, COLUMNS) : empty("No manual backups on this node.")),
   ];
 };
