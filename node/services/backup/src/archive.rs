@@ -87,10 +87,12 @@ impl Archive {
         Ok(())
     }
 
-    /// Repeats the warnings that were recorded when the backup was made, and warns of each of `queues` that it skipped.
+    /// Repeats the warnings and notices that were recorded when the backup was made, and warns of each of `queues`
+    /// that it skipped.
     pub(crate) fn warn_of_gaps(&self, queues: &[QueueEntry], progress: &Progress) {
         self.manifest.warnings.iter().for_each(|warning| progress.warn(warning.clone()));
         for entry in queues {
+            entry.notices.iter().for_each(|notice| progress.notify(format!("{}: {notice}", QueueName::from(entry))));
             if let Some(reason) = &entry.skipped {
                 progress.warn(format!("the backup lacks the messages of {}: {reason}", QueueName::from(entry)));
             }

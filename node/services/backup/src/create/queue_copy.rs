@@ -38,6 +38,7 @@ pub(super) struct ScanState {
     largest: Option<u64>,
     pub messages: u64,
     pub warnings: Vec<String>,
+    notices: Vec<String>,
     pub is_complete: bool,
 }
 
@@ -126,6 +127,7 @@ impl Backup<'_> {
         scan.largest = scan.largest.or(part.largest);
         scan.messages += part.messages;
         part.notices.iter().for_each(|notice| self.progress.notify(format!("{}: {notice}", copy.queue)));
+        scan.notices.extend_from_slice(&part.notices);
         self.progress.update(|status| status.queues_done += usize::from(scan.is_complete));
 
         // The file is locked before the next page can be asked for, which keeps the pages in order.
@@ -204,6 +206,7 @@ impl Backup<'_> {
         entry.file = file.summary;
         entry.attempt = file.attempt;
         entry.messages = scan.messages;
+        entry.notices.clone_from(&scan.notices);
         entry.copied.clone_from(&scan.moment);
         Ok(())
     }

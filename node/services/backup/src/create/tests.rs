@@ -286,7 +286,10 @@ fn what_a_streams_retention_removes_is_a_notice() {
     let progress = Progress::default();
     create(&Trimmed, &*Directory::at(directory.path()), &CreateOptions::default(), &progress).unwrap();
     crate::export(&Trimmed, &QueueName::default(), &mut std::io::sink(), &progress).unwrap();
+    // A restore begins with this step too.
+    let archive = Archive::open(Directory::at(directory.path())).unwrap();
+    archive.warn_of_gaps(&archive.manifest.queues, &progress);
 
     let Status { notices, warnings, .. } = progress.status();
-    assert_eq!((notices.len(), warnings.len()), (2, 0));
+    assert_eq!((notices.len(), warnings.len()), (3, 0));
 }

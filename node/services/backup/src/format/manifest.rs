@@ -106,6 +106,9 @@ pub struct QueueEntry {
     /// Why its messages are missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub skipped: Option<String>,
+    /// What a stream's retention removed before it was copied.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<String>,
     pub copied: String,
     pub messages: u64,
     /// How many of the `messages` are results of atomic commits that still waited for this queue. They come last.
