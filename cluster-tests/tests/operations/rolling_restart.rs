@@ -326,17 +326,17 @@ fn a_release_that_cannot_take_over_restarts_no_node() {
     install(&warren_binary(), &installed);
     cluster[1].set_binary(&installed);
     for index in 0..3 {
-        cluster[index].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.8.0");
+        cluster[index].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.9.0");
     }
     cluster.start_all();
 
-    for version in ["0.6.0", "0.99.0"] {
+    for version in ["0.7.0", "0.99.0"] {
         install_version(version, &installed);
         assert_fails(&cluster[0], &[], 69, "only adjacent minor versions");
     }
-    install_version("0.7.0", &installed);
+    install_version("0.8.0", &installed);
 
-    // Both releases have the same machine version, so only the flag rules the downgrade out.
+    // The installed binary offers the same machine version, so only the flag rules the downgrade out.
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "new").await.unwrap();
@@ -346,8 +346,8 @@ fn a_release_that_cannot_take_over_restarts_no_node() {
         (replicas.iter().filter(|replica| replica["effective"] == 9).count() == 3).then_some(())
     });
     cluster[0].ctl_ok(&["rolling_restart", "--dry-run"]);
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.8.0"]);
-    assert_fails(&cluster[0], &[], 69, "release 0.7.0 cannot start, because warren_0.8.0 is enabled");
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.9.0"]);
+    assert_fails(&cluster[0], &[], 69, "release 0.8.0 cannot start, because warren_0.9.0 is enabled");
 
     // A limit that is set too late has the effect of an old release.
     install(&warren_binary(), &installed);

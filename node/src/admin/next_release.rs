@@ -18,12 +18,8 @@ pub fn check(broker: &Broker, next: &NextBoot) -> Result<()> {
             .map_err(|error| unavailable(error.reason()))?;
     }
 
-    // A build between two releases has the next release's flag before it has that release's number.
-    let is_other_release = next.version != env!("CARGO_PKG_VERSION");
     let enabled = broker.feature_flags().enabled();
-    if is_other_release
-        && let Some(flag) = catalogue::releases_after(&next.version).find(|flag| enabled.contains(*flag))
-    {
+    if let Some(flag) = catalogue::releases_after(&next.version).find(|flag| enabled.contains(*flag)) {
         return Err(unavailable(format!("release {} cannot start, because {flag} is enabled", next.version)));
     }
 
