@@ -16,7 +16,11 @@ pub const STOPPED_AFTER: Duration = Duration::from_secs(5);
 /// A gap of this length between two checks of a requester may mean that this process was paused. The connection then
 /// gets at least this much more time to find out whether its client has read meanwhile.
 const RECHECK: Duration = Duration::from_secs(1);
-/// The bytes of replies that may wait for a connection even if other connections have filled the account.
+/// The bytes of replies that may wait for a connection even if other connections have filled the account, until the
+/// account is overdrawn by its own size. A program that sends a batch of requests and reads the replies later thus
+/// neither loses them nor holds up its servers because of what other programs leave unread.
+const ALLOWANCE_BYTES: usize = 12 << 20;
+/// The bytes of replies that may always wait for a connection.
 const RESERVE_BYTES: usize = 256 << 10;
 /// The memory of a waiting reply besides its content.
 pub(super) const REPLY_OVERHEAD: usize = 256;
@@ -81,7 +85,13 @@ impl State {
     fn room(&mut self, account: &Meter) -> Room {
         let has_stopped = self.client.has_stopped();
         let free = account.limit().saturating_sub(account.used());
-        if self.waiting / 2 < free || self.waiting < RESERVE_BYTES.min(account.limit() / 16) {
+        let least = if account.used() / 2 < account.limit() {
+            ALLOWANCE_BYTES.min(account.limit() / 4)
+        } else {
+            RESERVE_BYTES.min(account.limit() / 16)
+        };
+
+        if self.waiting / 2 < free || self.waiting < least {
             Room::Available
         } else if has_stopped {
             Room::Stopped
@@ -168,10 +178,10 @@ mod tests {
     }
 
     #[test]
-    fn each_requester_leaves_room_for_the_next_and_the_last_has_a_reserve() {
+    fn each_requester_has_its_allowance_until_the_account_is_overdrawn_and_then_a_reserve() {
         let account = Meter::new(ACCOUNT_BYTES);
-        let replies = [(); 5].map(|()| fill(&Arc::default(), &account, &Arc::default()));
-        assert_eq!(replies.each_ref().map(Vec::len), [60, 20, 7, 6, 6]);
+        let replies = [(); 8].map(|()| fill(&Arc::default(), &account, &Arc::default()));
+        assert_eq!(replies.each_ref().map(Vec::len), [60, 23, 23, 23, 23, 23, 6, 6]);
 
         drop(replies);
         assert_eq!(account.used(), 0);
