@@ -62,6 +62,7 @@ pub struct Inventory {
     written_last: Listed,
     read_last: Listed,
     len: usize,
+    largest: u32,
 }
 
 impl Inventory {
@@ -85,8 +86,14 @@ impl Inventory {
         self.chunks.push_back(out);
 
         self.annotations.extend(message.annotations.take());
+        self.largest = self.largest.max(message.size);
         self.written_last = message;
         self.len += 1;
+    }
+
+    /// The size of the largest message that was ever added.
+    pub fn largest(&self) -> u32 {
+        self.largest
     }
 
     /// The bytes that it takes.
@@ -164,7 +171,7 @@ mod tests {
         };
         let mut inventory = Inventory::default();
         inventory.extend((0..10_000).map(message));
-        assert_eq!(inventory.len(), 10_000);
+        assert_eq!((inventory.len(), inventory.largest()), (10_000, 9_999));
         assert!(inventory.eq((0..10_000).map(message)));
     }
 }

@@ -414,31 +414,6 @@ impl Broker {
         self.hosts.scan(queue.group).await
     }
 
-    /// A bound on the bytes of the largest message that a queue has now. `None` for a stream, and unless the queue runs
-    /// here. Takes time for each message.
-    #[warren_env::boxed]
-    pub async fn largest_local_message(&self, queue: &QueueTarget) -> Option<u64> {
-        let group = queue.group;
-        let classic = Arc::clone(&self.hosts.classic);
-        let in_store = move || {
-            let largest = u64::from(classic.backlog(group, 0)?.largest());
-            // A backlog has only ready and unacknowledged messages, so the sum of the others stands for their largest.
-            let (_, stats) = classic.stats(Some(&[group])).pop()?;
-            Some(largest.max(stats.dead_bytes + stats.delayed_bytes))
-        };
-        if let Some(largest) = warren_env::blocking::spawn(in_store).await.ok()? {
-            return Some(largest);
-        }
-
-        let list = |machine: &GroupMachine| match machine {
-            GroupMachine::Quorum(machine) => machine.has_custody().then(|| machine.state().inventory()),
-            GroupMachine::Stream(_) => None,
-        };
-        let inventory = self.hosts.quorum.inspect(&[group], list).await.pop()?.1?;
-        let largest = move || inventory.map(|message| u64::from(message.size)).max();
-        warren_env::blocking::spawn(largest).await.ok()?
-    }
-
     /// Pauses the outbox of a queue that is led here, for `ttl`. Returns whether the lease has been held without a
     /// break.
     #[warren_env::boxed]

@@ -33,7 +33,7 @@ use crate::{Error, QueueName, Reply, Request};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The timeout for renewing the scans of one peer, so that a silent peer cannot make those of the others expire.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a scan waits for its queue to store acknowledgements, or to name its largest message.
+/// How long a scan waits for its queue to store acknowledgements.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -115,11 +115,7 @@ impl Node {
                 let scan = self.scan_queue(&target).await?;
                 charge.set(charge.bytes() + scan.inventory().memory());
                 found = Some(scan.inventory().len() as u64);
-                if is_backup && found > Some(0) {
-                    // This misses a message that was consumed since the scan opened, whose page counts once it is read.
-                    let measured = tokio::time::timeout(SETTLE_TIMEOUT, self.broker.largest_local_message(&target));
-                    largest = measured.await.ok().flatten();
-                }
+                largest = is_backup.then(|| scan.inventory().largest().into());
                 Source::Queue(Box::new(scan))
             }
         };
