@@ -226,6 +226,10 @@ fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<
     let wrong = |why: value::ValueError| Problem::new(assignment.origin.clone(), format!("{name}: {why}"));
     if let Some((row, parts)) = keys::find(&assignment.key) {
         if let Err(why) = row.apply(draft, &parts, &assignment.value) {
+            if row.is_lenient {
+                let text = format!("has no effect, since its value is invalid: {why}");
+                return warn_ignored(warnings, assignment, &text);
+            }
             problems.push(wrong(why));
         } else if let Some(text) = row.warning {
             warn_ignored(warnings, assignment, text);

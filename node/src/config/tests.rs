@@ -468,3 +468,18 @@ fn proxy_protocol_warns_of_stream_listeners_that_inherit_it() {
         );
     }
 }
+
+#[test]
+fn a_key_that_0_8_took_with_any_value_only_warns_of_an_invalid_one() {
+    for key in [
+        "consumer_timeout_response",
+        "management.http.hide_allow_header",
+        "management.polling_consumer.max_messages",
+        "management.polling_consumer.max_payload_bytes",
+        "runtime_parameters.global.max_name_length",
+        "stream.initial_frame_max",
+    ] {
+        let warnings = load_text(&format!("{key} = nonsense"), &[]).unwrap().warnings;
+        assert!(warnings.iter().any(|warning| warning.to_string().contains("its value is invalid")), "{key}");
+    }
+}

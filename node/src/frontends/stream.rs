@@ -112,6 +112,7 @@ const KEYS: &[Key] = &[
             let size = value::integer(v, 1..=i32::MAX as u64).map(|n| Some(n as u32));
             set(&mut d.settings.frontends.stream.initial_frame_max, size)
         })
+        .lenient()
         .unset("as `initial_frame_max`"),
     key("stream.heartbeat", "60", "proposed heartbeat, in seconds").parsed(|d, _, v| {
         set(&mut d.settings.frontends.stream.tuning.heartbeat, value::integer(v, 0..=65_535).map(|n| n as u16))

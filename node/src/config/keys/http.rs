@@ -118,9 +118,11 @@ pub(super) const API: &[Key] = &[
     key("management.http.max_body_size", "20000000", "bytes of a request's body")
         .parsed(|d, _, v| set(&mut d.settings.management.api.max_body_size, value::bytes(v).map(|n| n as usize))),
     key("management.http.hide_allow_header", "false", "responses to `OPTIONS` have no `Allow` header")
-        .boolean(|s| &mut s.management.api.hide_allow_header),
+        .boolean(|s| &mut s.management.api.hide_allow_header)
+        .lenient(),
     key("management.polling_consumer.max_messages", "infinity", "a `get` with a larger `count` fails with 400")
-        .limit(|s| &mut s.management.api.max_get_messages),
+        .limit(|s| &mut s.management.api.max_get_messages)
+        .lenient(),
     key(
         "management.polling_consumer.max_payload_bytes",
         "",
@@ -129,7 +131,8 @@ pub(super) const API: &[Key] = &[
     .parsed(|d, _, v| match value::bytes(v)? {
         0 => Err(value::ValueError::Must { rule: "be at least 1" }),
         size => set(&mut d.settings.management.api.max_get_bytes, Ok(size as usize)),
-    }),
+    })
+    .lenient(),
     key("management.login_session_timeout", "480", "lifetime of a login token, minutes").parsed(|d, _, v| {
         set(
             &mut d.settings.management.api.login_session_timeout,

@@ -53,7 +53,8 @@ pub(super) const CLIENTS: &[Key] = &[
     )
     .parsed(|d, _, v| set(&mut d.settings.limits.global_parameter_size, value::bytes(v).map(Some))),
     key("runtime_parameters.global.max_name_length", "", "bytes of its name. A limit of 255 also applies")
-        .limit(|s| &mut s.limits.global_parameter_name),
+        .limit(|s| &mut s.limits.global_parameter_name)
+        .lenient(),
     key("policies.max_name_length", "", "bytes of a policy's name. A limit of 255 also applies")
         .limit(|s| &mut s.limits.policy_name),
     key("policies.max_definition_size", "", "size of a policy's definition, as JSON. A limit of 64 KiB also applies")

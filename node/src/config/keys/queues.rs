@@ -59,6 +59,7 @@ pub(super) const KEYS: &[Key] = &[
             [("notify_consumer", TimeoutResponse::NotifyConsumer), ("close_channel", TimeoutResponse::CloseChannel)];
         set(&mut d.settings.handshake.timeout_response, value::word(v, &choices).map(Some))
     })
+    .lenient()
     .unset("by `rabbitmq_compatibility`"),
     key(
         "consumer_disconnected_timeout",

@@ -57,6 +57,8 @@ pub struct Key {
     pub meaning: &'static str,
     /// Why any line with this key has no effect.
     pub warning: Option<&'static str>,
+    /// Whether an invalid value draws a warning instead of an error.
+    pub is_lenient: bool,
     kind: Type,
     shown: Shown,
 }
@@ -112,7 +114,8 @@ impl Untyped {
 
     const fn of(self, kind: Type) -> Key {
         let Untyped { pattern, default, meaning } = self;
-        Key { pattern, also: &[], default, unset: "", meaning, warning: None, kind, shown: Shown::AsWritten }
+        let shown = Shown::AsWritten;
+        Key { pattern, also: &[], default, unset: "", meaning, warning: None, is_lenient: false, kind, shown }
     }
 }
 
@@ -131,6 +134,12 @@ impl Key {
     /// Has every line with this key draw a warning that follows its name.
     pub const fn warns(self, warning: &'static str) -> Key {
         Key { warning: Some(warning), ..self }
+    }
+
+    /// Ignores an invalid value with a warning. This is for a key that an earlier release accepted with any value, so
+    /// that no file stops a node at an upgrade.
+    pub const fn lenient(self) -> Key {
+        Key { is_lenient: true, ..self }
     }
 
     /// Has `environment` show the field, which also reflects variables and other spellings. Never for a secret.
