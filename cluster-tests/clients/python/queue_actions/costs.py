@@ -175,6 +175,42 @@ def test_an_imported_limit_waits_for_its_dead_letter_route_and_is_reported(case:
     becomes(lambda: case.depth("dead"), 6)
 
 
+def test_a_dead_letter_route_is_followed_through_other_exchanges(case: Case, tmp_path: Path) -> None:
+    filled(case, 5)
+    alternate = {**policy("alternate", {"alternate-exchange": "third"}, pattern="^second"), "apply-to": "exchanges"}
+    words = importing(
+        case,
+        tmp_path,
+        policies=[policy("cap", {"max-length": 2, "dead-letter-exchange": "first"}), alternate],
+        exchanges=[{"name": name, "type": "fanout"} for name in ["first", "second", "third"]],
+        queues=[{"name": "dead"}],
+        bindings=[
+            {"source": "third", "destination": "dead", "destination_type": "queue"},
+            {"source": "first", "destination": "second", "destination_type": "exchange"},
+            # The import stops here, after its step.
+            {"source": "amq.direct", "destination": "dead", "destination_type": "neither"},
+        ],
+    )
+    ctl(case, *words, fails="is neither")
+    becomes(lambda: case.depth("dead"), 6)
+
+
+def test_a_new_queue_takes_no_message_under_the_old_policies(case: Case, tmp_path: Path) -> None:
+    """The invalid binding stops the import while the new queue is bound, as a long import would linger there."""
+    filled(case, 1)
+    ctl(case, "set_policy", "all", ".", '{"max-length": 2}')
+    words = importing(
+        case,
+        tmp_path,
+        policies=[policy("all", {"max-length": 50, "dead-letter-exchange": "amq.fanout"}, pattern=".")],
+        queues=[{"name": "new"}],
+        bindings=[{"source": "amq.direct", "destination": "new", "destination_type": kind} for kind in ["queue", "neither"]],
+    )
+    ctl(case, *words, fails="is neither")
+    fill(case, "new", range(9))
+    equal(drain(case, "new"), list(range(9)))
+
+
 def test_a_plain_import_has_no_notices_about_backlogs(case: Case, tmp_path: Path) -> None:
     filled(case, 5)
     words = importing(case, tmp_path, policies=[policy("cap", {"max-length": 2})])

@@ -4,6 +4,7 @@
 //! deleted. So an import that stopped halfway can simply be repeated. The settings of existing queues change
 //! in one [`step`] for each virtual host.
 
+mod dead_letters;
 mod forecast;
 mod identities;
 mod rehearsal;
@@ -34,6 +35,7 @@ use crate::operations::admin::AdminError;
 use crate::operations::admin::arguments::{Mode, Plan};
 use crate::operations::policy::{OPERATOR_POLICY, SetError, VHOST_LIMITS};
 use crate::operations::{Actor, rules};
+use dead_letters::Topology;
 pub use forecast::{Forecast, ForecastError};
 pub use rehearsal::{Rehearsal, RehearsalError};
 use rejection::Rejection;
@@ -298,12 +300,14 @@ impl<'a> Run<'a> {
             kind: ImportFailure::Rejected,
         })?;
 
-        // Settings that send dead letters wait for the document's bindings, since a new limit removes messages at once.
+        // A new limit removes messages at once, so the routes of dead letters come before the settings. All other
+        // objects come after them, or a new queue, binding or shovel would bring messages under the old settings.
         let (operator_policies, others): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|parameter| parameter.component == OPERATOR_POLICY);
         let steps = self.plan_steps(&document.policies, &operator_policies, patches).await?;
-        let (late, early): (Vec<_>, Vec<_>) = steps.into_iter().partition(Step::needs_bindings);
-        for step in early {
+        let (routes, rest) = warren_env::blocking::in_place(|| self.split_off_routes(document, &steps));
+        self.topology(&routes, &steps).await?;
+        for step in steps {
             self.take(step).await?;
         }
 
@@ -324,15 +328,15 @@ impl<'a> Run<'a> {
             self.count.add(1);
         }
 
-        let what = |of: &document::Queue| format!("queue '{}' in virtual host '{}'", of.name, vhost_of(&of.vhost));
-        let coming: HashMap<&str, &Policies> = late.iter().map(Step::policies).collect();
-        self.each(&document.queues, what, |of| self.queue(of, coming.get(vhost_of(&of.vhost)).copied())).await?;
-        self.each(&document.bindings, named_binding, |binding| self.binding(binding)).await?;
+        self.topology(&rest, &[]).await
+    }
 
-        for step in late {
-            self.take(step).await?;
-        }
-        Ok(())
+    /// Imports queues and then bindings. The queues are placed by the policies that they have after the `coming` steps.
+    async fn topology(&self, part: &Topology<'_>, coming: &[Step]) -> Result<(), ImportError> {
+        let policies: HashMap<&str, &Policies> = coming.iter().map(Step::policies).collect();
+        let what = |of: &&document::Queue| format!("queue '{}' in virtual host '{}'", of.name, vhost_of(&of.vhost));
+        self.each(&part.queues, what, |of| self.queue(of, policies.get(vhost_of(&of.vhost)).copied())).await?;
+        self.each(&part.bindings, |of| named_binding(of), |binding| self.binding(binding)).await
     }
 
     async fn users(&self, users: &[document::User]) -> Result<(), ImportError> {

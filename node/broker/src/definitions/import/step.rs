@@ -81,9 +81,14 @@ impl Step {
         Step { vhost: name, staged, policies, patches, affected }
     }
 
-    /// Whether a queue may send dead letters as soon as the step is taken.
-    pub fn needs_bindings(&self) -> bool {
-        !self.patches.is_empty() || self.affected.iter().any(|change| change.new.dead_letter_exchange().is_some())
+    /// The exchanges to which queues may send dead letters as soon as the step is taken. Blocks while it plans the
+    /// changes of arguments.
+    pub fn dead_letter_exchanges(&self, node: &Broker) -> BTreeSet<String> {
+        let exchange = |change: &Change| change.new.dead_letter_exchange().map(str::to_owned);
+        // A patch that cannot be planned fails the step itself.
+        let plan = |(queue, patch): &Patch| node.plan_arguments(queue, patch, Some(&self.policies)).ok();
+        let patched = self.patches.iter().filter_map(plan).filter_map(|plan| exchange(&plan.effect));
+        self.affected.iter().filter_map(exchange).chain(patched).collect()
     }
 
     /// The virtual host, and the policies that it has after the step.
