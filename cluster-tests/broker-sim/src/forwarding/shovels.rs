@@ -107,11 +107,13 @@ pub async fn stream_position(world: &World) -> Attempt {
     define(world, from_stream("amqp://", json!("first"))).await?;
     expect("out", 0..120).await?;
 
-    // The new stream ends before the position.
-    connect(0, "/").await?.call(QueueDelete { queue: short("log"), ..Default::default() }).await?;
-    define(world, json!({"queues": [stream()]})).await?;
-    publish("/", "", "log", 200..205).await?;
-    expect("out", 200..205).await?;
+    // The first new stream ends before the position, and the second one has the same message there.
+    for _ in 0..2 {
+        connect(0, "/").await?.call(QueueDelete { queue: short("log"), ..Default::default() }).await?;
+        define(world, json!({"queues": [stream()]})).await?;
+        publish("/", "", "log", 200..205).await?;
+        expect("out", 200..205).await?;
+    }
 
     delete(world, "s").await?;
     define(world, from_stream("amqp://", json!("first"))).await?;

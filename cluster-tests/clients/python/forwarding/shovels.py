@@ -121,6 +121,19 @@ def test_a_stream_is_copied_once_over_either_protocol(home: Site, peer: Site) ->
             home.expect(name, numbers)
 
 
+def test_a_replaced_stream_with_the_same_messages_is_copied_again(home: Site, peer: Site) -> None:
+    sources = {"amqp091": {"src_queue": "log"}, "amqp10": {"src_protocol": "amqp10", "src_address": "/queues/log"}}
+    home.queue(*sources)
+    peer.channel.confirm_delivery()
+    for _ in range(2):
+        peer.channel.queue_delete("log")
+        peer.queue("log", x_queue_type="stream")
+        peer.publish("log", range(5))
+        for name, source in sources.items():
+            home.shovel(name, src_uri=peer.uri, src_predeclared=True, src_consumer_args={"x-stream-offset": "first"}, dest_queue=name, **source)
+            home.expect(name, range(5))
+
+
 def test_delete_after_a_count(home: Site, peer: Site) -> None:
     home.queue("b")
     for site, uri in [(home, home.local), (peer, peer.uri)]:

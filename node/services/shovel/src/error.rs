@@ -76,6 +76,14 @@ impl Error {
         self.is_not_found() && self.to_string().contains("no queue '")
     }
 
+    /// Whether a subscription has ended as it does when its queue is deleted.
+    pub fn may_be_deletion(&self) -> bool {
+        match self {
+            Error::Io(error) => error.to_string().starts_with("amqp:resource-deleted"),
+            other => matches!(other, Error::Cancelled),
+        }
+    }
+
     /// Whether another broker has refused something and closed the channel.
     pub fn is_channel_closed(&self) -> bool {
         matches!(self, Error::Amqp091(amqp091::Error::ChannelClosed(..)))

@@ -344,6 +344,10 @@ impl End for Local {
         self.broker.metadata().queue_target(&self.caller.vhost, queue).map(|queue| queue.kind == QueueKind::Stream)
     }
 
+    fn identity(&self, queue: &str) -> Option<u64> {
+        self.broker.metadata().queue_target(&self.caller.vhost, queue).map(|queue| queue.group.0)
+    }
+
     fn subscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let queue = self.broker.topology().queue_to_read(&self.caller, subscription.queue).await?;

@@ -110,6 +110,11 @@ pub trait End: Send {
         None
     }
 
+    /// A number that tells a queue from a later one of the same name. `None` if this end cannot tell.
+    fn identity(&self, _queue: &str) -> Option<u64> {
+        None
+    }
+
     fn subscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result>;
 
     /// Stops further deliveries. Earlier ones can still be acknowledged.

@@ -75,7 +75,7 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, slot:
         tokio::select! {
             biased;
             error = watch => Err(error),
-            outcome = forward(worker, shovel, &from, pump) => outcome,
+            outcome = forward(worker, shovel, &from, pump) => outcome.inspect_err(|error| stream.note_failure(error)),
         }
     };
     match shovel.lifetime {

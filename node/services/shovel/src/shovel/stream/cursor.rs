@@ -20,7 +20,7 @@ const MAX_MISSES: u8 = 2;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Mark {
     pub offset: u64,
-    /// A hash of the body.
+    /// A hash of the body and of the stream's identity.
     pub checksum: u64,
 }
 

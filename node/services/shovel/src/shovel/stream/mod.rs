@@ -4,6 +4,9 @@
 //! in the metadata, where the next node finds it. The position names one message, the *anchor*, by its offset and a
 //! hash of its body. A new subscription starts at the anchor. If it finds another message there, or the stream ends
 //! before it, the stream has been replaced, and the shovel starts as it did the first time.
+//!
+//! A new stream may have the same body at the same offset. So the hash also covers the identity of a stream in this
+//! cluster. Another broker reports no identity, but ends the subscription when its stream is deleted.
 
 mod cursor;
 mod tracker;
@@ -15,12 +18,10 @@ use tokio::time::{Instant, sleep, timeout};
 use warren_broker::metadata::now_ms;
 use warren_client::Uri;
 use warren_proto::amqp091::{FieldTable, FieldValue};
-use warren_proto::message::Message;
 
 use super::Shovel;
 use crate::end::{self, End, Event, Subscription};
 use crate::error::{Error, Result};
-use crate::job::hash;
 use crate::pump::Pump;
 use crate::worker::Worker;
 use cursor::Mark;
@@ -47,6 +48,8 @@ pub struct Source<'a> {
     queue: &'a str,
     /// Whether the source is a stream. `None` for another broker's queue, because AMQP does not report a queue's type.
     is_stream: Option<bool>,
+    /// The stream's [identity](End::identity).
+    identity: Option<u64>,
     is_first_start: bool,
 }
 
@@ -63,7 +66,7 @@ impl<'a> Source<'a> {
             || shovel.source.queue_arguments.get("x-queue-type").and_then(FieldValue::as_str) == Some("stream");
         let is_stream = end.is_stream(queue).or(is_declared.then_some(true));
         let is_first_start = tracker.cursor().position().is_none();
-        Source { worker, shovel, tracker, uri, queue, is_stream, is_first_start }
+        Source { worker, shovel, tracker, uri, queue, is_stream, identity: end.identity(queue), is_first_start }
     }
 
     /// The number of messages left of `src-delete-after` at the position. If the count started again, the shovel would
@@ -79,6 +82,7 @@ impl<'a> Source<'a> {
             return pump.source.subscribe(configured).await;
         }
 
+        self.tracker.set_identity(self.identity.unwrap_or_default());
         let is_certain = self.is_stream.is_some();
         let mut arguments = configured.arguments.clone();
         let start = self.tracker.cursor().begin(is_certain, arguments.get(OFFSET));
@@ -100,6 +104,16 @@ impl<'a> Source<'a> {
         }
         pump.tracker = Some(Arc::clone(self.tracker));
         Ok(())
+    }
+
+    /// Forgets the position if `error` says that another broker may have deleted the stream. If it has not, the shovel
+    /// repeats messages. With a relative offset such as `next` it would skip some, so then only the anchor decides.
+    pub fn note_failure(&self, error: &Error) {
+        let offset = self.shovel.consumer_arguments.get(OFFSET);
+        let is_absolute = offset.is_some_and(|offset| offset.as_str().is_none_or(|word| word == "first"));
+        if self.identity.is_none() && error.may_be_deletion() && is_absolute {
+            self.tracker.update(cursor::Cursor::forget);
+        }
     }
 
     /// Whether [`Self::fix_start`] has work to do.
@@ -143,7 +157,7 @@ impl<'a> Source<'a> {
             let arguments = FieldTable::new().with(OFFSET, "last");
             end.subscribe(&Subscription { queue: self.queue, tag: &tag, prefetch: u16::MAX, arguments: &arguments })
                 .await?;
-            let last = read_until_silent(&mut *end, is_needed).await;
+            let last = read_until_silent(&mut *end, self.tracker, is_needed).await;
             let _ = timeout(END_SILENCE, end.close()).await;
             last
         };
@@ -156,7 +170,7 @@ impl<'a> Source<'a> {
     }
 }
 
-async fn read_until_silent(end: &mut dyn End, is_needed: impl Fn() -> bool) -> Result<Option<Mark>> {
+async fn read_until_silent(end: &mut dyn End, tracker: &Tracker, is_needed: impl Fn() -> bool) -> Result<Option<Mark>> {
     let limit = Instant::now() + END_READ_LIMIT;
     let mut deadline = Instant::now() + END_SILENCE;
     let mut last = None;
@@ -166,14 +180,9 @@ async fn read_until_silent(end: &mut dyn End, is_needed: impl Fn() -> bool) -> R
         let Ok(waited) = tokio::time::timeout_at(deadline, end.wait(&mut events)).await else { break };
         waited?;
         if let Some(Event::Delivery(delivery)) = events.last() {
-            last = mark_of(&delivery.message);
+            last = tracker.mark_of(&delivery.message);
             deadline = limit.min(Instant::now() + END_SILENCE);
         }
     }
     Ok(last)
-}
-
-fn mark_of(message: &Message) -> Option<Mark> {
-    let offset = message.header(OFFSET)?.as_int()?.try_into().ok()?;
-    Some(Mark { offset, checksum: hash(0, message.body()) })
 }

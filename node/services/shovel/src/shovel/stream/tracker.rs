@@ -1,6 +1,7 @@
 //! Shares a shovel's [`Cursor`] between its pumps, and saves the position in the metadata.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -10,9 +11,10 @@ use warren_broker::feature_flags::Release;
 use warren_broker::metadata::now_ms;
 use warren_metastore::records::ShovelPosition;
 use warren_proto::ids::Reference;
+use warren_proto::message::Message;
 
-use super::cursor::{Cursor, MAX_UNSAVED, Verdict};
-use super::{OFFSET, mark_of};
+use super::OFFSET;
+use super::cursor::{Cursor, MAX_UNSAVED, Mark, Verdict};
 use crate::end::Delivery;
 use crate::error::Result;
 use crate::job::{Kind, hash};
@@ -28,6 +30,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub struct Tracker {
     cursor: Mutex<Cursor>,
+    /// The identity of the stream that is being read, or 0. It seeds the checksums.
+    identity: AtomicU64,
     /// Held during a save. Two at once would be based on the same revision, and the later one would have no effect.
     saving: tokio::sync::Mutex<()>,
     changed: Notify,
@@ -56,6 +60,7 @@ impl Tracker {
 
         Tracker {
             cursor: Mutex::new(Cursor::new(blank, stored(worker))),
+            identity: AtomicU64::new(0),
             saving: tokio::sync::Mutex::default(),
             changed: Notify::new(),
             urgent: Notify::new(),
@@ -81,8 +86,18 @@ impl Tracker {
         result
     }
 
+    pub(super) fn set_identity(&self, identity: u64) {
+        self.identity.store(identity, Ordering::Relaxed);
+    }
+
+    /// `None` for a message without an offset.
+    pub(super) fn mark_of(&self, message: &Message) -> Option<Mark> {
+        let offset = message.header(OFFSET)?.as_int()?.try_into().ok()?;
+        Some(Mark { offset, checksum: hash(self.identity.load(Ordering::Relaxed), message.body()) })
+    }
+
     pub fn deliver(&self, delivery: &Delivery) -> Result<Verdict> {
-        self.update(|cursor| cursor.deliver(delivery.tag, mark_of(&delivery.message), now_ms))
+        self.update(|cursor| cursor.deliver(delivery.tag, self.mark_of(&delivery.message), now_ms))
     }
 
     pub fn confirm(&self, tags: impl Iterator<Item = u64>) {
