@@ -33,6 +33,14 @@ fn only_limits_that_remove_waiting_messages_are_a_loss() {
 }
 
 #[test]
+fn a_queue_above_its_limit_loses_the_excess_once_it_stops_rejecting() {
+    let old = settings(Quorum, json!({"x-max-length": 10, "x-overflow": "reject-publish"}), json!({}));
+    let new = settings(Quorum, json!({"x-max-length": 10}), json!({}));
+    let loss = |backlog| Cost::of_change((&old, Nowhere), (&new, Nowhere), backlog).loss;
+    assert_eq!([Some(backlog()), None].map(loss), [Loss::Exactly(90), Loss::Unknown]);
+}
+
+#[test]
 fn messages_with_a_deadline_need_a_route_that_has_room_for_them() {
     let expiring = Some(Backlog { expiring: 40, ..backlog() });
     let old = || (json!({"dead-letter-exchange": "old"}), Open { room: u64::MAX });
