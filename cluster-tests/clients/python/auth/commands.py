@@ -8,7 +8,7 @@ import json
 from harness.ctl import run_ctl
 from scenario import Scenario, run
 
-from auth.server import PASSWORD, Server, arguments, login, refused
+from auth.server import PASSWORD, Server, arguments, failure, login, refused
 
 
 def b64(data: bytes) -> str:
@@ -29,10 +29,12 @@ def body(s: Scenario) -> None:
     admitted = {"app"}
 
     def answer(_path: str, fields: dict[str, str]) -> tuple[int, str]:
-        return 200, "allow" if fields.get("username") in admitted else "deny"
+        is_allowed = fields.get("username") in admitted and "forbidden" not in fields.values()
+        return 200, "allow" if is_allowed else "deny Ask the owner"
 
     with Server(s, answer):
-        login(s, PASSWORD, "app")
+        text = failure(login(s, PASSWORD, "app").channel().queue_declare, "forbidden")
+        s.check("a refusal hides the server's reason by default", "(403)" in text and "owner" not in text, text)
         admitted.clear()
         s.check("the cache outlasts the server's word", login(s, PASSWORD, "app").is_open)
         s.equal("the cache is cleared", ctl(s, "clear_auth_backend_cache"), 0)
