@@ -183,11 +183,10 @@ fn newest_log(database: &Path) -> PathBuf {
     filled.max().expect("there is a write-ahead log")
 }
 
-/// Flips one bit in the middle of the file.
+/// Flips one bit in the first record. The middle of the file may be in the last record, or in the zeroes behind it.
 fn corrupt(file: &Path) {
     let mut bytes = fs::read(file).expect("the log can be read");
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
+    bytes[20] ^= 1;
     fs::write(file, bytes).expect("the log can be written");
 }
 
