@@ -30,6 +30,9 @@ use crate::queue_rpc::registry::{SessionEvent, Sessions};
 
 /// The size of the window on a local network. A peer sends a receipt for each MiB.
 const WINDOW_BYTES: usize = 4 << 20;
+/// The size of the window while the peer is suspected. A server's other callers wait once it is full, so it takes
+/// what a burst of replies can be.
+const SUSPECTED_WINDOW_BYTES: usize = 64 << 20;
 /// The requesters' node makes this call to replace its hold on the servers' node. The call needs `warren_0.9.0`.
 pub(crate) const HOLD: Method<Hold, ()> = Method::json("replies/hold");
 const HOLD_INTERVAL: Duration = Duration::from_millis(250);
@@ -187,8 +190,12 @@ impl QueueTransport {
     }
 
     fn reply_window(&self, node: NodeId) -> usize {
-        let scale = if self.is_up(node) { self.window_scale() } else { 1 };
-        (scale * WINDOW_BYTES).min(self.sessions.budget().direct_replies.limit() / 4)
+        let limit = self.sessions.budget().direct_replies.limit();
+        if self.is_up(node) {
+            (self.window_scale() * WINDOW_BYTES).min(limit / 4)
+        } else {
+            SUSPECTED_WINDOW_BYTES.min(limit / 2)
+        }
     }
 
     /// Whether a server should wait before it sends this requester more replies.
