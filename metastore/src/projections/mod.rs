@@ -89,6 +89,8 @@ pub struct View {
     users: Map<Arc<str>, Arc<Stored<User>>>,
     nodes: Map<Arc<str>, Arc<Stored<Node>>>,
     groups: Map<GroupId, Arc<QueueTarget>>,
+    /// Whether the queues' records may be shared with other projections, which must not see this view's changes.
+    is_fork: bool,
 }
 
 impl View {
@@ -222,6 +224,12 @@ impl Projections {
             view.generation += 1;
         }
         self.store(view, tree, applied);
+    }
+
+    /// Goes on from a view of other projections, and shares its memory. Changes that are applied here do not show
+    /// there. A queue that has not changed here shows its newest record from there.
+    pub fn fork_from(&self, view: &View) {
+        self.store(View { is_fork: true, ..view.clone() }, view.tree.clone(), view.applied);
     }
 
     /// Replaces the tree, as after a snapshot was installed: readers keep the old view until the new one is complete.

@@ -429,6 +429,20 @@ fn a_long_key_against_many_hashes_takes_no_exponential_time() {
 }
 
 #[test]
+fn a_fork_shares_its_queues_and_keeps_its_changes_to_itself() {
+    let mut broker = Broker::new();
+    broker.queue("q");
+    let original = std::mem::take(&mut broker.projections);
+    broker.projections.fork_from(&original.load());
+    let queue = |projections: &Projections| Arc::clone(projections.load().queue("v", "q").unwrap());
+    assert!(Arc::ptr_eq(&queue(&original), &queue(&broker.projections)));
+
+    let stored = queue(&original).record();
+    broker.write(&Queue { auto_delete: true, ..stored.record.clone() }.update(stored.mod_revision));
+    assert!(queue(&broker.projections).record().auto_delete && !queue(&original).record().auto_delete);
+}
+
+#[test]
 fn exchanges_are_followed_once_each_and_alternates_where_nothing_matched() {
     let mut broker = Broker::new();
     for queue in ["q1", "q2", "q3"] {

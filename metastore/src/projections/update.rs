@@ -194,6 +194,7 @@ impl View {
         };
         let vhost_name = either.vhost.clone();
         let name = either.name.clone();
+        let is_fork = self.is_fork;
         let Some(vhost) = self.vhost_mut(&vhost_name, rest) else {
             return;
         };
@@ -203,10 +204,11 @@ impl View {
         };
         let new = Arc::new(new);
         let old = vhost.queue(&name).cloned();
-        if old.as_ref().is_some_and(|old| old.update(&new)) {
+        let own = old.as_ref().filter(|_| !is_fork);
+        if own.is_some_and(|old| old.update(&new)) {
             return;
         }
-        let target = Arc::new(match &old {
+        let target = Arc::new(match own {
             Some(old) => old.successor(new),
             None => QueueTarget::new(new),
         });

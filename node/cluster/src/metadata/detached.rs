@@ -18,14 +18,13 @@ impl Metadata {
         metadata
     }
 
-    /// A [detached](Self::detached) copy of this node's metadata. It blocks while it builds projections of its own:
-    /// views share their queues' records, so a write to a cloned view would show in the original.
+    /// A [detached](Self::detached) copy of this node's metadata. It takes memory only for what it changes.
     pub fn fork(&self) -> Self {
         let view = self.projections().load();
         let fork = Metadata::detached(self.shared.node);
         *fork.shared.detached.get_or_init(Mutex::default).lock() =
             Machine::detached(view.tree().clone(), view.applied());
-        fork.shared.projections.install(view.tree().clone(), view.applied());
+        fork.shared.projections.fork_from(&view);
         fork
     }
 
