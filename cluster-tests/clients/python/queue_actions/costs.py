@@ -211,6 +211,21 @@ def test_a_new_queue_takes_no_message_under_the_old_policies(case: Case, tmp_pat
     equal(drain(case, "new"), list(range(9)))
 
 
+def test_a_new_queue_on_a_dead_letter_route_has_its_own_policy_from_the_start(case: Case, tmp_path: Path) -> None:
+    filled(case, 1)
+    ctl(case, "set_policy", "all", ".", '{"max-length": 2}')
+    words = importing(
+        case,
+        tmp_path,
+        policies=[policy("cap", {"max-length": 1, "dead-letter-exchange": "amq.direct"}, 1), policy("own", {"max-length": 50}, 1, "^new")],
+        queues=[{"name": "new"}],
+        bindings=[{"source": "amq.direct", "destination": "new", "destination_type": kind} for kind in ["queue", "neither"]],
+    )
+    ctl(case, *words, fails="is neither")
+    fill(case, "new", range(9))
+    equal(drain(case, "new"), list(range(9)))
+
+
 def test_a_plain_import_has_no_notices_about_backlogs(case: Case, tmp_path: Path) -> None:
     filled(case, 5)
     words = importing(case, tmp_path, policies=[policy("cap", {"max-length": 2})])

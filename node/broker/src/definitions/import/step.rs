@@ -70,21 +70,28 @@ impl Staged {
 }
 
 impl Step {
-    /// Blocks while it matches the policies against the queues.
-    fn new(name: Arc<str>, vhost: &VhostView, mut staged: Vec<Staged>, patches: Vec<Patch>) -> Self {
+    /// The `earlier` policies are stored before the step. Blocks while it matches the policies against the queues.
+    fn new(
+        name: Arc<str>,
+        vhost: &VhostView,
+        mut staged: Vec<Staged>,
+        earlier: &[Staged],
+        patches: Vec<Patch>,
+    ) -> Self {
         staged.sort_by_key(|one| Reverse(one.policy.priority));
-        let policies = staged.iter().fold(Policies::clone(vhost.policies()), |policies, one| match one.kind {
-            Kind::Policy => policies.with_draft(one.policy.clone()),
-            Kind::Operator => policies.with_operator_draft(one.policy.clone()),
-        });
+        let policies = with_staged(vhost, earlier.iter().chain(&staged));
         let affected = affected_queues(vhost, &policies, &patches);
         Step { vhost: name, staged, policies, patches, affected }
     }
 
-    /// The exchanges to which queues may send dead letters as soon as the step is taken. Blocks while it plans the
+    /// The exchanges that may get dead letters because of the step, as soon as it is taken. Blocks while it plans the
     /// changes of arguments.
     pub fn dead_letter_exchanges(&self, node: &Broker) -> BTreeSet<String> {
-        let exchange = |change: &Change| change.new.dead_letter_exchange().map(str::to_owned);
+        let exchange = |Change { old, new, cost, .. }: &Change| {
+            let is_rerouted = old.dead_letter_exchange() != new.dead_letter_exchange()
+                || old.dead_letter_routing_key() != new.dead_letter_routing_key();
+            new.dead_letter_exchange().filter(|_| is_rerouted || !cost.is_free()).map(str::to_owned)
+        };
         // A patch that cannot be planned fails the step itself.
         let plan = |(queue, patch): &Patch| node.plan_arguments(queue, patch, Some(&self.policies)).ok();
         let patched = self.patches.iter().filter_map(plan).filter_map(|plan| exchange(&plan.effect));
@@ -94,6 +101,38 @@ impl Step {
     /// The virtual host, and the policies that it has after the step.
     pub fn policies(&self) -> (&str, &Policies) {
         (&self.vhost, &self.policies)
+    }
+}
+
+/// The policies that a virtual host has once the `staged` ones are stored.
+fn with_staged<'a>(vhost: &VhostView, staged: impl Iterator<Item = &'a Staged>) -> Policies {
+    staged.fold(Policies::clone(vhost.policies()), |policies, one| match one.kind {
+        Kind::Policy => policies.with_draft(one.policy.clone()),
+        Kind::Operator => policies.with_operator_draft(one.policy.clone()),
+    })
+}
+
+/// Returns the policies that concern existing queues, and those that can be stored first without any effect on them.
+/// The document's new queues need the second kind from their start.
+fn split_by_effect(vhost: &VhostView, mut harmless: Vec<Staged>) -> (Vec<Staged>, Vec<Staged>) {
+    let mut relevant = Vec::new();
+    // Holding back a policy can let another one apply, so repeat until the rest changes nothing.
+    loop {
+        let policies = with_staged(vhost, harmless.iter());
+        let mut in_force = BTreeSet::new();
+        for queue in vhost.queues() {
+            let [before, after] = [&**vhost.policies(), &policies].map(|all| all.of_queue(&queue.name, queue.kind));
+            if before != after {
+                let applied = [before.policy, before.operator_policy, after.policy, after.operator_policy];
+                in_force.extend(applied.into_iter().flatten().map(|policy| Arc::clone(&policy.name)));
+            }
+        }
+
+        let count = relevant.len();
+        relevant.extend(harmless.extract_if(.., |one| in_force.contains(&one.policy.name)));
+        if relevant.len() == count {
+            return (relevant, harmless);
+        }
     }
 }
 
@@ -158,9 +197,8 @@ impl Run<'_> {
         let view = self.target.metadata.projections().load();
         let has_queues =
             |name: &str| self.target.node.is_some() && view.vhost(name).is_some_and(|of| of.queue_count() > 0);
-        let (changed, harmless): (Vec<Staged>, Vec<Staged>) =
+        let (changed, mut harmless): (Vec<Staged>, Vec<Staged>) =
             staged.into_iter().partition(|one| has_queues(&one.policy.vhost) && !one.is_stored(view.tree()));
-        self.each(&harmless, |one| one.what.clone(), |one| Ok(Some((one.write(), one.bytes())))).await?;
 
         let mut by_vhost: BTreeMap<Arc<str>, Vec<Staged>> =
             patches.keys().map(|name| (Arc::clone(name), Vec::new())).collect();
@@ -170,9 +208,15 @@ impl Run<'_> {
         let step = |(name, staged): (Arc<str>, Vec<Staged>)| {
             let vhost = view.vhost(&name)?;
             let patches = patches.remove(&name).unwrap_or_default();
-            Some(Step::new(name, vhost, staged, patches))
+            let (relevant, mut others) = split_by_effect(vhost, staged);
+            let step = Step::new(name, vhost, relevant, &others, patches);
+            harmless.append(&mut others);
+            Some(step)
         };
-        Ok(warren_env::blocking::in_place(|| by_vhost.into_iter().filter_map(step).collect()))
+        let steps = warren_env::blocking::in_place(|| by_vhost.into_iter().filter_map(step).collect());
+
+        self.each(&harmless, |one| one.what.clone(), |one| Ok(Some((one.write(), one.bytes())))).await?;
+        Ok(steps)
     }
 
     /// Returns the policies to store. If two have the same name, the later one wins.
