@@ -266,6 +266,36 @@ fn a_forced_boot_can_diverge_and_blocks_the_migration_until_one_side_restarts() 
 }
 
 #[test]
+fn a_leader_leaves_the_smaller_side_so_that_a_limit_can_be_lifted() {
+    let setup = legacy().returning_leaders().line("queue_leader_return.delay = 500");
+    let mut cluster = setup.line("mnesia_table_loading_retry_timeout = 500").start(3);
+    cluster[0].ctl_ok(&["set_policy", "cap", "^jobs", r#"{"max-length": 5}"#]);
+    amqp::declare_and_publish(&cluster[2], "jobs");
+
+    cluster[2].stop(Stop::Terminate);
+    cluster[0].ctl_ok(&["add_vhost", "kept"]);
+    [0, 1].into_iter().for_each(|index| cluster[index].suspend());
+    cluster[2].ctl_ok(&["force_boot"]);
+    cluster.restart(2);
+    cluster[2].ctl_ok(&["add_vhost", "lost"]);
+    [0, 1].into_iter().for_each(|index| cluster[index].resume());
+    wait_for("the report", SOON, || {
+        document(&cluster[2], "cluster_status")["partitions"].get(cluster[2].name()).map(drop)
+    });
+
+    wait_for("the transfer", SOON, || {
+        cluster[0].ctl(&["transfer_leadership", "jobs", cluster[2].name()]).status.success().then_some(())
+    });
+    cluster[0].ctl_ok(&["clear_policy", "cap"]);
+    wait_for("the queue to exceed its former limit", SOON, || {
+        amqp::with_channel(&cluster[0], async |channel| {
+            amqp::publish_confirmed(&channel, "jobs", b"m").await;
+            (amqp::ready(&channel, "jobs").await.ok()? > 5).then_some(())
+        })
+    });
+}
+
+#[test]
 fn any_majority_resumes_with_the_newest_tables() {
     let mut cluster = legacy().line("cluster_partition_handling = pause_minority").start(3);
     let runtime = runtime();

@@ -31,6 +31,18 @@ impl Side {
         self.own_round.as_ref().is_some_and(|round| round.began > time)
     }
 
+    /// Whether `node` is known to have tables with another history, or may have them.
+    fn excludes(&self, node: NodeId) -> bool {
+        self.own_round.as_ref().is_some_and(|round| round.has_diverged) && !self.nodes.contains(&node)
+    }
+
+    /// The `replicas` outside this side, if they are enough for their tables to count.
+    fn outnumbering(&self, replicas: &[NodeId], cluster_size: usize) -> Vec<NodeId> {
+        let others: Vec<NodeId> = replicas.iter().copied().filter(|node| self.excludes(*node)).collect();
+        let are_enough = 2 * others.len() > replicas.len() && 2 * self.nodes.len() < cluster_size;
+        if are_enough { others } else { Vec::new() }
+    }
+
     fn counts_for(&self, replicas: &[NodeId], cluster_size: usize, since: Option<Instant>) -> bool {
         let Some(round) = &self.own_round else { return false };
         let has_majority = |side: &[NodeId]| {
@@ -66,6 +78,21 @@ impl Metadata {
             self.shared.gate.request_round();
         }
         side.counts_for(&replicas, cluster_size, since)
+    }
+
+    /// Whether the legacy tables have diverged, and `node` is not on this node's side.
+    pub fn is_on_other_side(&self, node: NodeId) -> bool {
+        self.is_legacy() && self.shared.gate.side.lock().excludes(node)
+    }
+
+    /// The nodes that should lead a queue in place of this one, because this node is on the smaller side of diverged
+    /// legacy tables. No change of settings reaches a queue that is led from there.
+    pub fn replicas_on_larger_side(&self, replicas: &[NodeId]) -> Vec<NodeId> {
+        if !self.is_legacy() {
+            return Vec::new();
+        }
+        let cluster_size = self.projections().peek().nodes().count();
+        self.shared.gate.side.lock().outnumbering(replicas, cluster_size)
     }
 
     pub(crate) fn set_legacy_side(&self, nodes: Vec<NodeId>) {

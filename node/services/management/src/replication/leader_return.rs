@@ -4,6 +4,8 @@
 //! placed it. Elections, drains and slow disks move the leader without changing the preference, so a return never
 //! undoes what an operator did. Each node returns the queues that it leads, and calls no peer while it is the preferred
 //! leader of them all.
+//!
+//! While the legacy tables have diverged, leaders leave the smaller side, and none returns to another side.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,11 +82,18 @@ async fn round(process: &dyn Process, waiting: &mut BTreeMap<GroupId, Displaced>
     }
 
     let mut unplaced = Vec::new();
+    let mut leaving = Vec::new();
     for queue in broker.maintenance().led_queues() {
+        let larger_side = broker.metadata().replicas_on_larger_side(&queues::hosts(&queue));
+        if let Some(to) = larger_side.into_iter().find(|node| peers::is_up(broker, *node)) {
+            leaving.push((queue, to));
+            continue;
+        }
+
         match preferred(&queue) {
             // The executor of a move decides where its leader goes.
             _ if queue.record().replica_move().is_some() => {}
-            Some(to) if to == broker.me() || !peers::is_up(broker, to) => {}
+            Some(to) if to == broker.me() || !peers::is_up(broker, to) || broker.metadata().is_on_other_side(to) => {}
             Some(to) => {
                 let earlier = before.get(&queue.group).filter(|earlier| earlier.to == to);
                 let since = earlier.map_or_else(Instant::now, |earlier| earlier.since);
@@ -93,6 +102,7 @@ async fn round(process: &dyn Process, waiting: &mut BTreeMap<GroupId, Displaced>
             None => unplaced.push(queue),
         }
     }
+    broker.replicas().transfer_leaders(leaving, |_, _| {}).await;
     adopt(broker, unplaced).await;
     if waiting.is_empty() {
         return Ok(());
