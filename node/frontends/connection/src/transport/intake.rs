@@ -102,5 +102,11 @@ impl Transport {
     /// Frees the connection's share of the budget for good, when what it has begun will never be finished.
     pub fn release_intake(&mut self) {
         self.inflow = Inflow::default();
+
+        // The close may wait for seconds, and no budget counts the read buffer from here on. Clients that connect for
+        // each message would each keep one of their message's size.
+        self.input = self.input[..].into();
+        self.reserved = 0;
+        self.read_size = self.options.min_read;
     }
 }
