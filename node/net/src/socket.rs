@@ -105,9 +105,9 @@ impl Socket {
         self.tls_info()?.peer_certificate
     }
 
-    /// Makes the kernel stop accepting output while about `bytes` are still unsent.
-    pub fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
-        crate::tcp::limit_unsent(&self.tcp, bytes)
+    /// The bytes of output that the kernel has taken, and that the peer has not acknowledged.
+    pub fn queued_output(&self) -> io::Result<usize> {
+        crate::tcp::queued_output(&self.tcp)
     }
 
     /// Waits until a read may make progress. Cancel safe.

@@ -95,11 +95,11 @@ pub fn attach(detached: Detached) -> io::Result<TcpStream> {
     }))
 }
 
-/// See [`os::limit_unsent`]. A simulated socket has no buffer beyond its window.
-pub(crate) fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
+/// See [`os::queued_output`]. A simulated socket has no buffer beyond its window.
+pub(crate) fn queued_output(stream: &TcpStream) -> io::Result<usize> {
     match &stream.0 {
-        Either::Os(stream) => os::limit_unsent(stream, bytes),
-        Either::Simulated(_) => Ok(()),
+        Either::Os(stream) => os::queued_output(stream),
+        Either::Simulated(_) => Ok(0),
     }
 }
 

@@ -18,7 +18,7 @@ use either as selected;
 use os as selected;
 
 pub use selected::{Detached, TcpListener, TcpStream, attach, connect, detach, listen, listen_dual_stack, resolve};
-pub(crate) use selected::{configure, limit_unsent};
+pub(crate) use selected::{configure, queued_output};
 
 /// Where to connect: a socket address, `host:port`, or a host and a port.
 pub trait Address: tokio::net::ToSocketAddrs {

@@ -19,7 +19,7 @@ const RECHECK: Duration = Duration::from_secs(1);
 /// The bytes of replies that may wait for a connection even if other connections have filled the account, until the
 /// account is overdrawn by its own size. A program that sends a batch of requests and reads the replies later thus
 /// neither loses them nor holds up its servers because of what other programs leave unread.
-const ALLOWANCE_BYTES: usize = 12 << 20;
+const ALLOWANCE_BYTES: usize = 8 << 20;
 /// The bytes of replies that may always wait for a connection.
 const RESERVE_BYTES: usize = 256 << 10;
 /// The memory of a waiting reply besides its content.

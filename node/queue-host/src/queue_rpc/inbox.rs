@@ -251,6 +251,11 @@ impl EventReceiver {
         self.windowed = bytes;
     }
 
+    /// Notes that the client is reading, although the socket has not yet taken more of its output.
+    pub fn note_client_read(&self) {
+        self.requester.note_progress(true);
+    }
+
     /// Counts a connection's `unsent` output in the budget, and pauses deliveries while that is at `high_water`. The
     /// mark is lower while the budget is spent, so that many clients that do not read cost little each.
     pub fn pause_for_output(&mut self, unsent: usize, high_water: usize) {

@@ -259,6 +259,13 @@ impl Running {
                 self.active = true;
                 armed = self.arm(timer.as_mut(), armed);
             }
+            if self.framed.transport.has_client_read() {
+                self.events.note_client_read();
+            }
+            if !self.waiting && self.framed.transport.is_watching() {
+                self.waiting = true;
+                armed = self.arm(timer.as_mut(), armed);
+            }
             self.events.pause_for_output(self.framed.transport.output.len(), HIGH_WATER);
             let may_reply = !self.framed.is_full();
             let blocking = self.blocking();

@@ -292,6 +292,9 @@ impl Running {
     fn apply_back_pressure(&mut self) -> bool {
         let unsent = self.io.transport.output.len();
         let windowed = self.live().map(|(_, session)| session.windowed_output()).sum();
+        if self.io.transport.has_client_read() {
+            self.events.note_client_read();
+        }
         self.events.set_windowed_output(windowed);
         self.events.pause_for_output(unsent, HIGH_WATER);
         let incomplete = self.cx.partial_bytes.load(Relaxed);

@@ -34,8 +34,6 @@ const READ_SIZE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Bytes of unsent replies at which a handshake waits for the client to read. Anyone can send requests before login,
 /// and a reply can be many times the size of its request.
 const MAX_UNSENT_BEFORE_LOGIN: usize = 16 << 10;
-/// The limit on unsent bytes in the kernel's socket buffer after [`Transport::watch_reading`].
-const WATCHED_UNSENT_BYTES: u32 = 128 << 10;
 /// The input up to which [`Transport::read_rest`] reads, whatever the intake says.
 const MAX_REST: usize = 1 << 20;
 
@@ -90,6 +88,8 @@ pub struct Transport {
     read_size: usize,
     /// The room that was last made for reads. The input keeps it allocated, however little of it is left.
     reserved: usize,
+    /// The output in the kernel at the last check. `None` unless the client's reading is watched.
+    queued_output: Option<usize>,
     slice: TimeSlice,
     /// Output is discarded. Input is still read: a client may publish and leave without reading.
     muted: bool,
@@ -122,6 +122,7 @@ impl Transport {
             inflow: Inflow::default(),
             read_size: options.min_read,
             reserved: 0,
+            queued_output: None,
             slice: TimeSlice::default(),
             muted: false,
         }
@@ -425,14 +426,27 @@ impl Transport {
         result
     }
 
-    /// Limits the kernel's unsent output, so that writes show whether a slow client is still reading. By default the
-    /// kernel accepts megabytes of output, and then nothing until the client has read a third of it.
-    pub fn watch_reading(&self) {
-        // An HTTP/2 stream needs no limit, since its own window is small. Ignore an error: the next write reports a
-        // failed socket.
-        if let Carrier::Socket(socket) = &self.carrier {
-            let _ = socket.limit_unsent(WATCHED_UNSENT_BYTES);
+    /// Turns on [`has_client_read`](Self::has_client_read), which costs a system call whenever output waits.
+    pub fn watch_reading(&mut self) {
+        self.queued_output.get_or_insert(0);
+    }
+
+    /// Whether output waits for a client whose reading is watched. The caller then has to check on it now and then.
+    pub fn is_watching(&self) -> bool {
+        self.queued_output.is_some() && self.has_output()
+    }
+
+    /// Whether a watched client has taken output from the kernel since the last call. Writes do not show that for a
+    /// slow client: the kernel accepts megabytes, and then nothing until the client has read a third of them.
+    pub fn has_client_read(&mut self) -> bool {
+        // An HTTP/2 stream needs no watching, since its own window is small.
+        let Carrier::Socket(socket) = &self.carrier else { return false };
+        if !self.is_watching() {
+            return false;
         }
+        // Ignore an error: the next write reports a failed socket.
+        let Ok(now) = socket.queued_output() else { return false };
+        self.queued_output.replace(now).is_some_and(|before| now < before)
     }
 
     /// When the socket last took bytes.
