@@ -306,10 +306,7 @@ impl<'a> Run<'a> {
             others.into_iter().partition(|parameter| parameter.component == OPERATOR_POLICY);
         let steps = self.plan_steps(&document.policies, &operator_policies, patches).await?;
         let (routes, rest) = warren_env::blocking::in_place(|| self.split_off_routes(document, &steps));
-        self.topology(&routes, &steps).await?;
-        for step in steps {
-            self.take(step).await?;
-        }
+        self.take_with_routes(steps, routes).await?;
 
         let what = named_parameter;
         self.each(&others, |of| what(of), |parameter| self.parameter(parameter)).await?;
@@ -328,15 +325,43 @@ impl<'a> Run<'a> {
             self.count.add(1);
         }
 
-        self.topology(&rest, &[]).await
+        self.queues(&rest.queues, &[]).await?;
+        self.bindings(&rest.bindings).await
     }
 
-    /// Imports queues and then bindings. The queues are placed by the policies that they have after the `coming` steps.
-    async fn topology(&self, part: &Topology<'_>, coming: &[Step]) -> Result<(), ImportError> {
+    /// Imports the routes of dead letters, and takes the steps. A binding to a queue that a step gives other settings
+    /// is needed once the step is taken, and must bring no messages before, so it becomes part of that step.
+    async fn take_with_routes(&self, mut steps: Vec<Step>, routes: Topology<'_>) -> Result<(), ImportError> {
+        self.queues(&routes.queues, &steps).await?;
+
+        let view = self.target.metadata.projections().load();
+        let mut earlier = Vec::new();
+        for of in routes.bindings {
+            let Some(step) = steps.iter_mut().find(|step| step.changes_destination(of, &view)) else {
+                earlier.push(of);
+                continue;
+            };
+            let prepared = self.binding(of).map_err(|why| Failure::from(why).of(named_binding(of)))?;
+            step.bindings.extend(prepared.map(|(write, _)| write));
+            self.count.add(1);
+        }
+        self.bindings(&earlier).await?;
+
+        for step in steps {
+            self.take(step).await?;
+        }
+        Ok(())
+    }
+
+    /// The queues are placed by the policies that they have after the `coming` steps.
+    async fn queues(&self, queues: &[&document::Queue], coming: &[Step]) -> Result<(), ImportError> {
         let policies: HashMap<&str, &Policies> = coming.iter().map(Step::policies).collect();
         let what = |of: &&document::Queue| format!("queue '{}' in virtual host '{}'", of.name, vhost_of(&of.vhost));
-        self.each(&part.queues, what, |of| self.queue(of, policies.get(vhost_of(&of.vhost)).copied())).await?;
-        self.each(&part.bindings, |of| named_binding(of), |binding| self.binding(binding)).await
+        self.each(queues, what, |of| self.queue(of, policies.get(vhost_of(&of.vhost)).copied())).await
+    }
+
+    async fn bindings(&self, bindings: &[&document::Binding]) -> Result<(), ImportError> {
+        self.each(bindings, |of| named_binding(of), |binding| self.binding(binding)).await
     }
 
     async fn users(&self, users: &[document::User]) -> Result<(), ImportError> {

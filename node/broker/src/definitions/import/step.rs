@@ -17,7 +17,7 @@ use warren_metastore::projections::{Policies, QueueTarget, VhostView, View};
 use warren_metastore::records::{OperatorPolicy, Policy};
 use warren_metastore::tree::{MetaError, Tree};
 
-use super::{Costs, Failure, ImportError, Rejection, Run, named_parameter};
+use super::{Costs, Failure, ImportError, Rejection, Run, named_parameter, vhost_of};
 use crate::Broker;
 use crate::changes::{Change, Impact, Purpose, Tense};
 use crate::definitions::document;
@@ -45,6 +45,8 @@ pub(super) struct Step {
     patches: Vec<Patch>,
     /// The queues that get other settings from the policies alone.
     affected: Vec<Change>,
+    /// The new bindings that are written together with the policies.
+    pub bindings: Vec<Write>,
 }
 
 impl Staged {
@@ -81,7 +83,7 @@ impl Step {
         staged.sort_by_key(|one| Reverse(one.policy.priority));
         let policies = with_staged(vhost, earlier.iter().chain(&staged));
         let affected = affected_queues(vhost, &policies, &patches);
-        Step { vhost: name, staged, policies, patches, affected }
+        Step { vhost: name, staged, policies, patches, affected, bindings: Vec::new() }
     }
 
     /// The exchanges that may get dead letters because of the step, as soon as it is taken. Blocks while it plans the
@@ -96,6 +98,16 @@ impl Step {
         let plan = |(queue, patch): &Patch| node.plan_arguments(queue, patch, Some(&self.policies)).ok();
         let patched = self.patches.iter().filter_map(plan).filter_map(|plan| exchange(&plan.effect));
         self.affected.iter().filter_map(exchange).chain(patched).collect()
+    }
+
+    /// Whether a binding leads to a queue to which the step gives a policy with another definition.
+    pub fn changes_destination(&self, binding: &document::Binding, view: &View) -> bool {
+        let is_candidate = vhost_of(&binding.vhost) == &*self.vhost && binding.destination_type == "queue";
+        let Some(vhost) = is_candidate.then(|| view.vhost(&self.vhost)).flatten() else { return false };
+        vhost.queue(&binding.destination).is_some_and(|queue| {
+            let [old, new] = [&**vhost.policies(), &self.policies].map(|all| all.of_queue(&queue.name, queue.kind));
+            old.definition() != new.definition() || old.operator_definition() != new.operator_definition()
+        })
     }
 
     /// The virtual host, and the policies that it has after the step.
@@ -267,13 +279,15 @@ impl Run<'_> {
             // as the policies.
             let has_other_policies = |plan: &Plan| plan.effect.before != plan.effect.after;
             plans.sort_by_key(|plan| !has_other_policies(plan));
-            let coupled = step.staged.len() + plans.iter().filter(|plan| has_other_policies(plan)).count();
+            let others = step.staged.len() + step.bindings.len();
+            let coupled = others + plans.iter().filter(|plan| has_other_policies(plan)).count();
             let records = plans.iter().map(|plan| plan.queue.update(plan.effect.queue.mod_revision));
-            let writes: Vec<Write> = step.staged.iter().map(Staged::write).chain(records).collect();
+            let policies = step.staged.iter().map(Staged::write);
+            let writes: Vec<Write> = policies.chain(step.bindings.iter().cloned()).chain(records).collect();
 
             let mut written = 0;
             let outcome = self.write_in_order(&step.vhost, &writes, coupled, &mut written).await;
-            plans.truncate(written.saturating_sub(step.staged.len()));
+            plans.truncate(written.saturating_sub(others));
             if let Some(node) = self.target.node {
                 plans.iter().for_each(|plan| node.report_change(self.actor, plan));
             }
@@ -290,7 +304,11 @@ impl Run<'_> {
 
     async fn check(&self, step: &mut Step) -> Result<Vec<Plan>, AdminError> {
         let (Some(node), Costs::WithArguments(mode)) = (self.target.node, self.costs) else { return Ok(Vec::new()) };
-        let view = node.metadata.projections().load();
+        let after = node.metadata.fork();
+        for binding in &step.bindings {
+            after.write(binding.clone()).await?;
+        }
+        let view = after.projections().load();
         node.check_step(self.actor, (&step.patches, &mut step.affected), (&step.policies, &view), mode).await
     }
 
