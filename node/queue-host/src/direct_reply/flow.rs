@@ -122,7 +122,7 @@ impl Sessions {
     }
 
     /// Hands a reply to its requester on this node, or counts it as dropped. If its server cannot be slowed, a full
-    /// requester gets replies only until the whole account is spent.
+    /// requester gets replies only until the whole account and its own allowance are spent.
     fn deliver_reply(&self, mut to: ToSession, can_slow_server: bool) {
         let sender = self.sender_of(to.session.id).filter(|_| to.session.incarnation == self.incarnation());
         let Some(sender) = sender else { return self.count_dropped_reply() };
@@ -131,7 +131,9 @@ impl Sessions {
 
         let cause = match requester.room(account) {
             Room::Stopped => Some("the requester has stopped reading"),
-            Room::Full if !can_slow_server && account.is_spent() => Some("slowing their server needs warren_0.9.0"),
+            Room::Full if !can_slow_server && account.is_spent() && !requester.is_within_allowance(account) => {
+                Some("slowing their server needs warren_0.9.0")
+            }
             Room::Full | Room::Available => None,
         };
         if let Some(cause) = cause {

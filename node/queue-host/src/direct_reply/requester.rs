@@ -16,9 +16,8 @@ pub const STOPPED_AFTER: Duration = Duration::from_secs(5);
 /// A gap of this length between two checks of a requester may mean that this process was paused. The connection then
 /// gets at least this much more time to find out whether its client has read meanwhile.
 const RECHECK: Duration = Duration::from_secs(1);
-/// The bytes of replies that may wait for a connection even if other connections have filled the account, until the
-/// account is overdrawn by its own size. A program that sends a batch of requests and reads the replies later thus
-/// neither loses them nor holds up its servers because of what other programs leave unread.
+/// No reply is dropped for a connection that has fewer bytes waiting, so a program may send a batch of requests and
+/// read the replies later. Its servers wait only if the account is overdrawn by its own size.
 const ALLOWANCE_BYTES: usize = 8 << 20;
 /// The bytes of replies that may always wait for a connection.
 const RESERVE_BYTES: usize = 256 << 10;
@@ -29,7 +28,7 @@ pub(super) const REPLY_OVERHEAD: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Room {
     Available,
-    /// The connection has its share of the account, and still reads. Its servers have to wait.
+    /// The connection has its share of the account, and still reads or is within its allowance. Its servers have to wait.
     Full,
     /// The connection has its share of the account, and has stopped reading. Further replies are dropped.
     Stopped,
@@ -80,20 +79,24 @@ impl Client {
 }
 
 impl State {
+    fn is_within_allowance(&self, account: &Meter) -> bool {
+        self.waiting < ALLOWANCE_BYTES.min(account.limit() / 4)
+    }
+
     /// A requester may hold twice as many bytes as are free in the account. A lone requester thus gets two thirds, and
     /// requesters that have stopped reading always leave room for another one.
     fn room(&mut self, account: &Meter) -> Room {
         let has_stopped = self.client.has_stopped();
         let free = account.limit().saturating_sub(account.used());
-        let least = if account.used() / 2 < account.limit() {
-            ALLOWANCE_BYTES.min(account.limit() / 4)
-        } else {
-            RESERVE_BYTES.min(account.limit() / 16)
-        };
+        let is_overdrawn = account.used() / 2 >= account.limit();
+        let is_modest = self.is_within_allowance(account);
 
-        if self.waiting / 2 < free || self.waiting < least {
+        if self.waiting / 2 < free
+            || (is_modest && !is_overdrawn)
+            || self.waiting < RESERVE_BYTES.min(account.limit() / 16)
+        {
             Room::Available
-        } else if has_stopped {
+        } else if has_stopped && !is_modest {
             Room::Stopped
         } else {
             Room::Full
@@ -109,6 +112,11 @@ impl Requester {
         let room = state.room(account);
         state.is_awaited |= room == Room::Full;
         room
+    }
+
+    /// Whether so little waits for the connection that none of its replies may be dropped.
+    pub fn is_within_allowance(&self, account: &Meter) -> bool {
+        self.0.lock().is_within_allowance(account)
     }
 
     /// Notes that the client has taken some output, or that output has begun to wait for it.
@@ -224,6 +232,16 @@ mod tests {
         }
         tokio::time::advance(STOPPED_AFTER).await;
         assert_eq!(requester.room(&account), Room::Stopped);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_requester_within_its_allowance_loses_nothing_however_long_it_is_busy() {
+        let account = Meter::new(ACCOUNT_BYTES);
+        let _others = account.charge(2 * ACCOUNT_BYTES);
+        let requester: Arc<Requester> = Arc::default();
+        let _replies = fill(&requester, &account, &Arc::default());
+        requester.note_progress(true);
+        assert_eq!(time_until_stopped(&requester, &account).await, 2 * STOPPED_AFTER);
     }
 
     #[tokio::test(start_paused = true)]
