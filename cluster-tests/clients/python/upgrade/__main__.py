@@ -19,7 +19,7 @@ from scenario import HOST
 from upgrade.backlog import Backlog, SessionBacklog
 
 NODES = 3
-FLAG = "warren_0.8.0"
+FLAG = "warren_0.9.0"
 OLD_MACHINE_VERSION = 8
 NEW_MACHINE_VERSION = 9
 WAY_BACK = f"quorum_queue.machine_version_limit = {OLD_MACHINE_VERSION}\n"
