@@ -228,15 +228,14 @@ def test_a_new_queue_on_a_dead_letter_route_has_its_own_policy_from_the_start(ca
 
 def test_a_binding_that_dead_letters_need_comes_together_with_its_queues_policy(case: Case, tmp_path: Path) -> None:
     filled(case, 5)
-    ctl(case, "set_policy", "all", ".", '{"max-length": 20}')
+    ctl(case, "set_policy", "all", ".", '{"max-length": 6}')
     cap = policy("cap", {"max-length": 1, "dead-letter-exchange": "amq.fanout"}, 1)
     bindings = [{"source": "amq.fanout", "destination": "new", "destination_type": kind} for kind in ["queue", "neither"]]
     sections = {"policies": [cap, policy("all", {"max-length": 50}, pattern=".")], "queues": [{"name": "new"}]}
 
     ctl(case, *importing(case, tmp_path, **sections, bindings=bindings), fails="is neither")
-    assert "amq.fanout" not in ctl(case, "list_bindings")
-    done = run_ctl(command(case, *importing(case, tmp_path, **sections, bindings=bindings[:1]), "--update-arguments"))
-    equal(done.stderr.count("Dead-lettered 4 of its messages"), 2)
+    assert "new" not in case.queues("messages")
+    ctl(case, *importing(case, tmp_path, **sections, bindings=bindings[:1]), "--update-arguments")
     becomes(lambda: case.depth("new"), 8)
 
 

@@ -1,4 +1,4 @@
-//! Finds the queues and bindings of a document that dead letters may need as soon as a [`Step`] is taken.
+//! Imports the queues and bindings of a document that dead letters may need as soon as a [`Step`] is taken.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -7,7 +7,8 @@ use warren_metastore::projections::View;
 use warren_metastore::records::{Binding, DestinationKind};
 
 use super::step::Step;
-use super::{Run, vhost_of};
+use super::target::Target;
+use super::{Failure, ImportError, Run, named_binding, named_queue, vhost_of};
 use crate::definitions::document::{self, Document};
 
 /// Some of a document's queues and bindings, in the document's order.
@@ -39,6 +40,55 @@ impl Run<'_> {
             |of: &&document::Queue| is_passed(&of.vhost, "") || targets.contains(&(vhost_of(&of.vhost), &of.name));
         let (queues, other_queues) = document.queues.iter().partition(is_reached);
         (Topology { queues, bindings }, Topology { queues: other_queues, bindings: other_bindings })
+    }
+
+    /// Imports the routes of dead letters, and takes the steps. If a step changes the policies for a queue on a route,
+    /// that queue and its bindings are needed after the step, and must take no messages before it. So they become part
+    /// of the step.
+    pub(super) async fn take_with_routes(&self, mut steps: Vec<Step>, routes: Topology<'_>) -> Result<(), ImportError> {
+        let view = self.target.metadata.projections().load();
+        let step_of = |steps: &[Step], vhost: &Option<String>, queue: &str| {
+            steps.iter().position(|step| step.concerns(vhost_of(vhost), queue, &view))
+        };
+
+        let mut earlier = Vec::new();
+        for of in routes.queues {
+            let Some(step) = step_of(&steps, &of.vhost, &of.name).map(|index| &mut steps[index]) else {
+                earlier.push(of);
+                continue;
+            };
+            let prepared =
+                self.queue(of, Some(step.policies().1)).map_err(|why| Failure::from(why).of(named_queue(of)))?;
+            step.objects.extend(prepared.map(|(write, _)| write));
+            self.count.add(1);
+        }
+        self.queues(&earlier, &steps).await?;
+
+        // A binding is checked against its queue, so prepare it in a copy of the metadata that has the steps' queues.
+        let metadata = self.target.metadata.fork();
+        for write in steps.iter().flat_map(|step| &step.objects) {
+            metadata.write(write.clone()).await.map_err(|why| Failure::from(why).of("a new queue".to_owned()))?;
+        }
+        let with_queues = Run::new(Target { metadata: &metadata, ..self.target }, self.actor, self.count, self.costs);
+
+        let mut earlier = Vec::new();
+        for of in routes.bindings {
+            let index = step_of(&steps, &of.vhost, &of.destination).filter(|_| of.destination_type == "queue");
+            let Some(index) = index else {
+                earlier.push(of);
+                continue;
+            };
+            let prepared = with_queues.binding(of).map_err(|why| Failure::from(why).of(named_binding(of)))?;
+            steps[index].objects.extend(prepared.map(|(write, _)| write));
+            self.count.add(1);
+        }
+        with_queues.notices.into_inner().into_iter().for_each(|text| self.notice(text));
+        self.bindings(&earlier).await?;
+
+        for step in steps {
+            self.take(step).await?;
+        }
+        Ok(())
     }
 }
 

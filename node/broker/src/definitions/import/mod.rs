@@ -35,7 +35,6 @@ use crate::operations::admin::AdminError;
 use crate::operations::admin::arguments::{Mode, Plan};
 use crate::operations::policy::{OPERATOR_POLICY, SetError, VHOST_LIMITS};
 use crate::operations::{Actor, rules};
-use dead_letters::Topology;
 pub use forecast::{Forecast, ForecastError};
 pub use rehearsal::{Rehearsal, RehearsalError};
 use rejection::Rejection;
@@ -329,35 +328,10 @@ impl<'a> Run<'a> {
         self.bindings(&rest.bindings).await
     }
 
-    /// Imports the routes of dead letters, and takes the steps. A binding to a queue that a step gives other settings
-    /// is needed once the step is taken, and must bring no messages before, so it becomes part of that step.
-    async fn take_with_routes(&self, mut steps: Vec<Step>, routes: Topology<'_>) -> Result<(), ImportError> {
-        self.queues(&routes.queues, &steps).await?;
-
-        let view = self.target.metadata.projections().load();
-        let mut earlier = Vec::new();
-        for of in routes.bindings {
-            let Some(step) = steps.iter_mut().find(|step| step.changes_destination(of, &view)) else {
-                earlier.push(of);
-                continue;
-            };
-            let prepared = self.binding(of).map_err(|why| Failure::from(why).of(named_binding(of)))?;
-            step.bindings.extend(prepared.map(|(write, _)| write));
-            self.count.add(1);
-        }
-        self.bindings(&earlier).await?;
-
-        for step in steps {
-            self.take(step).await?;
-        }
-        Ok(())
-    }
-
     /// The queues are placed by the policies that they have after the `coming` steps.
     async fn queues(&self, queues: &[&document::Queue], coming: &[Step]) -> Result<(), ImportError> {
         let policies: HashMap<&str, &Policies> = coming.iter().map(Step::policies).collect();
-        let what = |of: &&document::Queue| format!("queue '{}' in virtual host '{}'", of.name, vhost_of(&of.vhost));
-        self.each(queues, what, |of| self.queue(of, policies.get(vhost_of(&of.vhost)).copied())).await
+        self.each(queues, |of| named_queue(of), |of| self.queue(of, policies.get(vhost_of(&of.vhost)).copied())).await
     }
 
     async fn bindings(&self, bindings: &[&document::Binding]) -> Result<(), ImportError> {
@@ -560,6 +534,10 @@ fn vhost_of(vhost: &Option<String>) -> &str {
 
 fn named_parameter(of: &document::Parameter) -> String {
     format!("parameter '{}' of component '{}' in virtual host '{}'", of.name, of.component, of.vhost)
+}
+
+fn named_queue(of: &document::Queue) -> String {
+    format!("queue '{}' in virtual host '{}'", of.name, vhost_of(&of.vhost))
 }
 
 fn named_binding(of: &document::Binding) -> String {

@@ -14,10 +14,10 @@ use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::Kind;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::{Policies, QueueTarget, VhostView, View};
-use warren_metastore::records::{OperatorPolicy, Policy};
+use warren_metastore::records::{OperatorPolicy, Policy, QueueKind};
 use warren_metastore::tree::{MetaError, Tree};
 
-use super::{Costs, Failure, ImportError, Rejection, Run, named_parameter, vhost_of};
+use super::{Costs, Failure, ImportError, Rejection, Run, named_parameter};
 use crate::Broker;
 use crate::changes::{Change, Impact, Purpose, Tense};
 use crate::definitions::document;
@@ -45,8 +45,8 @@ pub(super) struct Step {
     patches: Vec<Patch>,
     /// The queues that get other settings from the policies alone.
     affected: Vec<Change>,
-    /// The new bindings that are written together with the policies.
-    pub bindings: Vec<Write>,
+    /// The new queues and bindings that are written together with the policies.
+    pub objects: Vec<Write>,
 }
 
 impl Staged {
@@ -83,7 +83,7 @@ impl Step {
         staged.sort_by_key(|one| Reverse(one.policy.priority));
         let policies = with_staged(vhost, earlier.iter().chain(&staged));
         let affected = affected_queues(vhost, &policies, &patches);
-        Step { vhost: name, staged, policies, patches, affected, bindings: Vec::new() }
+        Step { vhost: name, staged, policies, patches, affected, objects: Vec::new() }
     }
 
     /// The exchanges that may get dead letters because of the step, as soon as it is taken. Blocks while it plans the
@@ -100,12 +100,11 @@ impl Step {
         self.affected.iter().filter_map(exchange).chain(patched).collect()
     }
 
-    /// Whether a binding leads to a queue to which the step gives a policy with another definition.
-    pub fn changes_destination(&self, binding: &document::Binding, view: &View) -> bool {
-        let is_candidate = vhost_of(&binding.vhost) == &*self.vhost && binding.destination_type == "queue";
-        let Some(vhost) = is_candidate.then(|| view.vhost(&self.vhost)).flatten() else { return false };
-        vhost.queue(&binding.destination).is_some_and(|queue| {
-            let [old, new] = [&**vhost.policies(), &self.policies].map(|all| all.of_queue(&queue.name, queue.kind));
+    /// Whether the step gives a queue of this name, of any type, a policy with another definition.
+    pub fn concerns(&self, vhost: &str, queue: &str, view: &View) -> bool {
+        let Some(vhost) = view.vhost(vhost).filter(|_| vhost == &*self.vhost) else { return false };
+        [QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream].into_iter().any(|kind| {
+            let [old, new] = [&**vhost.policies(), &self.policies].map(|all| all.of_queue(queue, kind));
             old.definition() != new.definition() || old.operator_definition() != new.operator_definition()
         })
     }
@@ -279,11 +278,11 @@ impl Run<'_> {
             // as the policies.
             let has_other_policies = |plan: &Plan| plan.effect.before != plan.effect.after;
             plans.sort_by_key(|plan| !has_other_policies(plan));
-            let others = step.staged.len() + step.bindings.len();
+            let others = step.staged.len() + step.objects.len();
             let coupled = others + plans.iter().filter(|plan| has_other_policies(plan)).count();
             let records = plans.iter().map(|plan| plan.queue.update(plan.effect.queue.mod_revision));
             let policies = step.staged.iter().map(Staged::write);
-            let writes: Vec<Write> = policies.chain(step.bindings.iter().cloned()).chain(records).collect();
+            let writes: Vec<Write> = policies.chain(step.objects.iter().cloned()).chain(records).collect();
 
             let mut written = 0;
             let outcome = self.write_in_order(&step.vhost, &writes, coupled, &mut written).await;
@@ -305,8 +304,8 @@ impl Run<'_> {
     async fn check(&self, step: &mut Step) -> Result<Vec<Plan>, AdminError> {
         let (Some(node), Costs::WithArguments(mode)) = (self.target.node, self.costs) else { return Ok(Vec::new()) };
         let after = node.metadata.fork();
-        for binding in &step.bindings {
-            after.write(binding.clone()).await?;
+        for write in &step.objects {
+            after.write(write.clone()).await?;
         }
         let view = after.projections().load();
         node.check_step(self.actor, (&step.patches, &mut step.affected), (&step.policies, &view), mode).await
