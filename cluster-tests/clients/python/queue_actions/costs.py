@@ -235,7 +235,8 @@ def test_a_binding_that_dead_letters_need_comes_together_with_its_queues_policy(
 
     ctl(case, *importing(case, tmp_path, **sections, bindings=bindings), fails="is neither")
     assert "new" not in case.queues("messages")
-    ctl(case, *importing(case, tmp_path, **sections, bindings=bindings[:1]), "--update-arguments")
+    done = run_ctl(command(case, *importing(case, tmp_path, **sections, bindings=bindings[:1]), "--update-arguments"))
+    equal(done.stderr.count("Dead-lettered 4 of its messages"), 2)
     becomes(lambda: case.depth("new"), 8)
 
 

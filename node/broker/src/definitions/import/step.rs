@@ -17,6 +17,7 @@ use warren_metastore::projections::{Policies, QueueTarget, VhostView, View};
 use warren_metastore::records::{OperatorPolicy, Policy, QueueKind};
 use warren_metastore::tree::{MetaError, Tree};
 
+use super::target::Target;
 use super::{Costs, Failure, ImportError, Rejection, Run, named_parameter};
 use crate::Broker;
 use crate::changes::{Change, Impact, Purpose, Tense};
@@ -303,10 +304,13 @@ impl Run<'_> {
 
     async fn check(&self, step: &mut Step) -> Result<Vec<Plan>, AdminError> {
         let (Some(node), Costs::WithArguments(mode)) = (self.target.node, self.costs) else { return Ok(Vec::new()) };
+
+        // Include the new policies, since they alone decide how much room a queue has that the step creates.
+        let writes: Vec<Write> = step.staged.iter().map(Staged::write).chain(step.objects.iter().cloned()).collect();
         let after = node.metadata.fork();
-        for write in &step.objects {
-            after.write(write.clone()).await?;
-        }
+        let on_copy = Run::new(Target { metadata: &after, ..self.target }, self.actor, self.count, self.costs);
+        on_copy.write_in_order(&step.vhost, &writes, 0, &mut 0).await?;
+
         let view = after.projections().load();
         node.check_step(self.actor, (&step.patches, &mut step.affected), (&step.policies, &view), mode).await
     }
