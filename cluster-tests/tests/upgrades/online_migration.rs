@@ -267,8 +267,7 @@ fn a_forced_boot_can_diverge_and_blocks_the_migration_until_one_side_restarts() 
 
 #[test]
 fn a_leader_leaves_the_smaller_side_so_that_a_limit_can_be_lifted() {
-    let setup = legacy().returning_leaders().line("queue_leader_return.delay = 500");
-    let mut cluster = setup.line("mnesia_table_loading_retry_timeout = 500").start(3);
+    let mut cluster = legacy().line("mnesia_table_loading_retry_timeout = 500").start(3);
     cluster[0].ctl_ok(&["set_policy", "cap", "^jobs", r#"{"max-length": 5}"#]);
     amqp::declare_and_publish(&cluster[2], "jobs");
 

@@ -36,10 +36,14 @@ impl Side {
         self.own_round.as_ref().is_some_and(|round| round.has_diverged) && !self.nodes.contains(&node)
     }
 
+    fn is_smaller(&self, cluster_size: usize) -> bool {
+        self.own_round.as_ref().is_some_and(|round| round.has_diverged) && 2 * self.nodes.len() < cluster_size
+    }
+
     /// The `replicas` outside this side, if they are enough for their tables to count.
     fn outnumbering(&self, replicas: &[NodeId], cluster_size: usize) -> Vec<NodeId> {
         let others: Vec<NodeId> = replicas.iter().copied().filter(|node| self.excludes(*node)).collect();
-        let are_enough = 2 * others.len() > replicas.len() && 2 * self.nodes.len() < cluster_size;
+        let are_enough = 2 * others.len() > replicas.len() && self.is_smaller(cluster_size);
         if are_enough { others } else { Vec::new() }
     }
 
@@ -83,6 +87,12 @@ impl Metadata {
     /// Whether the legacy tables have diverged, and `node` is not on this node's side.
     pub fn is_on_other_side(&self, node: NodeId) -> bool {
         self.is_legacy() && self.shared.gate.side.lock().excludes(node)
+    }
+
+    /// Whether the legacy tables have diverged, and this node's side has fewer than half of the nodes.
+    pub fn is_on_smaller_side(&self) -> bool {
+        let cluster_size = self.projections().peek().nodes().count();
+        self.is_legacy() && self.shared.gate.side.lock().is_smaller(cluster_size)
     }
 
     /// The nodes that should lead a queue in place of this one, because this node is on the smaller side of diverged

@@ -5,7 +5,7 @@
 //! undoes what an operator did. Each node returns the queues that it leads, and calls no peer while it is the preferred
 //! leader of them all.
 //!
-//! While the legacy tables have diverged, leaders leave the smaller side, and none returns to another side.
+//! While the legacy tables have diverged, no leader returns to another side.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,14 +82,7 @@ async fn round(process: &dyn Process, waiting: &mut BTreeMap<GroupId, Displaced>
     }
 
     let mut unplaced = Vec::new();
-    let mut leaving = Vec::new();
     for queue in broker.maintenance().led_queues() {
-        let larger_side = broker.metadata().replicas_on_larger_side(&queues::hosts(&queue));
-        if let Some(to) = larger_side.into_iter().find(|node| peers::is_up(broker, *node)) {
-            leaving.push((queue, to));
-            continue;
-        }
-
         match preferred(&queue) {
             // The executor of a move decides where its leader goes.
             _ if queue.record().replica_move().is_some() => {}
@@ -102,7 +95,6 @@ async fn round(process: &dyn Process, waiting: &mut BTreeMap<GroupId, Displaced>
             None => unplaced.push(queue),
         }
     }
-    broker.replicas().transfer_leaders(leaving, |_, _| {}).await;
     adopt(broker, unplaced).await;
     if waiting.is_empty() {
         return Ok(());

@@ -7,4 +7,5 @@ pub mod raft;
 pub mod rebalance;
 pub mod relocation;
 pub mod scrub;
+pub mod smaller_side;
 pub mod standby;
