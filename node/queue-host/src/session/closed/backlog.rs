@@ -60,6 +60,11 @@ impl Backlog {
         self.draining.is_empty() && self.filling.is_empty()
     }
 
+    /// Nothing slows the publishers of a QoS 0 queue, so only `limit` bytes of their copies may wait for the disk.
+    pub fn has_room_for(&self, run: &Run, limit: usize) -> bool {
+        !run.is_qos0 || self.unwritten < limit
+    }
+
     pub fn push(&mut self, run: &Run) {
         let mut position = |target: &Arc<QueueTarget>| self.queues.insert_full(target.group, Arc::clone(target)).0;
         let queues: Vec<usize> = run.targets.iter().map(&mut position).collect();
@@ -113,7 +118,7 @@ mod tests {
     use warren_metastore::records::QueueKind;
 
     use super::*;
-    use crate::session::fixtures::{message, publish, spool_owner, target};
+    use crate::session::fixtures::{budget, message, publish, spool_owner, target};
     use crate::session::ordered::PendingPublish;
 
     #[test]
@@ -135,5 +140,24 @@ mod tests {
         push(&mut backlog, &[8], &[3]);
         assert_eq!([(); 3].map(|()| pop(&mut backlog)), [Some((vec![7, 8], 2)), Some((vec![8], 3)), None]);
         assert!(backlog.is_empty());
+    }
+
+    #[tokio::test]
+    async fn only_copies_for_qos_0_are_refused_once_the_disk_takes_no_more() {
+        let limit = budget().intake.limit();
+        let mut backlog = Backlog::new(spool_owner());
+        let publishes = vec![PendingPublish { message: message(limit / 8), ..publish(0) }];
+        let mut run = Run { targets: vec![target(QueueKind::Classic, GroupId(7))], publishes, is_qos0: true };
+
+        let mut accepted = 0;
+        while accepted < 100 && backlog.has_room_for(&run, limit) {
+            backlog.push(&run);
+            backlog.flush();
+            accepted += 1;
+        }
+        assert!((8..=16).contains(&accepted), "{accepted} copies of an eighth of the limit were accepted");
+
+        run.is_qos0 = false;
+        assert!(backlog.has_room_for(&run, limit));
     }
 }

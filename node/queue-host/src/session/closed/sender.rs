@@ -118,8 +118,7 @@ impl BacklogSender {
     fn store(&mut self, Arrival { runs, caller }: Arrival) {
         let sessions = self.router.sessions();
         for run in runs {
-            // Nothing slows the publishers of a QoS 0 queue, so their copies need a bound if the disk takes no more.
-            if run.is_qos0 && self.backlog.unwritten_bytes() >= sessions.budget().closed_channels.limit() {
+            if !self.backlog.has_room_for(&run, sessions.budget().closed_channels.limit()) {
                 let copies = run.publishes.len() as u64;
                 run.targets
                     .iter()
