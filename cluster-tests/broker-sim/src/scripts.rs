@@ -176,6 +176,8 @@ pub enum Script {
     ConnectionPerMessage,
     /// Channels that close beside a paused node keep no session, and their publishes arrive
     SensorsBesidePause,
+    /// A QoS 0 subscriber on a paused node delays no publisher's close, and gets the messages afterwards
+    Qos0BesidePause,
     /// A requester that reads slowly gets all its direct replies
     SlowRequester,
     /// A requester that has stopped reading loses direct replies, and its server goes on
@@ -300,6 +302,7 @@ impl Script {
             Script::DeletionBehindAck => leavers::scripts::deletion_behind_ack(&world).await,
             Script::ConnectionPerMessage => leavers::scripts::connection_per_message(&world).await,
             Script::SensorsBesidePause => leavers::scripts::sensors_beside_pause(&world).await,
+            Script::Qos0BesidePause => leavers::scripts::qos_0_beside_pause(&world).await,
             Script::SlowRequester => crate::bounds::replies::slow_requester(&world).await,
             Script::StoppedRequester => crate::bounds::replies::stopped_requester(&world).await,
             Script::FullTargets => commits::targets::full(&world).await,

@@ -496,6 +496,11 @@ fn what_closed_channels_leave_for_an_absent_node_arrives() {
 }
 
 #[test]
+fn a_close_does_not_wait_for_a_silent_qos_0_subscriber() {
+    passes("run 1 --script qos0-beside-pause");
+}
+
+#[test]
 fn only_a_requester_that_has_stopped_reading_loses_direct_replies() {
     passes("run 1 --script slow-requester");
     passes("run 1 --script stopped-requester");

@@ -8,13 +8,15 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use warren_broker::operations::Actor;
 use warren_broker::operations::admin::DeleteConditions;
+use warren_client::amqp091::Client;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::{BasicAck, QueueBind};
+use warren_proto::amqp091::{BasicAck, BasicQos, QueueBind};
+use warren_proto::mqtt::Qos;
 
 use super::{ARCHIVE, PREFETCH, UPLOADS, die_while_held, fill, number_of};
 use crate::clients::receiver::{Delivery, Mode, Receiver, Settlement};
 use crate::clients::sender::publish;
-use crate::clients::{Queue, connect, short};
+use crate::clients::{Queue, connect, mqtt, short};
 use crate::drawn::policy;
 use crate::faults::Fault;
 use crate::grey::scripts::{await_repair, inject, is_sound, unhindered};
@@ -226,5 +228,43 @@ pub async fn sensors_beside_pause(world: &World) -> Attempt {
         readings.sort_unstable();
         assert_eq!(readings, Vec::from_iter(0..READINGS), "{name}");
     }
+    Ok(())
+}
+
+/// Clients that connect for each message publish to the stored QoS 0 subscription of a paused node.
+pub async fn qos_0_beside_pause(world: &World) -> Attempt {
+    const PAUSED: usize = 2;
+    const READINGS: u64 = 20;
+    const TOPIC: &str = "meters";
+
+    let report = |sensor: &mut _| publish(sensor, "amq.topic", TOPIC, &Bytes::from("reading"));
+    let close = |sensor: Client| {
+        unhindered("a sensor's close", async {
+            sensor.close().await;
+            Ok(())
+        })
+    };
+    let mut subscriber = mqtt::Connection::open(PAUSED, "display", true, None).await?;
+    subscriber.subscribe(TOPIC, Qos::Zero).await?;
+    drop(subscriber);
+    sleep(Duration::from_secs(1)).await;
+
+    // This reading is sent before the node is suspected, so its own session has to keep it.
+    let mut early = connect(0).await?;
+    inject(world, Fault::Pause, PAUSED, 20_000).await;
+    report(&mut early);
+    early.call(BasicQos::default()).await?;
+    sleep(Duration::from_secs(3)).await;
+    close(early).await?;
+
+    for _ in 1..READINGS {
+        let mut sensor = connect(0).await?;
+        report(&mut sensor);
+        close(sensor).await?;
+    }
+
+    await_repair(world).await;
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(world.queue_stats("mqtt-subscription-displayqos0").await?.ready, READINGS);
     Ok(())
 }

@@ -88,10 +88,10 @@ impl Session {
                 linger.extend(served_at);
             }
 
-            // The caller need not wait for queues whose node is gone, although the session goes on trying them.
-            let awaits_only_gone_nodes = !self.publishing.needs_flush()
-                && self.driver.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost());
-            if awaits_only_gone_nodes {
+            // The caller need not wait for queues whose node is gone, or for unavailable QoS 0 queues, although the
+            // session goes on trying them.
+            let awaits_only_gone_nodes = self.awaits_only(OrderedStream::is_home_lost);
+            if self.awaits_only(|stream| stream.is_home_lost() || stream.is_decoupled()) {
                 linger.release_caller();
             }
 
@@ -129,6 +129,12 @@ impl Session {
         linger.release_caller();
     }
 
+    /// Whether every stream with pending operations is of this kind.
+    fn awaits_only(&self, is_of_kind: impl Fn(&OrderedStream) -> bool) -> bool {
+        !self.publishing.needs_flush()
+            && self.driver.streams.values().all(|stream| stream.pending().is_empty() || is_of_kind(stream))
+    }
+
     /// Moves the publishes that wait for paused queues to the node's [backlogs](super::closed), if it is certain that
     /// the queues have not received them.
     fn hand_over_publishes(&mut self, linger: &Linger) {
@@ -143,7 +149,8 @@ impl Session {
         for group in streams.select(|stream| is_due(stream) && stream.has_only_unsent_publishes()) {
             let Some(stream) = self.driver.streams.get_mut(&group) else { continue };
             let publishes = self.publishing.take_unsent(stream);
-            handover.add(stream.target(), publishes, stream.is_decoupled());
+            // The queue is paused, although a session this short may not have noticed that yet.
+            handover.add(stream.target(), publishes, stream.may_decouple());
 
             // Do not linger only to send `SessionGone` to a queue that keeps nothing for this session.
             if !linger.is_known_at(stream) {

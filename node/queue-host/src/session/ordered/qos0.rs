@@ -46,6 +46,11 @@ impl OrderedStream {
         self.coupling == Coupling::Decoupled && has_only_qos0_subscribers(&self.target)
     }
 
+    /// Whether publishers go on without this queue whenever it is unavailable.
+    pub fn may_decouple(&self) -> bool {
+        self.coupling != Coupling::Required && has_only_qos0_subscribers(&self.target)
+    }
+
     /// Makes publishers wait for the queue from now on. A restore or a source of dead letters needs that, because it
     /// deletes its own copy of a message upon the confirm.
     #[inline]
@@ -67,7 +72,7 @@ impl OrderedStream {
     }
 
     pub(in crate::session) fn decouple(&mut self, events: &mut Events) {
-        if self.coupling != Coupling::Required && has_only_qos0_subscribers(&self.target) {
+        if self.may_decouple() {
             self.coupling = Coupling::Decoupled;
             events.extend(self.buffer.release_publishers().map(|number| Event::Confirmed(number..number + 1)));
         }
