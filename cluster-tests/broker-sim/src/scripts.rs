@@ -106,6 +106,8 @@ pub enum Script {
     CrashedMajority,
     /// A leader on a node that `pause_minority` has paused brings back no lifted limit
     PausedMinority,
+    /// A limit can be lifted, and none comes back, while each of three nodes has legacy tables of its own
+    ThreeSides,
     /// Seven nodes keep their metadata and a queue while each of three zones fails in turn
     ZonesFail,
     /// A former leader that was paused does not judge a change of arguments by its outdated backlog
@@ -322,6 +324,7 @@ impl Script {
             Script::DivergedTables => crate::legacy::scripts::diverged_tables(&world).await,
             Script::CrashedMajority => crate::legacy::scripts::crashed_majority(&world).await,
             Script::PausedMinority => crate::legacy::scripts::paused_minority(&world).await,
+            Script::ThreeSides => crate::legacy::scripts::three_sides(&world).await,
             Script::ZonesFail => crate::zones::fail_in_turn(&world).await,
             Script::ChangeAtFormerLeader => crate::arguments::change_at_former_leader(&world).await,
             Script::ChangesAmidConversions => crate::arguments::changes_amid_conversions(&world).await,

@@ -41,6 +41,11 @@ fn outdated_legacy_tables_bring_back_no_limit() {
 }
 
 #[test]
+fn a_limit_can_be_lifted_while_no_side_of_the_legacy_tables_has_a_majority() {
+    passes("run 1 --script three-sides");
+}
+
+#[test]
 fn quorum_queues_keep_their_guarantees_in_partitions_of_the_legacy_store() {
     for (seed, handling) in [(2246, "Ignore"), (2278, "PauseMinority")] {
         let plan = simulate(&format!("sweep --from {seed} --count 1 --list")).unwrap();

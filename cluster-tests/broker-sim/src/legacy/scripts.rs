@@ -1,4 +1,4 @@
-//! Stories in which one of three nodes on the legacy store is cut off while a length limit is lifted.
+//! Stories in which a length limit is lifted while three nodes on the legacy store have different tables.
 
 use std::time::Duration;
 
@@ -49,6 +49,13 @@ pub async fn expect_depth(world: &World, node: usize, queue: &'static str, expec
     }
 }
 
+async fn clear_policy(world: &World, node: usize) -> Attempt {
+    let clear = world.operate(node, |broker| async move {
+        broker.parameters().clear_policy(&Actor::Operator, Kind::Policy, "/", JOBS).await
+    });
+    clear.await
+}
+
 /// Returns while [`LONE`] is still cut off, and the queue has more messages than its former limit.
 async fn lift_limit_in_partition(world: &World) -> Attempt {
     policy::set(world, JOBS, json!({"max-length": 5})).await?;
@@ -56,10 +63,7 @@ async fn lift_limit_in_partition(world: &World) -> Attempt {
 
     inject(world, Fault::Isolate, LONE, 2 * SETTLE.as_millis() as u64).await;
     sleep(SETTLE).await;
-    let clear = world.operate(1, |broker| async move {
-        broker.parameters().clear_policy(&Actor::Operator, Kind::Policy, "/", JOBS).await
-    });
-    clear.await?;
+    clear_policy(world, 1).await?;
     sleep(TICK).await;
     fill(1, JOBS, MESSAGES).await
 }
@@ -128,5 +132,30 @@ pub async fn crashed_majority(world: &World) -> Attempt {
 
 pub async fn paused_minority(world: &World) -> Attempt {
     lift_limit_in_partition(world).await?;
+    lead_from_lone_node(world).await
+}
+
+/// Every node writes while it is alone, so that no side's tables count for the queue afterwards.
+pub async fn three_sides(world: &World) -> Attempt {
+    policy::set(world, JOBS, json!({"max-length": 5})).await?;
+    Queue::new(JOBS, QueueKind::Quorum, 3).declare_at(1).await?;
+    for node in [0, 1] {
+        inject(world, Fault::Isolate, node, 3 * SETTLE.as_millis() as u64).await;
+    }
+    sleep(SETTLE).await;
+    for (node, queue) in ["first", "second", "third"].into_iter().enumerate() {
+        Queue::new(queue, QueueKind::Classic, 1).declare_at(node).await?;
+    }
+    await_repair(world).await;
+    sleep(SETTLE).await;
+
+    // The lone node keeps the limit in its tables, and leads only after the limit has been lifted.
+    move_leader(world, JOBS, 1).await?;
+    for node in [1, 2] {
+        clear_policy(world, node).await?;
+    }
+    sleep(TICK).await;
+    fill(1, JOBS, MESSAGES).await?;
+    expect_depth(world, 1, JOBS, MESSAGES).await?;
     lead_from_lone_node(world).await
 }

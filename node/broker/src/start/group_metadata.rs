@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use warren_cluster::feature_flags::{FeatureFlags, Release};
-use warren_cluster::metadata::Metadata;
+use warren_cluster::metadata::{Authority, Metadata};
 use warren_cluster::policy::QuorumSettings;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
@@ -50,8 +50,8 @@ impl GroupMetadata for NodeMetadata {
         self.metadata.missing_revision(&self.metadata.queue_of_group(group)?.vhost, limit)
     }
 
-    fn counts_for_queue(&self, group: GroupId, since: Option<Instant>) -> bool {
-        self.metadata.counts_for_queue(group, since)
+    fn authority_over(&self, group: GroupId, since: Option<Instant>) -> Authority {
+        self.metadata.authority_over(group, since)
     }
 
     fn settings(&self, group: GroupId) -> Option<QuorumSettings> {

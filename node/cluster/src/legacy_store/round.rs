@@ -4,6 +4,7 @@
 //! round also repairs: if a node died halfway through its commit, the next round spreads the batch from wherever it
 //! arrived.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -39,6 +40,8 @@ pub(super) struct RoundResult {
     /// The nodes that committed, with their new headers.
     pub headers: BTreeMap<String, Header>,
     pub replies: Vec<MetaResult>,
+    /// The nodes of each side whose tables have diverged from this node's, as far as they replied to the round's end.
+    pub other_sides: Vec<Vec<String>>,
     pub health: Health,
 }
 
@@ -165,6 +168,8 @@ impl<'s> Round<'s> {
             }
         }
 
+        let mut other_sides = self.sides_of(&partitions).await;
+
         let view = self.next_view(participants.keys().cloned().collect(), &store.members().await);
         let mut message = |node: &String| match participants.remove(node) {
             Some(mut batches) => {
@@ -178,6 +183,11 @@ impl<'s> Round<'s> {
         let peers: Vec<String> = self.locked.keys().filter(|node| **node != store.name).cloned().collect();
         let remote = join_all(peers.iter().map(|node| store.call(node, Call::Commit(message(node)))));
         let (local, remote) = join(local, remote).await;
+
+        // A node that went down during the round may only have seemed to lack another node's history.
+        for (silent, _) in peers.iter().zip(&remote).filter(|(_, reply)| reply.is_none()) {
+            other_sides.iter_mut().for_each(|side| side.retain(|node| node != silent));
+        }
 
         let (own, mut replies) = local.unzip();
         let committed = peers.iter().zip(remote).filter(|(node, _)| view.nodes.contains(node));
@@ -199,9 +209,34 @@ impl<'s> Round<'s> {
         if health.partitions.iter().any(|node| !before.partitions.contains(node)) {
             tracing::error!(nodes = ?health.partitions, "legacy store diverged; stop all nodes of the side to discard, then start them");
         }
-        let result = RoundResult { headers, replies: replies.unwrap_or_default(), health };
+        let result = RoundResult { headers, replies: replies.unwrap_or_default(), other_sides, health };
         store.env.note_round(self.began, &result);
         result
+    }
+
+    /// Groups locked nodes by the history of their tables. A node that is behind belongs to each side that it can join.
+    async fn sides_of(&self, nodes: &[String]) -> Vec<Vec<String>> {
+        let position = |node: &String| self.locked[node].header.position;
+        let mut newest_first = nodes.to_vec();
+        newest_first.sort_by_key(|node| Reverse(position(node).index));
+
+        let mut sides: Vec<Vec<String>> = Vec::new();
+        for node in newest_first {
+            let mut has_side = false;
+            for side in &mut sides {
+                let newest = &side[0];
+                if position(newest) == position(&node)
+                    || self.store.call(newest, Call::BatchesSince(position(&node))).await.is_some()
+                {
+                    side.push(node.clone());
+                    has_side = true;
+                }
+            }
+            if !has_side {
+                sides.push(vec![node]);
+            }
+        }
+        sides
     }
 
     fn next_view(&self, nodes: Vec<String>, members: &[String]) -> View {

@@ -130,10 +130,11 @@ impl Environment for NodeEnvironment {
     }
 
     fn note_round(&self, began: Instant, result: &RoundResult) {
+        let ids = |side: &Vec<String>| side.iter().map(|name| NodeId::of_name(name)).collect();
         self.metadata.note_legacy_round(OwnRound {
             began,
             committed: result.headers.keys().map(|name| NodeId::of_name(name)).collect(),
-            has_diverged: !result.health.partitions.is_empty(),
+            other_sides: result.other_sides.iter().map(ids).collect(),
         });
     }
 

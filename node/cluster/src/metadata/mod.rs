@@ -42,6 +42,7 @@ pub use compression::decompress;
 pub use lag::RouteBarrier;
 pub use machine::MetaMachine;
 pub use per_vhost::PerVhost;
+pub use side::Authority;
 pub use window::in_line_of;
 
 use deadline::Deadline;

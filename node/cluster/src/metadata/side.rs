@@ -4,17 +4,37 @@
 //! node can have a queue's whole log, lead that queue, and still have a limit that another side has lifted. A node's
 //! tables therefore *count* for a queue only while its side has a majority of that queue's replicas. Any two such sides
 //! share a node, so a leader that changes the queue's settings knows all that earlier leaders knew.
+//!
+//! The tables can diverge so that no side counts for a queue. Its leader may then still relax the rules that drop
+//! messages, or no operator could lift a limit until the partition is resolved.
+
+use std::collections::BTreeSet;
 
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::Metadata;
 
+/// What a node may do to a replicated queue by its own metadata.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Authority {
+    /// It must keep the queue's settings.
+    Keep,
+    /// It may relax the rules by which the queue drops messages, and must keep the other settings.
+    Relax,
+    /// It decides the queue's settings, and the routes of the messages that the queue passes on.
+    Decide,
+}
+
 #[derive(Default)]
 pub(super) struct Side {
     /// The nodes that took part in the latest commit, whichever node coordinated it. This is set before the commit's
     /// changes become visible, so a leader need not wait to apply a new policy.
     nodes: Vec<NodeId>,
+    /// The nodes that were last seen on this side since the tables diverged. A node keeps its side while it is down.
+    allies: BTreeSet<NodeId>,
+    /// The nodes that were last seen on each other side.
+    others: Vec<Vec<NodeId>>,
     own_round: Option<OwnRound>,
 }
 
@@ -22,66 +42,116 @@ pub(super) struct Side {
 pub(crate) struct OwnRound {
     pub began: Instant,
     pub committed: Vec<NodeId>,
-    /// Whether a node with other tables has replied.
-    pub has_diverged: bool,
+    /// The nodes with other tables that have replied, grouped by side.
+    pub other_sides: Vec<Vec<NodeId>>,
+}
+
+impl OwnRound {
+    fn has_diverged(&self) -> bool {
+        !self.other_sides.is_empty()
+    }
+
+    /// Whether the tables of `side` count for a queue.
+    fn counts(&self, side: &[NodeId], replicas: &[NodeId], cluster: &[NodeId]) -> bool {
+        let held = replicas.iter().filter(|node| side.contains(node)).count();
+        // Diverged tables may also lack replicas that the other side has added. So after a divergence, a side must
+        // have a majority of the cluster's nodes too.
+        2 * held > replicas.len() && (!self.has_diverged() || 2 * side.len() > cluster.len())
+    }
 }
 
 impl Side {
+    fn note_round(&mut self, round: OwnRound) {
+        let earlier = std::mem::replace(&mut self.others, round.other_sides.clone());
+        if round.has_diverged() {
+            let has_replied_elsewhere = |node: &NodeId| round.other_sides.iter().any(|side| side.contains(node));
+            self.allies.extend(&round.committed);
+            self.allies.retain(|ally| !has_replied_elsewhere(ally));
+
+            let is_absent = |node: &NodeId| !round.committed.contains(node) && !has_replied_elsewhere(node);
+            let has_new_node =
+                round.other_sides.iter().flatten().any(|node| !earlier.iter().any(|side| side.contains(node)));
+            for side in earlier.iter().filter(|side| side.iter().any(is_absent)) {
+                let absent = side.iter().copied().filter(is_absent);
+                match self.others.iter_mut().find(|present| present.iter().any(|node| side.contains(node))) {
+                    Some(present) => present.extend(absent),
+                    // A node that is seen for the first time may share the history of the absent ones.
+                    None if has_new_node => {}
+                    None => self.others.push(absent.collect()),
+                }
+            }
+        } else {
+            self.allies.clear();
+        }
+        self.own_round = Some(round);
+    }
+
     fn has_round_after(&self, time: Instant) -> bool {
         self.own_round.as_ref().is_some_and(|round| round.began > time)
     }
 
     /// Whether `node` is known to have tables with another history, or may have them.
     fn excludes(&self, node: NodeId) -> bool {
-        self.own_round.as_ref().is_some_and(|round| round.has_diverged) && !self.nodes.contains(&node)
+        self.own_round.as_ref().is_some_and(OwnRound::has_diverged) && !self.nodes.contains(&node)
     }
 
-    fn is_smaller(&self, cluster_size: usize) -> bool {
-        self.own_round.as_ref().is_some_and(|round| round.has_diverged) && 2 * self.nodes.len() < cluster_size
+    fn is_outnumbered(&self, cluster: &[NodeId]) -> bool {
+        self.others.iter().any(|side| 2 * side.len() > cluster.len())
     }
 
-    /// The `replicas` outside this side, if they are enough for their tables to count.
-    fn outnumbering(&self, replicas: &[NodeId], cluster_size: usize) -> Vec<NodeId> {
-        let others: Vec<NodeId> = replicas.iter().copied().filter(|node| self.excludes(*node)).collect();
-        let are_enough = 2 * others.len() > replicas.len() && self.is_smaller(cluster_size);
-        if are_enough { others } else { Vec::new() }
+    /// The `replicas` on another side whose tables count for their queue, or will once its nodes are back.
+    fn outnumbering(&self, replicas: &[NodeId], cluster: &[NodeId]) -> Vec<NodeId> {
+        let Some(round) = &self.own_round else { return Vec::new() };
+        let larger = self.others.iter().find(|side| round.counts(side, replicas, cluster));
+        replicas.iter().copied().filter(|node| larger.is_some_and(|side| side.contains(node))).collect()
     }
 
-    fn counts_for(&self, replicas: &[NodeId], cluster_size: usize, since: Option<Instant>) -> bool {
-        let Some(round) = &self.own_round else { return false };
-        let has_majority = |side: &[NodeId]| {
-            let held = replicas.iter().filter(|node| side.contains(node)).count();
-            // Diverged tables may also lack replicas that the other side has added. So after a divergence, a side must
-            // have a majority of the cluster's nodes too.
-            2 * held > replicas.len() && (!round.has_diverged || 2 * side.len() > cluster_size)
-        };
-
+    fn authority(&self, replicas: &[NodeId], cluster: &[NodeId], since: Option<Instant>) -> Authority {
         // A process that was paused still has the side from before the pause, so a new leader needs a newer round.
-        has_majority(&self.nodes) && since.is_none_or(|since| round.began > since && has_majority(&round.committed))
+        let is_recent = |round: &&OwnRound| since.is_none_or(|since| round.began > since);
+        let Some(round) = self.own_round.as_ref().filter(is_recent) else { return Authority::Keep };
+
+        let counts = |side: &[NodeId]| round.counts(side, replicas, cluster);
+        if counts(&self.nodes) && (since.is_none() || counts(&round.committed)) {
+            return Authority::Decide;
+        }
+
+        // A side that comes to count would bring back the limit that this side lifts. A node that has not been seen since
+        // the divergence may join any side.
+        let is_unseen =
+            |node: &NodeId| !self.allies.contains(node) && !self.others.iter().any(|side| side.contains(node));
+        let unseen: Vec<NodeId> = cluster.iter().copied().filter(is_unseen).collect();
+        let may_come_to_count = |side: &Vec<NodeId>| counts(&[side.as_slice(), &unseen].concat());
+        if round.has_diverged() && !self.others.iter().any(may_come_to_count) {
+            Authority::Relax
+        } else {
+            Authority::Keep
+        }
     }
 }
 
 impl Metadata {
-    /// Whether this node's metadata may decide a queue's settings, and the routes of the messages that the queue passes
-    /// on. With `since`, a commit round that began after that time must have confirmed the node's side. If no such
-    /// round has run, one is requested.
+    /// What this node may do to a queue by its own metadata. With `since`, a commit round that began after that time
+    /// must have confirmed the node's side. If no such round has run, one is requested.
     ///
-    /// Always true on the Raft store, and for a queue that is unreplicated or deleted.
-    pub fn counts_for_queue(&self, group: GroupId, since: Option<Instant>) -> bool {
+    /// Always [`Authority::Decide`] on the Raft store, and for a queue that is unreplicated or deleted.
+    pub fn authority_over(&self, group: GroupId, since: Option<Instant>) -> Authority {
         if !self.is_legacy() {
-            return true;
+            return Authority::Decide;
         }
-        let Some(queue) = self.queue_of_group(group).filter(|queue| queue.is_replicated()) else { return true };
+        let Some(queue) = self.queue_of_group(group).filter(|queue| queue.is_replicated()) else {
+            return Authority::Decide;
+        };
 
         let replicas: Vec<NodeId> = queue.members.iter().map(|member| member.node).collect();
-        let cluster_size = self.projections().peek().nodes().count();
+        let cluster = self.node_ids();
         let side = self.shared.gate.side.lock();
         // Request a round now instead of waiting for the next probe: until a round ends, the queue keeps enforcing a
         // limit even if an operator lifts it.
         if since.is_some_and(|since| !side.has_round_after(since)) {
             self.shared.gate.request_round();
         }
-        side.counts_for(&replicas, cluster_size, since)
+        side.authority(&replicas, &cluster, since)
     }
 
     /// Whether the legacy tables have diverged, and `node` is not on this node's side.
@@ -89,10 +159,10 @@ impl Metadata {
         self.is_legacy() && self.shared.gate.side.lock().excludes(node)
     }
 
-    /// Whether the legacy tables have diverged, and this node's side has fewer than half of the nodes.
+    /// Whether the legacy tables have diverged, and another side has a majority of the nodes.
     pub fn is_on_smaller_side(&self) -> bool {
-        let cluster_size = self.projections().peek().nodes().count();
-        self.is_legacy() && self.shared.gate.side.lock().is_smaller(cluster_size)
+        let cluster = self.node_ids();
+        self.is_legacy() && self.shared.gate.side.lock().is_outnumbered(&cluster)
     }
 
     /// The nodes that should lead a queue in place of this one, because this node is on the smaller side of diverged
@@ -101,8 +171,12 @@ impl Metadata {
         if !self.is_legacy() {
             return Vec::new();
         }
-        let cluster_size = self.projections().peek().nodes().count();
-        self.shared.gate.side.lock().outnumbering(replicas, cluster_size)
+        let cluster = self.node_ids();
+        self.shared.gate.side.lock().outnumbering(replicas, &cluster)
+    }
+
+    fn node_ids(&self) -> Vec<NodeId> {
+        self.projections().peek().nodes().map(|node| NodeId::of_name(&node.name)).collect()
     }
 
     pub(crate) fn set_legacy_side(&self, nodes: Vec<NodeId>) {
@@ -110,7 +184,7 @@ impl Metadata {
     }
 
     pub(crate) fn note_legacy_round(&self, round: OwnRound) {
-        self.shared.gate.side.lock().own_round = Some(round);
+        self.shared.gate.side.lock().note_round(round);
     }
 }
 
@@ -118,31 +192,97 @@ impl Metadata {
 mod tests {
     use std::time::Duration;
 
+    use super::Authority::{Decide, Keep, Relax};
     use super::*;
+
+    const THREE: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+    const FIVE: [NodeId; 5] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)];
 
     fn ids(numbers: &[u64]) -> Vec<NodeId> {
         numbers.iter().copied().map(NodeId).collect()
     }
 
-    fn side(nodes: &[u64], began: Instant, has_diverged: bool) -> Side {
-        Side { nodes: ids(nodes), own_round: Some(OwnRound { began, committed: ids(nodes), has_diverged }) }
+    fn commit(side: &mut Side, nodes: &[u64], others: &[&[u64]], began: Instant) {
+        side.nodes = ids(nodes);
+        side.note_round(OwnRound {
+            began,
+            committed: ids(nodes),
+            other_sides: others.iter().copied().map(ids).collect(),
+        });
+    }
+
+    fn side(nodes: &[u64], others: &[&[u64]]) -> Side {
+        let mut side = Side::default();
+        commit(&mut side, nodes, others, Instant::now());
+        side
     }
 
     #[test]
     fn a_side_needs_a_majority_of_the_replicas_and_once_diverged_of_the_nodes() {
-        let counts =
-            |nodes: &[u64], diverged| side(nodes, Instant::now(), diverged).counts_for(&ids(&[1, 2, 3]), 5, None);
-        assert!(counts(&[1, 2], false), "three of the five nodes may be down");
-        assert!(!counts(&[3, 4, 5], false));
-        assert!(!counts(&[1, 2], true));
-        assert!(counts(&[1, 2, 4], true));
+        let decides = |nodes, others| side(nodes, others).authority(&THREE, &FIVE, None) == Decide;
+        assert!(decides(&[1, 2], &[]), "three of the five nodes may be down");
+        assert!(!decides(&[3, 4, 5], &[]));
+        assert!(!decides(&[1, 2], &[&[3]]));
+        assert!(decides(&[1, 2, 4], &[&[3]]));
     }
 
     #[test]
     fn a_round_from_before_an_election_confirms_nothing() {
         let elected = Instant::now();
-        let counts = |began| side(&[1, 2, 3], began, false).counts_for(&ids(&[1, 2, 3]), 3, Some(elected));
-        assert!(!counts(elected));
-        assert!(counts(elected + Duration::from_millis(1)));
+        let authority = |began| {
+            let mut side = Side::default();
+            commit(&mut side, &[1, 2, 3], &[], began);
+            side.authority(&THREE, &THREE, Some(elected))
+        };
+        assert_eq!(authority(elected), Keep);
+        assert_eq!(authority(elected + Duration::from_millis(1)), Decide);
+    }
+
+    #[test]
+    fn limits_are_relaxed_only_where_no_other_side_can_count() {
+        let authority = |nodes, others, cluster| side(nodes, others).authority(&THREE, cluster, None);
+        assert_eq!(authority(&[1], &[&[2], &[3]], &THREE), Relax);
+        assert_eq!(authority(&[1, 2], &[&[3, 4]], &FIVE[..4]), Relax);
+        assert_eq!(authority(&[1, 2], &[&[3, 4, 5]], &FIVE), Relax, "the larger side has one replica");
+        assert_eq!(authority(&[3, 4, 5], &[&[1, 2]], &FIVE), Relax);
+
+        assert_eq!(authority(&[1], &[&[2, 3]], &THREE), Keep);
+        assert_eq!(authority(&[1], &[&[2]], &THREE), Keep, "the third node may join the other side");
+        assert_eq!(authority(&[1], &[], &THREE), Keep);
+    }
+
+    #[test]
+    fn the_larger_side_relaxes_limits_while_one_of_its_nodes_is_down() {
+        let mut larger = side(&[1, 2], &[&[3]]);
+        commit(&mut larger, &[1], &[&[3]], Instant::now());
+        assert_eq!(larger.authority(&THREE, &THREE, None), Relax);
+
+        commit(&mut larger, &[1], &[&[2, 3]], Instant::now());
+        commit(&mut larger, &[1], &[&[3]], Instant::now());
+        assert_eq!(larger.authority(&THREE, &THREE, None), Keep, "that node has changed sides");
+    }
+
+    #[test]
+    fn another_side_keeps_its_nodes_that_are_down() {
+        let mut lone = side(&[1], &[&[2, 3]]);
+        commit(&mut lone, &[1], &[&[2]], Instant::now());
+        assert_eq!(lone.outnumbering(&THREE, &THREE), ids(&[2, 3]));
+
+        let mut third = side(&[1], &[&[2], &[3]]);
+        commit(&mut third, &[1], &[&[2]], Instant::now());
+        assert_eq!(third.outnumbering(&THREE, &THREE), []);
+        assert_eq!(third.authority(&THREE, &THREE, None), Relax);
+
+        let mut unsure = side(&[1], &[&[3]]);
+        commit(&mut unsure, &[1], &[&[2]], Instant::now());
+        assert_eq!(unsure.authority(&THREE, &THREE, None), Keep, "the two were never seen at once");
+    }
+
+    #[test]
+    fn a_leader_leaves_only_for_a_side_that_counts() {
+        assert_eq!(side(&[1], &[&[2, 3]]).outnumbering(&THREE, &THREE), ids(&[2, 3]));
+        assert_eq!(side(&[1], &[&[2], &[3]]).outnumbering(&THREE, &THREE), []);
+        assert_eq!(side(&[1], &[&[2]]).outnumbering(&THREE, &THREE), []);
+        assert_eq!(side(&[1, 2], &[&[3, 4, 5]]).outnumbering(&THREE, &FIVE), []);
     }
 }

@@ -13,6 +13,7 @@ mod mirroring;
 mod options;
 mod priority_mode;
 mod protection;
+mod relax;
 pub mod settings;
 mod sources;
 mod stream;
@@ -37,6 +38,7 @@ pub use options::{
 };
 pub use priority_mode::priority_mode;
 pub use protection::{PROTECTION_KEY, protector};
+pub use relax::{relaxed_quorum_config, relaxed_stream_config};
 pub use stream::{
     INITIAL_OFFSET_ARGUMENT, initial_cluster_size, initial_offset, parse_offset, stream_config,
     stream_config_under_quota,

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use warren_cluster::metadata::Metadata;
+use warren_cluster::metadata::{Authority, Metadata};
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
@@ -39,7 +39,7 @@ impl Fence {
         if *self != Fence::Passed && !self.is_backing_off() {
             let is_current = metadata.has_majority()
                 && metadata.fence(TIMEOUT).await.is_ok()
-                && metadata.counts_for_queue(source, None);
+                && metadata.authority_over(source, None) == Authority::Decide;
             *self =
                 if is_current { Fence::Passed } else { Fence::Failed { retry_at: Instant::now() + RETRY_INTERVAL } };
         }

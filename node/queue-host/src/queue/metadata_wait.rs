@@ -3,6 +3,7 @@
 //! A member can have its queue's whole log and still be behind in the metadata, or have legacy tables that have diverged.
 //! If it then led, it would bring back a former length limit or retention, and drop the messages beyond it.
 
+use warren_cluster::metadata::Authority;
 use warren_env::time::Instant;
 use warren_proto::ids::Reference;
 use warren_raft::machine::GroupCx;
@@ -16,29 +17,39 @@ pub(super) struct MetadataWait {
     awaited: Option<Reference>,
     /// The time of the leader's first check, which is after its election.
     since: Option<Instant>,
-    is_waiting: bool,
+    /// The result of the last check.
+    authority: Authority,
 }
 
 impl Default for MetadataWait {
     fn default() -> Self {
-        MetadataWait { awaited: Some(Reference(u64::MAX)), since: None, is_waiting: false }
+        MetadataWait { awaited: Some(Reference(u64::MAX)), since: None, authority: Authority::Decide }
     }
 }
 
 impl MetadataWait {
-    /// Whether the leader may take its queue's settings from this node's metadata. On the legacy store, a partition can
+    /// How far the leader may take its queue's settings from this node's metadata. On the legacy store, a partition can
     /// make it wait again.
-    pub fn is_over(&mut self, context: &GroupContext, cx: &GroupCx<'_>) -> bool {
+    pub fn check(&mut self, context: &GroupContext, cx: &GroupCx<'_>) -> Authority {
         self.awaited = self.awaited.and_then(|limit| context.metadata.missing_revision(cx.group, limit));
 
         // A queue's first leader has no predecessor whose settings it could undo.
         let since = (cx.term > 1).then(|| *self.since.get_or_insert_with(Instant::now));
-        self.is_waiting = self.awaited.is_some() || !context.metadata.counts_for_queue(cx.group, since);
-        !self.is_waiting
+        self.authority = match self.awaited {
+            Some(_) => Authority::Keep,
+            None => context.metadata.authority_over(cx.group, since),
+        };
+        self.authority
     }
 
-    /// Whether the last check failed, so that the leader has to check again.
+    /// Whether the leader may do more than at the last check.
+    pub fn has_advanced(&mut self, context: &GroupContext, cx: &GroupCx<'_>) -> bool {
+        let before = self.authority;
+        self.is_waiting() && self.check(context, cx) > before
+    }
+
+    /// Whether the leader could not decide at the last check, so that it has to check again.
     pub fn is_waiting(&self) -> bool {
-        self.is_waiting
+        self.authority != Authority::Decide
     }
 }

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use warren_cluster::metadata::Authority;
 use warren_cluster::policy::QuorumSettings;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
@@ -71,9 +72,9 @@ pub trait GroupMetadata: Send + Sync {
     /// The newest revision up to `limit` that may concern the queue, if this node has heard of it and not applied it.
     fn missing_revision(&self, group: GroupId, limit: Reference) -> Option<Reference>;
 
-    /// Whether this node's metadata may decide the queue's settings. On the legacy store it may not while the node
+    /// What this node may do to the queue by its own metadata. On the legacy store it may not decide while the node
     /// could be behind, or on another side of a partition. With `since`, both must have been ruled out after that time.
-    fn counts_for_queue(&self, group: GroupId, since: Option<Instant>) -> bool;
+    fn authority_over(&self, group: GroupId, since: Option<Instant>) -> Authority;
 
     /// Called by a leader for each unreachable node that has sessions at its queue. If that node has left the cluster,
     /// the member gets [`NodesLeft`](super::GroupRequest::NodesLeft).

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use warren_cluster::metadata::Authority;
 use warren_cluster::policy::QuorumSettings;
 use warren_proto::batch::Batch;
 use warren_proto::ids::{GroupId, Reference, SessionRef};
@@ -60,8 +61,8 @@ impl GroupMetadata for FakeMetadata {
         self.missing.lock().iter().copied().filter(|revision| *revision <= limit).max()
     }
 
-    fn counts_for_queue(&self, _: GroupId, _: Option<warren_env::time::Instant>) -> bool {
-        true
+    fn authority_over(&self, _: GroupId, _: Option<warren_env::time::Instant>) -> Authority {
+        Authority::Decide
     }
 
     fn report_unreachable(&self, group: GroupId, node: NodeId) {

@@ -1,5 +1,7 @@
 //! The leader's periodic work. A stream without sessions and without an age limit has no timer.
 
+use warren_cluster::metadata::Authority;
+use warren_cluster::policy;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{NodeId, SessionRef};
 use warren_queues::stream::Operation;
@@ -41,11 +43,16 @@ impl StreamMachine {
 
     /// Appends the configuration that the stream should have, unless it has it.
     pub(super) fn configure(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        if !self.leader.metadata_wait.is_over(&self.context, cx) {
+        let authority = self.leader.metadata_wait.check(&self.context, cx);
+        if authority == Authority::Keep {
             return;
         }
-        let Some(wanted) = self.streams.metadata.stream_config(cx.group) else { return };
-        if self.leader.config.replace(wanted).unwrap_or(self.stream.config()) != wanted {
+        let Some(own) = self.streams.metadata.stream_config(cx.group) else { return };
+        let latest = self.leader.config.unwrap_or(self.stream.config());
+        let wanted = if authority == Authority::Relax { policy::relaxed_stream_config(latest, own) } else { own };
+
+        self.leader.config = Some(wanted);
+        if latest != wanted {
             append(Operation::Configure(wanted), out);
         }
     }

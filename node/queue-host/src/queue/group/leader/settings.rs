@@ -2,7 +2,8 @@
 //!
 //! All members therefore switch at the same message, whatever their own metadata says.
 
-use warren_cluster::policy::QuorumSettings;
+use warren_cluster::metadata::Authority;
+use warren_cluster::policy::{self, QuorumSettings};
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, MachineVersion, Reference};
@@ -69,10 +70,10 @@ impl SettingsSync {
         self.due_at == 0
     }
 
-    /// Whether the wait for the metadata has ended since the last check. The leader must then update its settings
+    /// Whether the wait for the metadata has advanced since the last check. The leader must then update its settings
     /// first, so that no request is subject to a limit that was lifted during the wait.
     pub fn poll_wait(&mut self, replica: &Replica, cx: &GroupCx<'_>) -> bool {
-        self.metadata_wait.is_waiting() && self.metadata_wait.is_over(&replica.context, cx)
+        self.metadata_wait.has_advanced(&replica.context, cx)
     }
 
     /// Whether the last comparison lacked the policies, since this node had not caught up with the metadata.
@@ -107,8 +108,9 @@ impl SettingsSync {
 
     /// Appends each setting that the queue should have and lacks.
     pub fn sync(&mut self, replica: &mut Replica, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        let authority = self.metadata_wait.check(&replica.context, cx);
         // A new log has no settings to undo, and its first message must meet the policies.
-        let is_current = self.metadata_wait.is_over(&replica.context, cx) || is_new(replica);
+        let is_current = authority == Authority::Decide || is_new(replica);
         let known = if is_current { replica.context.metadata.settings(cx.group) } else { None };
         self.is_unknown = known.is_none();
         self.due_at = cx.now_ms + if self.is_unknown { RECHECK_MS } else { CONFIGURE_MS };
@@ -118,6 +120,12 @@ impl SettingsSync {
 
         for setting in self.wanted(replica, known, out.effective()) {
             self.propose(replica, setting, out, cx);
+        }
+        if authority == Authority::Relax
+            && let Some(own) = replica.context.metadata.settings(cx.group)
+        {
+            let latest = self.appended_config().unwrap_or(replica.queue.config());
+            self.propose(replica, Setting::Config(policy::relaxed_quorum_config(latest, &own.config)), out, cx);
         }
 
         // Before machine version 5, the legacy worker passes on the dead letters that the queue keeps. From version 5
