@@ -151,11 +151,12 @@ impl Switch {
         let mut frame = [0; FRAME];
         while !self.wires.ends.load(Ordering::Relaxed) {
             self.wait();
-            let links = self.wires.links.lock().unwrap_or_else(PoisonError::into_inner).clone();
             for from in 0..self.ports.len() {
                 for _ in 0..TURN {
                     let Ok(length) = (&self.ports[from]).read(&mut frame) else { break };
                     if length >= HEADER {
+                        // Read the state after the frame, so that no frame sent after a cut meets the state before it.
+                        let links = self.wires.links.lock().unwrap_or_else(PoisonError::into_inner).clone();
                         self.take(from, &frame[..length], &links);
                     }
                 }
