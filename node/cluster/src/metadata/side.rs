@@ -176,7 +176,7 @@ impl Metadata {
     }
 
     fn node_ids(&self) -> Vec<NodeId> {
-        self.projections().peek().nodes().map(|node| NodeId::of_name(&node.name)).collect()
+        self.projections().peek().nodes().map(|node| node.id).collect()
     }
 
     pub(crate) fn set_legacy_side(&self, nodes: Vec<NodeId>) {
