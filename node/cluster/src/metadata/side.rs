@@ -51,6 +51,24 @@ impl OwnRound {
         !self.other_sides.is_empty()
     }
 
+    /// The other sides, including the nodes that took no part in this round and were on one of the `earlier` sides.
+    fn other_sides_with_absent_nodes(&self, earlier: &[Vec<NodeId>]) -> Vec<Vec<NodeId>> {
+        let is_absent = |node: &NodeId| !self.committed.contains(node) && !is_on_any(&self.other_sides, *node);
+        let has_new_node = self.other_sides.iter().flatten().any(|node| !is_on_any(earlier, *node));
+
+        let mut sides = self.other_sides.clone();
+        for side in earlier.iter().filter(|side| side.iter().any(is_absent)) {
+            let absent = side.iter().copied().filter(is_absent);
+            match sides.iter_mut().find(|present| present.iter().any(|node| side.contains(node))) {
+                Some(present) => present.extend(absent),
+                // A node that is seen for the first time may share the history of the absent nodes.
+                None if has_new_node => {}
+                None => sides.push(absent.collect()),
+            }
+        }
+        sides
+    }
+
     /// Whether the tables of `side` count for a queue.
     fn counts(&self, side: &[NodeId], replicas: &[NodeId], cluster: &[NodeId]) -> bool {
         let held = replicas.iter().filter(|node| side.contains(node)).count();
@@ -62,26 +80,13 @@ impl OwnRound {
 
 impl Side {
     fn note_round(&mut self, round: OwnRound) {
-        let earlier = std::mem::replace(&mut self.others, round.other_sides.clone());
         if round.has_diverged() {
-            let has_replied_elsewhere = |node: &NodeId| round.other_sides.iter().any(|side| side.contains(node));
             self.allies.extend(&round.committed);
-            self.allies.retain(|ally| !has_replied_elsewhere(ally));
-
-            let is_absent = |node: &NodeId| !round.committed.contains(node) && !has_replied_elsewhere(node);
-            let has_new_node =
-                round.other_sides.iter().flatten().any(|node| !earlier.iter().any(|side| side.contains(node)));
-            for side in earlier.iter().filter(|side| side.iter().any(is_absent)) {
-                let absent = side.iter().copied().filter(is_absent);
-                match self.others.iter_mut().find(|present| present.iter().any(|node| side.contains(node))) {
-                    Some(present) => present.extend(absent),
-                    // A node that is seen for the first time may share the history of the absent ones.
-                    None if has_new_node => {}
-                    None => self.others.push(absent.collect()),
-                }
-            }
+            self.allies.retain(|ally| !is_on_any(&round.other_sides, *ally));
+            self.others = round.other_sides_with_absent_nodes(&self.others);
         } else {
             self.allies.clear();
+            self.others.clear();
         }
         self.own_round = Some(round);
     }
@@ -118,8 +123,7 @@ impl Side {
 
         // A side that comes to count would bring back the limit that this side lifts. A node that has not been seen since
         // the divergence may join any side.
-        let is_unseen =
-            |node: &NodeId| !self.allies.contains(node) && !self.others.iter().any(|side| side.contains(node));
+        let is_unseen = |node: &NodeId| !self.allies.contains(node) && !is_on_any(&self.others, *node);
         let unseen: Vec<NodeId> = cluster.iter().copied().filter(is_unseen).collect();
         let may_come_to_count = |side: &Vec<NodeId>| counts(&[side.as_slice(), &unseen].concat());
         if round.has_diverged() && !self.others.iter().any(may_come_to_count) {
@@ -128,6 +132,10 @@ impl Side {
             Authority::Keep
         }
     }
+}
+
+fn is_on_any(sides: &[Vec<NodeId>], node: NodeId) -> bool {
+    sides.iter().any(|side| side.contains(&node))
 }
 
 impl Metadata {
