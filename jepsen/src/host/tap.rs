@@ -155,7 +155,7 @@ impl Switch {
                 for _ in 0..TURN {
                     let Ok(length) = (&self.ports[from]).read(&mut frame) else { break };
                     if length >= HEADER {
-                        // Read the state after the frame, so that no frame sent after a cut meets the state before it.
+                        // Look the links up for each frame, or a frame could cross a link that has just been cut.
                         let links = self.wires.links.lock().unwrap_or_else(PoisonError::into_inner).clone();
                         self.take(from, &frame[..length], &links);
                     }

@@ -40,7 +40,7 @@ pub(super) struct RoundResult {
     /// The nodes that committed, with their new headers.
     pub headers: BTreeMap<String, Header>,
     pub replies: Vec<MetaResult>,
-    /// The nodes of each side whose tables have diverged from this node's, as far as they replied to the round's end.
+    /// The nodes whose tables have diverged from this node's, grouped by side. A node that missed the unlock is left out.
     pub other_sides: Vec<Vec<String>>,
     pub health: Health,
 }

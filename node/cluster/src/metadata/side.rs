@@ -5,8 +5,8 @@
 //! tables therefore *count* for a queue only while its side has a majority of that queue's replicas. Any two such sides
 //! share a node, so a leader that changes the queue's settings knows all that earlier leaders knew.
 //!
-//! The tables can diverge so that no side counts for a queue. Its leader may then still relax the rules that drop
-//! messages, or no operator could lift a limit until the partition is resolved.
+//! The tables can diverge so that no side counts for a queue. The queue's leader may then still relax the rules
+//! that drop messages. Otherwise no operator could lift a limit until the partition is resolved.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +18,11 @@ use super::Metadata;
 /// What a node may do to a replicated queue by its own metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Authority {
-    /// It must keep the queue's settings.
+    /// The node must keep the queue's settings.
     Keep,
-    /// It may relax the rules by which the queue drops messages, and must keep the other settings.
+    /// The node may relax the rules by which the queue drops messages, and must keep the other settings.
     Relax,
-    /// It decides the queue's settings, and the routes of the messages that the queue passes on.
+    /// The node decides the queue's settings, and the routes of the messages that the queue passes on.
     Decide,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Side {
 pub(crate) struct OwnRound {
     pub began: Instant,
     pub committed: Vec<NodeId>,
-    /// The nodes with other tables that have replied, grouped by side.
+    /// The nodes that have replied and whose tables have diverged from this node's, grouped by side.
     pub other_sides: Vec<Vec<NodeId>>,
 }
 
@@ -69,7 +69,7 @@ impl OwnRound {
         sides
     }
 
-    /// Whether the tables of `side` count for a queue.
+    /// Whether the tables of `side` may decide the settings of a queue that has these `replicas`.
     fn counts(&self, side: &[NodeId], replicas: &[NodeId], cluster: &[NodeId]) -> bool {
         let held = replicas.iter().filter(|node| side.contains(node)).count();
         // Diverged tables may also lack replicas that the other side has added. So after a divergence, a side must

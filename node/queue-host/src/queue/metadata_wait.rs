@@ -29,7 +29,7 @@ impl Default for MetadataWait {
 
 impl MetadataWait {
     /// How far the leader may take its queue's settings from this node's metadata. On the legacy store, a partition can
-    /// make it wait again.
+    /// make the leader wait again.
     pub fn check(&mut self, context: &GroupContext, cx: &GroupCx<'_>) -> Authority {
         self.awaited = self.awaited.and_then(|limit| context.metadata.missing_revision(cx.group, limit));
 
@@ -48,7 +48,7 @@ impl MetadataWait {
         self.is_waiting() && self.check(context, cx) > before
     }
 
-    /// Whether the leader could not decide at the last check, so that it has to check again.
+    /// Whether the leader has to check again, because the last check gave less than [`Authority::Decide`].
     pub fn is_waiting(&self) -> bool {
         self.authority != Authority::Decide
     }

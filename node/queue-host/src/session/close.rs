@@ -90,12 +90,12 @@ impl Session {
 
             // The caller need not wait for queues whose node is gone, or for unavailable QoS 0 queues, although the
             // session goes on trying them.
-            let awaits_only_gone_nodes = self.awaits_only(OrderedStream::is_home_lost);
             if self.awaits_only(|stream| stream.is_home_lost() || stream.is_decoupled()) {
                 linger.release_caller();
             }
 
             let pending = self.driver.streams.load().publishes;
+            let awaits_only_gone_nodes = self.awaits_only(OrderedStream::is_home_lost);
             let tick_at = ticked_at + if awaits_only_gone_nodes { ABSENT_TICK } else { LINGER_TICK };
             tokio::select! {
                 event = receiver.recv() => match event {
@@ -129,7 +129,7 @@ impl Session {
         linger.release_caller();
     }
 
-    /// Whether every stream with pending operations is of this kind.
+    /// Whether every stream with pending operations satisfies `is_of_kind`, and nothing remains to be flushed.
     fn awaits_only(&self, is_of_kind: impl Fn(&OrderedStream) -> bool) -> bool {
         !self.publishing.needs_flush()
             && self.driver.streams.values().all(|stream| stream.pending().is_empty() || is_of_kind(stream))
@@ -149,7 +149,7 @@ impl Session {
         for group in streams.select(|stream| is_due(stream) && stream.has_only_unsent_publishes()) {
             let Some(stream) = self.driver.streams.get_mut(&group) else { continue };
             let publishes = self.publishing.take_unsent(stream);
-            // The queue is paused, although a session this short may not have noticed that yet.
+            // Ask whether the stream may decouple, since a short session can close before its stream has done so.
             handover.add(stream.target(), publishes, stream.may_decouple());
 
             // Do not linger only to send `SessionGone` to a queue that keeps nothing for this session.

@@ -36,7 +36,7 @@ pub(super) fn budget() -> Budget {
     Budget::new(MIN_BYTES)
 }
 
-/// Its disk has no space, so its spools stay in memory.
+/// An owner whose directory has no free space, so that spools stay in memory.
 pub(super) fn spool_owner() -> Arc<SpoolOwner> {
     let directory = Arc::new(SpoolDirectory::new("unused".as_ref(), || Ok(0)));
     let account = budget().intake.account("/");

@@ -305,7 +305,7 @@ impl Run<'_> {
     async fn check(&self, step: &mut Step) -> Result<Vec<Plan>, AdminError> {
         let (Some(node), Costs::WithArguments(mode)) = (self.target.node, self.costs) else { return Ok(Vec::new()) };
 
-        // Include the new policies, since they alone decide how much room a queue has that the step creates.
+        // Write the new policies too. A queue that this step creates gets its length limit from those policies.
         let writes: Vec<Write> = step.staged.iter().map(Staged::write).chain(step.objects.iter().cloned()).collect();
         let after = node.metadata.fork();
         let on_copy = Run::new(Target { metadata: &after, ..self.target }, self.actor, self.count, self.costs);

@@ -1,7 +1,8 @@
 //! Moves leaders off the smaller side of diverged legacy tables.
 //!
-//! A leader on that side keeps its queue's settings. It would go on dropping messages by a limit that an operator has
-//! lifted on both sides. So it leaves at once, also where leaders do not [return](super::leader_return) by themselves.
+//! A leader on that side keeps its queue's settings. The queue would go on dropping messages by a limit that an
+//! operator has lifted on both sides. So the leader leaves at once, also where leaders do not
+//! [return](super::leader_return) by themselves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +14,11 @@ use warren_proto::ids::NodeId;
 
 use crate::{peers, queues};
 
-/// Each transfer pauses its queue, and one that fails pauses it for longer. These waits bound how often that happens.
+/// A leadership transfer pauses its queue, and for longer if the transfer fails. These waits space the pauses out.
 const WAIT_AFTER_SUCCESS: Duration = Duration::from_secs(1);
 const WAIT_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
-/// Runs for as long as the legacy store holds the metadata.
+/// Moves this node's leaders whenever the node is on the smaller side. Returns once the Raft store holds the metadata.
 #[warren_env::boxed]
 pub async fn run(broker: Arc<Broker>) {
     let mut round = 0;
