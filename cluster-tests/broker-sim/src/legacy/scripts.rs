@@ -22,6 +22,7 @@ use crate::scripts::confirmed;
 use crate::world::{Attempt, TICK, World};
 
 const JOBS: &str = "jobs";
+const LOG: &str = "log";
 const MESSAGES: u64 = 20;
 /// The node that is cut off. Its name comes first, so it would win a tie between sides of one node each.
 const LONE: usize = 0;
@@ -49,9 +50,9 @@ pub async fn expect_depth(world: &World, node: usize, queue: &'static str, expec
     }
 }
 
-async fn clear_policy(world: &World, node: usize) -> Attempt {
+async fn clear_policy(world: &World, node: usize, policy: &'static str) -> Attempt {
     let clear = world.operate(node, |broker| async move {
-        broker.parameters().clear_policy(&Actor::Operator, Kind::Policy, "/", JOBS).await
+        broker.parameters().clear_policy(&Actor::Operator, Kind::Policy, "/", policy).await
     });
     clear.await
 }
@@ -63,7 +64,7 @@ async fn lift_limit_in_partition(world: &World) -> Attempt {
 
     inject(world, Fault::Isolate, LONE, 2 * SETTLE.as_millis() as u64).await;
     sleep(SETTLE).await;
-    clear_policy(world, 1).await?;
+    clear_policy(world, 1, JOBS).await?;
     sleep(TICK).await;
     fill(1, JOBS, MESSAGES).await
 }
@@ -135,10 +136,28 @@ pub async fn paused_minority(world: &World) -> Attempt {
     lead_from_lone_node(world).await
 }
 
+/// The stream drops messages by its retention, and no more once every side has cleared the policy.
+async fn lift_retention(world: &World) -> Attempt {
+    fill(1, LOG, MESSAGES).await?;
+    sleep(SETTLE).await;
+    let retained = world.queue_stats(LOG).await?.ready;
+    assert!(retained < MESSAGES, "the retention has dropped nothing");
+
+    for node in 0..world.plan.nodes {
+        clear_policy(world, node, LOG).await?;
+    }
+    sleep(TICK).await;
+    fill(1, LOG, MESSAGES).await?;
+    sleep(SETTLE).await;
+    expect_depth(world, 1, LOG, retained + MESSAGES).await
+}
+
 /// Every node writes while it is alone, so that no side's tables count for the queue afterwards.
 pub async fn three_sides(world: &World) -> Attempt {
     policy::set(world, JOBS, json!({"max-length": 5})).await?;
     Queue::new(JOBS, QueueKind::Quorum, 3).declare_at(1).await?;
+    policy::set(world, LOG, json!({"max-length-bytes": 200})).await?;
+    Queue::new(LOG, QueueKind::Stream, 3).with("x-stream-max-segment-size-bytes", 100_i64).declare_at(1).await?;
     for node in [0, 1] {
         inject(world, Fault::Isolate, node, 3 * SETTLE.as_millis() as u64).await;
     }
@@ -149,10 +168,12 @@ pub async fn three_sides(world: &World) -> Attempt {
     await_repair(world).await;
     sleep(SETTLE).await;
 
+    lift_retention(world).await?;
+
     // The lone node keeps the limit in its tables, and leads only after the limit has been lifted.
     move_leader(world, JOBS, 1).await?;
     for node in [1, 2] {
-        clear_policy(world, node).await?;
+        clear_policy(world, node, JOBS).await?;
     }
     sleep(TICK).await;
     fill(1, JOBS, MESSAGES).await?;
