@@ -68,7 +68,7 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_plann
         Some(Script::SlowRequester | Script::StoppedRequester) => {
             Plan { small_bounds: true, ..Plan::quiet(3, &mut rng) }
         }
-        Some(Script::DivergedTables | Script::CrashedMajority | Script::ThreeSides) => {
+        Some(Script::DivergedTables | Script::CrashedMajority | Script::ThreeSides | Script::AbsentNodeTakesSide) => {
             Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::Ignore)
         }
         Some(Script::PausedMinority) => Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::PauseMinority),

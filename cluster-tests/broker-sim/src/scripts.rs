@@ -108,6 +108,8 @@ pub enum Script {
     PausedMinority,
     /// A limit can be lifted, and none comes back, while each of three nodes has legacy tables of its own
     ThreeSides,
+    /// A limit can be lifted while a node is absent, and stays lifted when that node gives the other side the majority
+    AbsentNodeTakesSide,
     /// Seven nodes keep their metadata and a queue while each of three zones fails in turn
     ZonesFail,
     /// A former leader that was paused does not judge a change of arguments by its outdated backlog
@@ -325,6 +327,7 @@ impl Script {
             Script::CrashedMajority => crate::legacy::scripts::crashed_majority(&world).await,
             Script::PausedMinority => crate::legacy::scripts::paused_minority(&world).await,
             Script::ThreeSides => crate::legacy::scripts::three_sides(&world).await,
+            Script::AbsentNodeTakesSide => crate::legacy::scripts::absent_node_takes_side(&world).await,
             Script::ZonesFail => crate::zones::fail_in_turn(&world).await,
             Script::ChangeAtFormerLeader => crate::arguments::change_at_former_leader(&world).await,
             Script::ChangesAmidConversions => crate::arguments::changes_amid_conversions(&world).await,

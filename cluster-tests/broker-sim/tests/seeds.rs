@@ -43,6 +43,7 @@ fn outdated_legacy_tables_bring_back_no_limit() {
 #[test]
 fn a_limit_can_be_lifted_while_no_side_of_the_legacy_tables_has_a_majority() {
     passes("run 1 --script three-sides");
+    passes("run 1 --script absent-node-takes-side");
 }
 
 #[test]

@@ -54,7 +54,11 @@ impl<'a> Site<'a> {
     }
 
     pub async fn switch_off(&self, nodes: &[usize]) {
-        let is_orderly = self.world.one_in(2);
+        self.stop(nodes, self.world.one_in(2)).await;
+    }
+
+    /// Stops the nodes in order or kills them, and waits until they are down.
+    pub async fn stop(&self, nodes: &[usize], is_orderly: bool) {
         note!("{nodes:?} are switched off; orderly: {is_orderly}");
         for node in nodes {
             let mut node = self.world.nodes[*node].borrow_mut();

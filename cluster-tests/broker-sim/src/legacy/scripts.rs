@@ -180,3 +180,37 @@ pub async fn three_sides(world: &World) -> Attempt {
     expect_depth(world, 1, JOBS, MESSAGES).await?;
     lead_from_lone_node(world).await
 }
+
+/// Two nodes diverge while the third is down. The third then joins [`LONE`], whose tables still have the limit.
+pub async fn absent_node_takes_side(world: &World) -> Attempt {
+    policy::set(world, JOBS, json!({"max-length": 5})).await?;
+    Queue::new(JOBS, QueueKind::Quorum, 3).declare_at(1).await?;
+    let site = Site::new(world);
+    site.switch_off(&[2]).await;
+    inject(world, Fault::Isolate, LONE, 2 * SETTLE.as_millis() as u64).await;
+    sleep(SETTLE).await;
+    for (node, queue) in ["first", "second"].into_iter().enumerate() {
+        Queue::new(queue, QueueKind::Classic, 1).declare_at(node).await?;
+    }
+    sleep(2 * SETTLE).await;
+
+    move_leader(world, JOBS, 1).await?;
+    clear_policy(world, 1, JOBS).await?;
+    sleep(TICK).await;
+    fill(1, JOBS, MESSAGES).await?;
+    expect_depth(world, 1, JOBS, MESSAGES).await?;
+
+    // The new majority must know of the change although it never meets the node that made it.
+    site.stop(&[LONE, 1], false).await;
+    site.boot(&[LONE, 2]).await;
+    sleep(2 * SETTLE).await;
+    expect_depth(world, LONE, JOBS, MESSAGES).await?;
+    site.boot(&[1]).await;
+    lead_from_lone_node(world).await?;
+
+    // Once the operator has discarded the change, the remaining side's limit applies.
+    site.stop(&[1], true).await;
+    site.boot(&[1]).await;
+    sleep(SETTLE).await;
+    expect_depth(world, LONE, JOBS, 5).await
+}

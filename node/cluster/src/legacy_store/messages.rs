@@ -20,6 +20,9 @@ pub(super) struct View {
     /// Whether an operator has forced these tables to boot, and no majority has loaded them since.
     #[prost(bool, tag = "4")]
     pub is_forced: bool,
+    /// Nodes outside this view whose side may have lifted limits that these tables still have. Sorted.
+    #[prost(string, repeated, tag = "5")]
+    pub contested_by: Vec<String>,
 }
 
 /// Stored with every change of the rows.
@@ -92,6 +95,9 @@ pub(super) struct Commit {
     pub view: Option<View>,
     #[prost(uint64, optional, tag = "4")]
     pub freeze: Option<u64>,
+    /// Nodes that a callee on another side adds to its view's `contested_by` before it releases the lock.
+    #[prost(string, repeated, tag = "5")]
+    pub contested_by: Vec<String>,
 }
 
 #[derive(Clone, Copy, Message)]

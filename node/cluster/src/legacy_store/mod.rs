@@ -40,7 +40,7 @@ pub use progress::MigrationStatus;
 pub use service::{LegacyContext, LegacyService};
 
 use crate::metadata::gate::MetaResult;
-use messages::{Call, Header, Request, Response};
+use messages::{Call, Header, Request, Response, View};
 use round::RoundResult;
 
 /// What a node does when it cannot reach a majority (`cluster_partition_handling`).
@@ -100,7 +100,9 @@ trait Environment: Send + Sync {
     /// Shows a batch to the broker and returns the replies to its commands.
     fn publish(&self, committed: Committed, digest: u64) -> Vec<MetaResult>;
     /// Tells the broker which nodes take part in the commits from now on.
-    fn set_side(&self, nodes: &[String]);
+    fn set_side(&self, view: &View);
+    /// Tells the broker that a minority has changed a queue's settings, before the change is published.
+    fn note_minority_change(&self);
     /// Tells the broker the result of a round that this node has coordinated.
     fn note_round(&self, began: Instant, result: &RoundResult);
     /// Shows freshly loaded tables to the broker, and admits clients.

@@ -43,7 +43,16 @@ impl LegacyStore {
     /// lost the lock.
     pub(super) async fn commit(self: &Arc<Self>, commit: Commit) -> Option<(Header, Vec<MetaResult>)> {
         let holder = self.lock.take(commit.round)?;
-        let Some(view) = commit.view else { return Some(Default::default()) };
+        let Some(view) = commit.view else {
+            if !commit.contested_by.is_empty() {
+                self.with_state(move |store, state| {
+                    let _holder = holder;
+                    store.note_contest(state, commit.contested_by);
+                })
+                .await;
+            }
+            return Some(Default::default());
+        };
         self.with_state(move |store, state| {
             let _holder = holder;
             // Store the view before the batches. After a crash, a node that has a batch must know which other nodes may
@@ -52,7 +61,7 @@ impl LegacyStore {
                 state.header.has_unshared_change &= view.is_minority();
                 state.header.view = view;
                 store.persist(state, &[]);
-                store.env.set_side(&state.header.view.nodes);
+                store.env.set_side(&state.header.view);
             }
 
             let replies = store.apply(state, commit.batches)?;
@@ -65,6 +74,16 @@ impl LegacyStore {
         .await
     }
 
+    /// Records durably that the side of these `nodes` may lift limits, so that this side does not bring them back.
+    fn note_contest(&self, state: &mut State, nodes: Vec<String>) {
+        if state.header.view.contest(nodes) {
+            let nodes = &state.header.view.contested_by;
+            tracing::warn!(?nodes, "another side has changed queue settings; lowering no limit until it rejoins");
+            self.persist(state, &[]);
+            self.env.set_side(&state.header.view);
+        }
+    }
+
     /// Applies, syncs and publishes batches. Returns the replies to the last; `None` if one is out of order.
     pub(super) fn apply(&self, state: &mut State, batches: Vec<Batch>) -> Option<Vec<MetaResult>> {
         let count = batches.len();
@@ -75,6 +94,7 @@ impl LegacyStore {
             let rows: Vec<Row> = applied.iter_mut().flat_map(|committed| committed.rows.drain(..)).collect();
             if before.is_some_and(|before| state.replica.tables().changes_queue_settings(&before, &rows)) {
                 state.header.note_minority_change(state.replica.position());
+                self.env.note_minority_change();
             }
             self.persist(state, &rows);
         }

@@ -24,6 +24,15 @@ impl View {
     pub fn is_minority(&self) -> bool {
         self.records_majorities() && self.last_majority != self.number
     }
+
+    /// Adds `nodes` to those that contest this view. Returns whether any of them is new.
+    pub fn contest(&mut self, nodes: impl IntoIterator<Item = String>) -> bool {
+        let before = self.contested_by.len();
+        self.contested_by.extend(nodes.into_iter().filter(|node| !self.nodes.contains(node)));
+        self.contested_by.sort();
+        self.contested_by.dedup();
+        self.contested_by.len() > before
+    }
 }
 
 impl Header {

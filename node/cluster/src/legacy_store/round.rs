@@ -170,12 +170,15 @@ impl<'s> Round<'s> {
 
         let mut other_sides = self.sides_of(&partitions).await;
 
-        let view = self.next_view(participants.keys().cloned().collect(), &store.members().await);
+        let members = store.members().await;
+        let view = self.next_view(participants.keys().cloned().collect(), &members);
+        let contested_by = if self.must_contest(&view, &members) { view.nodes.clone() } else { Vec::new() };
         let mut message = |node: &String| match participants.remove(node) {
             Some(mut batches) => {
                 batches.extend(batch.clone());
-                Commit { round: self.active.id, batches, view: Some(view.clone()), freeze }
+                Commit { batches, view: Some(view.clone()), freeze, ..self.unlock() }
             }
+            None if partitions.contains(node) => Commit { contested_by: contested_by.clone(), ..self.unlock() },
             None => self.unlock(),
         };
 
@@ -212,6 +215,13 @@ impl<'s> Round<'s> {
         let result = RoundResult { headers, replies: replies.unwrap_or_default(), other_sides, health };
         store.env.note_round(self.began, &result);
         result
+    }
+
+    /// Whether the other sides must be told that this side's leaders may lift limits. That is so if this side has
+    /// changed settings as a minority, and an absent node could still give another side the majority.
+    fn must_contest(&self, view: &View, members: &[String]) -> bool {
+        let has_change = |node: &String| self.locked[node].header.has_unshared_change;
+        view.is_minority() && view.nodes.iter().any(has_change) && members.iter().any(|node| !self.is_loaded(node))
     }
 
     /// Groups locked nodes by the history of their tables. A node that is behind belongs to each side that it can join.
@@ -252,6 +262,12 @@ impl<'s> Round<'s> {
             views().map(|view| view.last_majority).max().unwrap_or(0)
         };
         let is_forced = !has_majority && views().any(|view| view.is_forced);
-        View { number, nodes, last_majority, is_forced }
+
+        // A contest ends when the contesting node has joined this side, or has left the cluster.
+        let contesting = views().flat_map(|view| &view.contested_by).filter(|node| members.contains(node));
+        let contesting: Vec<String> = contesting.cloned().collect();
+        let mut view = View { number, nodes, last_majority, is_forced, contested_by: Vec::new() };
+        view.contest(contesting);
+        view
     }
 }

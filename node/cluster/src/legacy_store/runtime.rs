@@ -18,7 +18,7 @@ use warren_raft::transport::{CallError, Transport};
 
 use super::Environment;
 use super::disk::Disk;
-use super::messages::{Header, Request, Response};
+use super::messages::{Header, Request, Response, View};
 use super::round::RoundResult;
 use crate::abandon::{EXIT_INTERNAL, EXIT_LOG_WRITE_FAILED, abandon};
 use crate::alarms::{self, Alarms};
@@ -125,8 +125,13 @@ impl Environment for NodeEnvironment {
         self.metadata.publish_legacy(committed, digest)
     }
 
-    fn set_side(&self, nodes: &[String]) {
-        self.metadata.set_legacy_side(nodes.iter().map(|name| NodeId::of_name(name)).collect());
+    fn set_side(&self, view: &View) {
+        let nodes = view.nodes.iter().map(|name| NodeId::of_name(name)).collect();
+        self.metadata.set_legacy_side(nodes, !view.contested_by.is_empty());
+    }
+
+    fn note_minority_change(&self) {
+        self.metadata.note_minority_change();
     }
 
     fn note_round(&self, began: Instant, result: &RoundResult) {

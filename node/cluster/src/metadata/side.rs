@@ -7,8 +7,9 @@
 //!
 //! The tables can diverge so that no side counts for a queue. The queue's leader may then still relax the rules
 //! that drop messages. Otherwise no operator could lift a limit until the partition is resolved.
-
-use std::collections::BTreeSet;
+//!
+//! An absent node may yet make another side count, and that side must not bring the limit back. So a minority that has
+//! changed settings *contests* the other sides first. A contested side only relaxes settings, even if it counts.
 
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
@@ -22,7 +23,9 @@ pub enum Authority {
     Keep,
     /// The node may relax the rules by which the queue drops messages, and must keep the other settings.
     Relax,
-    /// The node decides the queue's settings, and the routes of the messages that the queue passes on.
+    /// The node may relax those rules, and decides the routes of the messages that the queue passes on.
+    Route,
+    /// The node decides the routes and all of the queue's settings.
     Decide,
 }
 
@@ -31,9 +34,11 @@ pub(super) struct Side {
     /// The nodes that took part in the latest commit, whichever node coordinated it. This is set before the commit's
     /// changes become visible, so a leader need not wait to apply a new policy.
     nodes: Vec<NodeId>,
-    /// The nodes that were last seen on this side since the tables diverged. A node keeps its side while it is down.
-    allies: BTreeSet<NodeId>,
-    /// The nodes that were last seen on each other side.
+    /// Whether another side may have lifted limits that this side's tables still have.
+    is_contested: bool,
+    /// When this side last changed a queue's settings as a minority. Any later round contests the other sides if needed.
+    changed_at: Option<Instant>,
+    /// The nodes that were last seen on each other side. A node keeps its side while it is down.
     others: Vec<Vec<NodeId>>,
     own_round: Option<OwnRound>,
 }
@@ -51,9 +56,13 @@ impl OwnRound {
         !self.other_sides.is_empty()
     }
 
+    fn is_absent(&self, node: NodeId) -> bool {
+        !self.committed.contains(&node) && !is_on_any(&self.other_sides, node)
+    }
+
     /// The other sides, including the nodes that took no part in this round and were on one of the `earlier` sides.
     fn other_sides_with_absent_nodes(&self, earlier: &[Vec<NodeId>]) -> Vec<Vec<NodeId>> {
-        let is_absent = |node: &NodeId| !self.committed.contains(node) && !is_on_any(&self.other_sides, *node);
+        let is_absent = |node: &NodeId| self.is_absent(*node);
         let has_new_node = self.other_sides.iter().flatten().any(|node| !is_on_any(earlier, *node));
 
         let mut sides = self.other_sides.clone();
@@ -80,14 +89,7 @@ impl OwnRound {
 
 impl Side {
     fn note_round(&mut self, round: OwnRound) {
-        if round.has_diverged() {
-            self.allies.extend(&round.committed);
-            self.allies.retain(|ally| !is_on_any(&round.other_sides, *ally));
-            self.others = round.other_sides_with_absent_nodes(&self.others);
-        } else {
-            self.allies.clear();
-            self.others.clear();
-        }
+        self.others = if round.has_diverged() { round.other_sides_with_absent_nodes(&self.others) } else { Vec::new() };
         self.own_round = Some(round);
     }
 
@@ -118,15 +120,15 @@ impl Side {
 
         let counts = |side: &[NodeId]| round.counts(side, replicas, cluster);
         if counts(&self.nodes) && (since.is_none() || counts(&round.committed)) {
-            return Authority::Decide;
+            return if self.is_contested { Authority::Route } else { Authority::Decide };
         }
 
-        // A side that comes to count would bring back the limit that this side lifts. A node that has not been seen since
-        // the divergence may join any side.
-        let is_unseen = |node: &NodeId| !self.allies.contains(node) && !is_on_any(&self.others, *node);
-        let unseen: Vec<NodeId> = cluster.iter().copied().filter(is_unseen).collect();
-        let may_come_to_count = |side: &Vec<NodeId>| counts(&[side.as_slice(), &unseen].concat());
-        if round.has_diverged() && !self.others.iter().any(may_come_to_count) {
+        // A side that counts would bring back the limit that this side lifts. Absent nodes may be such a side. They may
+        // also join a side that is present, so that side must have been contested since the latest change.
+        let absent: Vec<NodeId> = cluster.iter().copied().filter(|node| round.is_absent(*node)).collect();
+        let is_outvoted = counts(&absent) || self.others.iter().any(|side| counts(side));
+        let has_contested = self.changed_at.is_none_or(|changed_at| round.began > changed_at);
+        if round.has_diverged() && !is_outvoted && (absent.is_empty() || has_contested) {
             Authority::Relax
         } else {
             Authority::Keep
@@ -156,7 +158,7 @@ impl Metadata {
         let side = self.shared.gate.side.lock();
         // Request a round now instead of waiting for the next probe: until a round ends, the queue keeps enforcing a
         // limit even if an operator lifts it.
-        if since.is_some_and(|since| !side.has_round_after(since)) {
+        if since.max(side.changed_at).is_some_and(|time| !side.has_round_after(time)) {
             self.shared.gate.request_round();
         }
         side.authority(&replicas, &cluster, since)
@@ -187,8 +189,14 @@ impl Metadata {
         self.projections().peek().nodes().map(|node| node.id).collect()
     }
 
-    pub(crate) fn set_legacy_side(&self, nodes: Vec<NodeId>) {
-        self.shared.gate.side.lock().nodes = nodes;
+    pub(crate) fn set_legacy_side(&self, nodes: Vec<NodeId>, is_contested: bool) {
+        let mut side = self.shared.gate.side.lock();
+        side.nodes = nodes;
+        side.is_contested = is_contested;
+    }
+
+    pub(crate) fn note_minority_change(&self) {
+        self.shared.gate.side.lock().changed_at = Some(Instant::now());
     }
 
     pub(crate) fn note_legacy_round(&self, round: OwnRound) {
@@ -200,7 +208,7 @@ impl Metadata {
 mod tests {
     use std::time::Duration;
 
-    use super::Authority::{Decide, Keep, Relax};
+    use super::Authority::{Decide, Keep, Relax, Route};
     use super::*;
 
     const THREE: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -247,16 +255,38 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_relaxed_only_where_no_other_side_can_count() {
+    fn limits_are_relaxed_only_where_no_other_side_counts() {
         let authority = |nodes, others, cluster| side(nodes, others).authority(&THREE, cluster, None);
         assert_eq!(authority(&[1], &[&[2], &[3]], &THREE), Relax);
         assert_eq!(authority(&[1, 2], &[&[3, 4]], &FIVE[..4]), Relax);
         assert_eq!(authority(&[1, 2], &[&[3, 4, 5]], &FIVE), Relax, "the larger side has one replica");
         assert_eq!(authority(&[3, 4, 5], &[&[1, 2]], &FIVE), Relax);
+        assert_eq!(authority(&[1], &[&[2]], &THREE), Relax);
 
         assert_eq!(authority(&[1], &[&[2, 3]], &THREE), Keep);
-        assert_eq!(authority(&[1], &[&[2]], &THREE), Keep, "the third node may join the other side");
+        assert_eq!(authority(&[1], &[&[]], &THREE), Keep, "the other side went silent during the round");
         assert_eq!(authority(&[1], &[], &THREE), Keep);
+    }
+
+    #[test]
+    fn while_a_node_is_absent_a_change_waits_for_the_round_that_contests() {
+        let changed = Instant::now();
+        let authority = |others, began| {
+            let mut side = Side { changed_at: Some(changed), ..Side::default() };
+            commit(&mut side, &[1], others, began);
+            side.authority(&THREE, &THREE, None)
+        };
+        assert_eq!(authority(&[&[2]], changed), Keep);
+        assert_eq!(authority(&[&[2]], changed + Duration::from_millis(1)), Relax);
+        assert_eq!(authority(&[&[2], &[3]], changed), Relax);
+    }
+
+    #[test]
+    fn a_contested_majority_routes_and_lowers_no_limit() {
+        for others in [&[&[3_u64][..]][..], &[]] {
+            let contested = Side { is_contested: true, ..side(&[1, 2], others) };
+            assert_eq!(contested.authority(&THREE, &THREE, None), Route);
+        }
     }
 
     #[test]
@@ -283,7 +313,7 @@ mod tests {
 
         let mut unsure = side(&[1], &[&[3]]);
         commit(&mut unsure, &[1], &[&[2]], Instant::now());
-        assert_eq!(unsure.authority(&THREE, &THREE, None), Keep, "the two were never seen at once");
+        assert_eq!(unsure.outnumbering(&THREE, &THREE), [], "the two were never seen at once");
     }
 
     #[test]

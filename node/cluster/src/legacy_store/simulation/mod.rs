@@ -265,7 +265,9 @@ impl Environment for SimEnvironment {
         committed.commands.into_iter().map(|(_, outcome, _)| outcome.reply).collect()
     }
 
-    fn set_side(&self, _: &[String]) {}
+    fn set_side(&self, _: &View) {}
+
+    fn note_minority_change(&self) {}
 
     fn note_round(&self, _: Instant, _: &RoundResult) {}
 

@@ -49,7 +49,7 @@ impl StreamMachine {
         }
         let Some(own) = self.streams.metadata.stream_config(cx.group) else { return };
         let latest = self.leader.config.unwrap_or(self.stream.config());
-        let wanted = if authority == Authority::Relax { policy::relaxed_stream_config(latest, own) } else { own };
+        let wanted = if authority == Authority::Decide { own } else { policy::relaxed_stream_config(latest, own) };
 
         self.leader.config = Some(wanted);
         if latest != wanted {

@@ -121,7 +121,7 @@ impl SettingsSync {
         for setting in self.wanted(replica, known, out.effective()) {
             self.propose(replica, setting, out, cx);
         }
-        if authority == Authority::Relax
+        if matches!(authority, Authority::Relax | Authority::Route)
             && let Some(own) = replica.context.metadata.settings(cx.group)
         {
             let latest = self.appended_config().unwrap_or(replica.queue.config());
