@@ -1,5 +1,5 @@
 //! The time limit of a handshake. It bounds how slow a client may be, so it stands still while the node makes the
-//! client wait for a password's hash.
+//! client wait for a password's hash or for a backend's check of a permission.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -19,7 +19,8 @@ tokio::task_local! {
 #[error("the handshake took too long")]
 pub struct HandshakeTimeout;
 
-/// Like [`tokio::time::timeout_at`], but the deadline moves by the time that a login waits for its password's hash.
+/// Like [`tokio::time::timeout_at`], but the deadline moves by the time that a login waits for its password's hash or
+/// for a check of a permission.
 pub async fn handshake_until<T>(deadline: Instant, handshake: impl Future<Output = T>) -> Result<T, HandshakeTimeout> {
     let mut handshake = pin!(handshake);
     let mut timer = pin!(tokio::time::sleep_until(deadline));

@@ -1,6 +1,7 @@
 //! The immediate outcome of a permission check, and the request to send if a server has to decide it.
 
 use crate::cache::Key;
+use crate::deadline::Pause;
 use crate::{http, ldap};
 
 /// What is known about a [`Question`](crate::Question) without asking a server.
@@ -46,6 +47,7 @@ impl Inquiry {
     /// Waits for a turn at the server, and then for its answer. A missing answer counts as a refusal.
     #[warren_env::boxed]
     pub async fn ask(self) -> bool {
+        let _pause = Pause::begin();
         match self.0 {
             Request::Http(check) => check.ask().await,
             Request::Ldap(check) => check.ask().await,

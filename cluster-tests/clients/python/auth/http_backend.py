@@ -1,6 +1,7 @@
 """The http backend behind the cache, with the internal database after it."""
 
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from harness.wait import eventually
@@ -10,6 +11,8 @@ from auth.server import PASSWORD, Server, arguments, confirming, failure, login,
 
 ODD_ANSWERS = {"error": (500, "allow"), "moved": (302, "allow"), "garbage": (200, "allowance"), "empty": (200, "")}
 SLOW_CLIENTS = 12
+# Longer than the default `handshake_timeout`.
+SLOW_CHECK_SECONDS = 10.5
 release = threading.Event()
 
 
@@ -19,6 +22,8 @@ def answer(path: str, fields: dict[str, str]) -> tuple[int, str]:
         return ODD_ANSWERS.get(fields["username"], (200, verdict))
     if fields.get("name") == "slow":
         release.wait()
+    if (path, fields["username"]) == ("/vhost", "patient"):
+        time.sleep(SLOW_CHECK_SECONDS)
     return 200, "deny Ask the owner" if "forbidden" in fields.values() else "allow"
 
 
@@ -68,6 +73,7 @@ def body(s: Scenario) -> None:
     with Server(s, answer) as server:
         decisions(s, server)
         slow_server(s, server)
+        s.check("a slow check of the virtual host is not the client's fault", login(s, PASSWORD, "patient").is_open)
     refused(s, "a new user during an outage", 403, login, s, PASSWORD, "new")
     refused(s, "a new queue during an outage", 403, login(s, PASSWORD, "app").channel().queue_declare, "new")
     s.check("the next backend still admits", s.connect().is_open)
