@@ -17,7 +17,8 @@ pub const STOPPED_AFTER: Duration = Duration::from_secs(5);
 /// gets at least this much more time to find out whether its client has read meanwhile.
 const RECHECK: Duration = Duration::from_secs(1);
 /// No reply is dropped for a connection that has fewer bytes waiting, so a program may send a batch of requests and
-/// read the replies later. Its servers wait only if the account is overdrawn by its own size.
+/// read the replies later. Its servers wait only if the account is overdrawn by half. More
+/// would leave too little of a small watermark for the rest of the node.
 const ALLOWANCE_BYTES: usize = 8 << 20;
 /// The bytes of replies that may always wait for a connection.
 const RESERVE_BYTES: usize = 256 << 10;
@@ -88,7 +89,7 @@ impl State {
     fn room(&mut self, account: &Meter) -> Room {
         let has_stopped = self.client.has_stopped();
         let free = account.limit().saturating_sub(account.used());
-        let is_overdrawn = account.used() / 2 >= account.limit();
+        let is_overdrawn = account.used().saturating_sub(account.limit()) >= account.limit() / 2;
         let is_modest = self.is_within_allowance(account);
 
         if self.waiting / 2 < free
@@ -189,7 +190,7 @@ mod tests {
     fn each_requester_has_its_allowance_until_the_account_is_overdrawn_and_then_a_reserve() {
         let account = Meter::new(ACCOUNT_BYTES);
         let replies = [(); 8].map(|()| fill(&Arc::default(), &account, &Arc::default()));
-        assert_eq!(replies.each_ref().map(Vec::len), [60, 23, 23, 23, 23, 23, 6, 6]);
+        assert_eq!(replies.each_ref().map(Vec::len), [60, 23, 23, 23, 6, 6, 6, 6]);
 
         drop(replies);
         assert_eq!(account.used(), 0);
