@@ -180,6 +180,8 @@ pub enum Script {
     ConnectionPerMessage,
     /// Channels that close beside a paused node keep no session, and their publishes arrive
     SensorsBesidePause,
+    /// Channels that close beside a paused node take bounded memory although the disk has no room
+    SensorsBesideFullDisk,
     /// A QoS 0 subscriber on a paused node delays no publisher's close, and gets the messages afterwards
     Qos0BesidePause,
     /// A requester that reads slowly gets all its direct replies
@@ -306,6 +308,7 @@ impl Script {
             Script::DeletionBehindAck => leavers::scripts::deletion_behind_ack(&world).await,
             Script::ConnectionPerMessage => leavers::scripts::connection_per_message(&world).await,
             Script::SensorsBesidePause => leavers::scripts::sensors_beside_pause(&world).await,
+            Script::SensorsBesideFullDisk => leavers::scripts::sensors_beside_full_disk(&world).await,
             Script::Qos0BesidePause => leavers::scripts::qos_0_beside_pause(&world).await,
             Script::SlowRequester => crate::bounds::replies::slow_requester(&world).await,
             Script::StoppedRequester => crate::bounds::replies::stopped_requester(&world).await,

@@ -502,6 +502,11 @@ fn what_closed_channels_leave_for_an_absent_node_arrives() {
 }
 
 #[test]
+fn closed_channels_set_no_alarm_when_the_disk_has_no_room() {
+    passes("run 1 --script sensors-beside-full-disk");
+}
+
+#[test]
 fn a_close_does_not_wait_for_a_silent_qos_0_subscriber() {
     passes("run 1 --script qos0-beside-pause");
 }

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use warren_env::time::Instant;
 
 use super::Session;
-use super::closed::Handover;
+use super::closed::{Handover, Source};
 use super::confirms::Cause;
 use super::driver::Driver;
 use super::linger::Linger;
@@ -145,12 +145,13 @@ impl Session {
         }
 
         let mut handover = Handover::default();
+        let source = if self.consuming.has_consumed() { Source::Worker } else { Source::Publisher };
         let is_due = |stream: &OrderedStream| stream.memory_held() > 0 && router.is_paused(stream.target());
         for group in streams.select(|stream| is_due(stream) && stream.has_only_unsent_publishes()) {
             let Some(stream) = self.driver.streams.get_mut(&group) else { continue };
             let publishes = self.publishing.take_unsent(stream);
             // Ask whether the stream may decouple, since a short session can close before its stream has done so.
-            handover.add(stream.target(), publishes, stream.may_decouple());
+            handover.add(stream.target(), publishes, if stream.may_decouple() { Source::Qos0 } else { source });
 
             // Do not linger only to send `SessionGone` to a queue that keeps nothing for this session.
             if !linger.is_known_at(stream) {

@@ -106,6 +106,8 @@ struct State {
     len: u64,
     unread: VecDeque<Extent>,
     turn: Option<Arc<u64>>,
+    /// Whether the latest attempt to write has failed.
+    is_refused: bool,
 }
 
 impl State {
@@ -134,13 +136,20 @@ impl SpoolFile {
         &self.owner.account.disk
     }
 
+    /// Whether the disk was full or failing at the latest attempt to write.
+    pub fn is_refused(&self) -> bool {
+        self.state.lock().is_refused
+    }
+
     /// Appends the blocks, retrying for as long as the disk is full or failing.
     pub async fn append(self: Arc<Self>, blocks: Arc<[Bytes]>) {
         let mut has_warned = false;
         loop {
             let file = Arc::clone(&self);
             let blocks = Arc::clone(&blocks);
-            let Err(error) = self.disk().run(move || file.write(&blocks)).await else { return };
+            let written = self.disk().run(move || file.write(&blocks)).await;
+            self.state.lock().is_refused = written.is_err();
+            let Err(error) = written else { return };
 
             if !std::mem::replace(&mut has_warned, true) {
                 let vhost = &*self.owner.account.vhost;

@@ -114,6 +114,11 @@ impl<const N: usize> Spool<N> {
         self.charge.kind == Kind::Unwritten
     }
 
+    /// The bytes that stay in memory because the disk is full or failing. This is 0 while the disk is merely slow.
+    pub fn refused_bytes(&self) -> usize {
+        if self.file.as_ref().is_some_and(|file| file.is_refused()) { self.memory() } else { 0 }
+    }
+
     /// Whether the latest [`pop`](Self::pop) had to wait for the file, for which the owner is woken.
     pub fn awaits_block(&self) -> bool {
         matches!(self.job, Some(Job::Read(_)))

@@ -8,8 +8,9 @@ use indexmap::IndexMap;
 use rustc_hash::FxBuildHasher;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
+use warren_raft::meter::{Charge, Meter};
 
-use super::Run;
+use super::{Run, Source};
 use crate::intake::{Spool, SpoolOwner};
 use crate::queue_rpc::protocol::{Attributes, QueuedMessage};
 use crate::session::publish::reroute::Addressing;
@@ -48,21 +49,39 @@ pub(super) struct Backlog {
     queues: IndexMap<GroupId, Arc<QueueTarget>, FxBuildHasher>,
     /// The bytes pushed since the last flush that did not have to wait for the disk.
     unwritten: usize,
+    /// The bytes that the disk refuses. They count as held publishes, which blocks the open channels that would add more.
+    refused: Charge,
 }
 
 impl Backlog {
-    pub fn new(owner: Arc<SpoolOwner>) -> Self {
-        let draining = Spool::new(Arc::clone(&owner));
-        Backlog { draining, filling: Spool::new(owner), queues: IndexMap::default(), unwritten: 0 }
+    pub fn new(owner: Arc<SpoolOwner>, held_publishes: &Meter) -> Self {
+        Backlog {
+            draining: Spool::new(Arc::clone(&owner)),
+            filling: Spool::new(owner),
+            queues: IndexMap::default(),
+            unwritten: 0,
+            refused: held_publishes.charge(0),
+        }
     }
 
     pub fn is_empty(&self) -> bool {
         self.draining.is_empty() && self.filling.is_empty()
     }
 
-    /// Nothing slows the publishers of a QoS 0 queue, so only `limit` bytes of their copies may wait for the disk.
+    /// Whether the run may be pushed.
+    ///
+    /// Nothing slows the publishers of a QoS 0 queue, so only `limit` bytes of their copies may wait for the disk. Other
+    /// publishers are slowed once the disk refuses, except those that leave without waiting for their close. These could
+    /// set the memory alarm, which would cost the clients of healthy queues their messages too.
     pub fn has_room_for(&self, run: &Run, limit: usize) -> bool {
-        !run.is_qos0 || self.unwritten < limit
+        let held = self.refused.meter();
+        match run.source {
+            Source::Qos0 => self.unwritten < limit,
+            Source::Publisher => {
+                self.refused.bytes() == 0 || held.used().saturating_sub(held.limit()) < held.limit() / 4
+            }
+            Source::Worker => true,
+        }
     }
 
     pub fn push(&mut self, run: &Run) {
@@ -83,6 +102,7 @@ impl Backlog {
     /// See [`Spool::flush`].
     pub fn flush(&mut self) {
         self.filling.flush();
+        self.refused.set(self.filling.refused_bytes());
         if !self.filling.is_blocked() {
             self.unwritten = 0;
         }
@@ -123,11 +143,11 @@ mod tests {
 
     #[test]
     fn publishes_keep_their_order_and_their_queues_while_more_arrive() {
-        let mut backlog = Backlog::new(spool_owner());
+        let mut backlog = Backlog::new(spool_owner(), &budget().held_publishes);
         let push = |backlog: &mut Backlog, groups: &[u64], sizes: &[usize]| {
             let targets = groups.iter().map(|group| target(QueueKind::Classic, GroupId(*group))).collect();
             let publishes = sizes.iter().map(|size| PendingPublish { message: message(*size), ..publish(0) }).collect();
-            backlog.push(&Run { targets, publishes, is_qos0: false });
+            backlog.push(&Run { targets, publishes, source: Source::Publisher });
             backlog.flush();
         };
         let pop = |backlog: &mut Backlog| {
@@ -143,11 +163,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_copies_for_qos_0_are_refused_once_the_disk_takes_no_more() {
+    async fn only_copies_for_qos_0_are_refused_while_the_disk_is_slow() {
         let limit = budget().intake.limit();
-        let mut backlog = Backlog::new(spool_owner());
+        let mut backlog = Backlog::new(spool_owner(), &budget().held_publishes);
         let publishes = vec![PendingPublish { message: message(limit / 8), ..publish(0) }];
-        let mut run = Run { targets: vec![target(QueueKind::Classic, GroupId(7))], publishes, is_qos0: true };
+        let mut run = Run { targets: vec![target(QueueKind::Classic, GroupId(7))], publishes, source: Source::Qos0 };
 
         let mut accepted = 0;
         while accepted < 100 && backlog.has_room_for(&run, limit) {
@@ -157,7 +177,38 @@ mod tests {
         }
         assert!((8..=16).contains(&accepted), "{accepted} copies of an eighth of the limit were accepted");
 
-        run.is_qos0 = false;
+        run.source = Source::Publisher;
         assert!(backlog.has_room_for(&run, limit));
+    }
+
+    #[tokio::test]
+    async fn a_full_disk_blocks_open_channels_first_and_never_costs_a_worker_its_result() {
+        let limit = budget().intake.limit();
+        let held = Meter::new(limit);
+        let mut backlog = Backlog::new(spool_owner(), &held);
+        let run = |source| Run {
+            targets: vec![target(QueueKind::Classic, GroupId(7))],
+            publishes: vec![PendingPublish { message: message(limit / 8), ..publish(0) }],
+            source,
+        };
+
+        (0..8).for_each(|_| backlog.push(&run(Source::Publisher)));
+        while held.used() == 0 {
+            backlog.flush();
+            tokio::task::yield_now().await;
+        }
+        assert!(held.is_spent());
+
+        for _ in 0..2 {
+            assert!(backlog.has_room_for(&run(Source::Publisher), limit));
+            backlog.push(&run(Source::Publisher));
+            backlog.flush();
+        }
+        assert!(!backlog.has_room_for(&run(Source::Publisher), limit));
+        assert!(backlog.has_room_for(&run(Source::Worker), limit));
+
+        assert_eq!(std::iter::from_fn(|| backlog.pop().unwrap()).count(), 10);
+        backlog.flush();
+        assert_eq!(held.used(), 0);
     }
 }

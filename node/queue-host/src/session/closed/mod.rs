@@ -45,12 +45,22 @@ impl Destination {
     }
 }
 
+/// Who has left a run. That decides whether the run may be dropped when there is no room for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// Anyone who published to queues that have only MQTT QoS 0 subscribers. These never hold up a publisher.
+    Qos0,
+    /// A channel that has only published.
+    Publisher,
+    /// A channel that has also consumed. It may have settled the jobs whose results these are.
+    Worker,
+}
+
 /// A sequence of publishes, each of which goes to all of the `targets`.
 struct Run {
     targets: Vec<Arc<QueueTarget>>,
     publishes: Vec<PendingPublish>,
-    /// Whether the queues have only MQTT QoS 0 subscribers, who never hold up a publisher.
-    is_qos0: bool,
+    source: Source,
 }
 
 impl Run {
@@ -71,11 +81,11 @@ pub(super) struct Handover(FxHashMap<Destination, Vec<Run>>);
 
 impl Handover {
     /// Adds all of the session's publishes for one queue.
-    pub fn add(&mut self, target: &Arc<QueueTarget>, publishes: Vec<PendingPublish>, is_qos0: bool) {
+    pub fn add(&mut self, target: &Arc<QueueTarget>, publishes: Vec<PendingPublish>, source: Source) {
         let runs = self.0.entry(Destination::of(target)).or_default();
-        match runs.last_mut().filter(|last| last.is_qos0 == is_qos0 && last.has_same_messages(&publishes)) {
+        match runs.last_mut().filter(|last| last.source == source && last.has_same_messages(&publishes)) {
             Some(last) => last.targets.push(Arc::clone(target)),
-            None => runs.push(Run { targets: vec![Arc::clone(target)], publishes, is_qos0 }),
+            None => runs.push(Run { targets: vec![Arc::clone(target)], publishes, source }),
         }
     }
 }
@@ -135,7 +145,7 @@ impl QueueRouter {
                 BacklogHandle { arrivals, target: Arc::clone(&runs[0].targets[0]) }
             });
 
-            let caller = caller.filter(|_| runs.iter().any(|run| !run.is_qos0)).cloned();
+            let caller = caller.filter(|_| runs.iter().any(|run| run.source != Source::Qos0)).cloned();
             let _ = backlog.arrivals.send(Arrival { runs, caller });
         }
     }
@@ -169,9 +179,9 @@ mod tests {
         let [first, second, third] = [1, 2, 3].map(|group| target(QueueKind::Classic, GroupId(group)));
         let publishes = vec![publish(1), publish(2)];
         let mut handover = Handover::default();
-        handover.add(&first, publishes.clone(), false);
-        handover.add(&second, publishes, false);
-        handover.add(&third, vec![publish(1), publish(2)], false);
+        handover.add(&first, publishes.clone(), Source::Publisher);
+        handover.add(&second, publishes, Source::Publisher);
+        handover.add(&third, vec![publish(1), publish(2)], Source::Publisher);
 
         let queues: Vec<usize> = handover.0.values().flatten().map(|run| run.targets.len()).collect();
         assert_eq!(queues, [2, 1]);

@@ -38,6 +38,7 @@ pub(super) struct BacklogSender {
     abandoned: FxHashSet<GroupId>,
     /// The number of publishes that have arrived.
     total: usize,
+    has_dropped: bool,
 }
 
 impl BacklogSender {
@@ -62,7 +63,7 @@ impl BacklogSender {
             router: Arc::clone(router),
             destination,
             arrivals,
-            backlog: Backlog::new(Arc::new(owner)),
+            backlog: Backlog::new(Arc::new(owner), &router.sessions().budget().held_publishes),
             next: None,
             session,
             events,
@@ -70,6 +71,7 @@ impl BacklogSender {
             progress_at: Instant::now(),
             abandoned: FxHashSet::default(),
             total: 0,
+            has_dropped: false,
         }
     }
 
@@ -119,6 +121,10 @@ impl BacklogSender {
         let sessions = self.router.sessions();
         for run in runs {
             if !self.backlog.has_room_for(&run, sessions.budget().closed_channels.limit()) {
+                if !std::mem::replace(&mut self.has_dropped, true) {
+                    let vhost = &*self.destination.vhost;
+                    tracing::warn!(vhost, "dropping publishes of closed channels: no room in memory or on disk");
+                }
                 let copies = run.publishes.len() as u64;
                 run.targets
                     .iter()
