@@ -65,9 +65,12 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_plann
         Some(Script::OneMessage) => Plan { step_ms: crate::one_message::STEP_MS, ..Plan::quiet(3, &mut rng) },
         Some(Script::Idle) => Plan { step_ms: crate::idle::STEP_MS, ..Plan::quiet(3, &mut rng) },
         Some(Script::SparseBacklog) => Plan { segment_bytes: Some(costs::SEGMENT_BYTES), ..Plan::quiet(3, &mut rng) },
-        Some(Script::SlowRequester | Script::StoppedRequester | Script::SensorsBesideFullDisk) => {
-            Plan { small_bounds: true, ..Plan::quiet(3, &mut rng) }
-        }
+        Some(
+            Script::SlowRequester
+            | Script::StoppedRequester
+            | Script::SensorsBesideFullDisk
+            | Script::SensorsWithoutMajority,
+        ) => Plan { small_bounds: true, ..Plan::quiet(3, &mut rng) },
         Some(Script::DivergedTables | Script::CrashedMajority | Script::ThreeSides | Script::AbsentNodeTakesSide) => {
             Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::Ignore)
         }

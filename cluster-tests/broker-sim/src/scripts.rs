@@ -182,6 +182,8 @@ pub enum Script {
     SensorsBesidePause,
     /// Channels that close beside a paused node take bounded memory although the disk has no room
     SensorsBesideFullDisk,
+    /// Channels that close while their queue has no majority keep a bounded number of sessions
+    SensorsWithoutMajority,
     /// A QoS 0 subscriber on a paused node delays no publisher's close, and gets the messages afterwards
     Qos0BesidePause,
     /// A requester that reads slowly gets all its direct replies
@@ -309,6 +311,7 @@ impl Script {
             Script::ConnectionPerMessage => leavers::scripts::connection_per_message(&world).await,
             Script::SensorsBesidePause => leavers::scripts::sensors_beside_pause(&world).await,
             Script::SensorsBesideFullDisk => leavers::scripts::sensors_beside_full_disk(&world).await,
+            Script::SensorsWithoutMajority => leavers::scripts::sensors_without_majority(&world).await,
             Script::Qos0BesidePause => leavers::scripts::qos_0_beside_pause(&world).await,
             Script::SlowRequester => crate::bounds::replies::slow_requester(&world).await,
             Script::StoppedRequester => crate::bounds::replies::stopped_requester(&world).await,

@@ -502,8 +502,9 @@ fn what_closed_channels_leave_for_an_absent_node_arrives() {
 }
 
 #[test]
-fn closed_channels_set_no_alarm_when_the_disk_has_no_room() {
+fn closed_channels_take_bounded_memory_without_a_disk_or_a_majority() {
     passes("run 1 --script sensors-beside-full-disk");
+    passes("run 1 --script sensors-without-majority");
 }
 
 #[test]

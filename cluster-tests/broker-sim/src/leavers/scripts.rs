@@ -19,6 +19,7 @@ use super::{ARCHIVE, PREFETCH, UPLOADS, die_while_held, fill, number_of};
 use crate::clients::receiver::{Delivery, Mode, Receiver, Settlement};
 use crate::clients::sender::publish;
 use crate::clients::{Queue, connect, mqtt, short};
+use crate::clocks::site::Site;
 use crate::drawn::policy;
 use crate::faults::Fault;
 use crate::grey::scripts::{await_repair, inject, is_sound, unhindered};
@@ -270,6 +271,26 @@ pub async fn sensors_beside_full_disk(world: &World) -> Attempt {
     sleep(Duration::from_secs(5)).await;
     assert_eq!(holder.sessions().dropped_publishes(), dropped);
     assert_eq!(world.queue_stats(UPLOADS).await?.ready, READINGS - dropped + 1);
+    Ok(())
+}
+
+/// Clients leave tiny messages for a queue without a majority. Their sessions count towards the bound on held publishes.
+pub async fn sensors_without_majority(world: &World) -> Attempt {
+    Queue::new("readings", QueueKind::Quorum, 3).declare_at(0).await?;
+    let (holder, _) = world.nodes[0].borrow().broker().ok_or("the node is down")?;
+    let sessions = holder.sessions().session_count();
+    let site = Site::new(world);
+    site.stop(&[1, 2], false).await;
+    sleep(Duration::from_secs(5)).await;
+
+    for _ in 0..50 {
+        let mut sensor = connect(0).await?;
+        publish(&mut sensor, "", "readings", &Bytes::from("1"));
+        let _ = timeout(Duration::from_millis(10), sensor.close()).await;
+        assert!(holder.sessions().session_count() < sessions + 5, "closed channels keep their sessions");
+    }
+    assert!(holder.sessions().dropped_publishes() > 0);
+    site.boot(&[1, 2]).await;
     Ok(())
 }
 

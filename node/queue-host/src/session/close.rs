@@ -53,7 +53,8 @@ impl Session {
         for group in self.driver.streams.select(|stream| !stream.pending().is_empty()) {
             self.drive(group, now, |stream, _, events| stream.handle_lost_replies(now, events));
         }
-        tokio::spawn(self.linger(receiver, Linger::new(now, done, consumed)));
+        let linger = Linger::new(now, done, consumed, &self.driver.router.sessions().budget().held_publishes);
+        tokio::spawn(self.linger(receiver, linger));
         closed
     }
 
@@ -79,7 +80,7 @@ impl Session {
                 self.publishing.forget_requesters();
             }
             self.hand_over_publishes(&linger);
-            self.drop_publishes_without_majority(&linger);
+            self.drop_publishes_without_majority(&mut linger);
             self.leave_idle_queues(&mut linger);
             if !self.is_waiting() {
                 break;
@@ -164,14 +165,16 @@ impl Session {
     /// Drops the publishes for queues that have lost their majority, if the budget for held publishes is spent. A
     /// session's first publishes to such a queue are refused after a few seconds anyway. Waiting for that would exceed
     /// the budget, because back-pressure cannot slow clients that connect for each message.
-    fn drop_publishes_without_majority(&mut self, linger: &Linger) {
+    fn drop_publishes_without_majority(&mut self, linger: &mut Linger) {
         let Driver { streams, router, .. } = &self.driver;
+        let is_refused = |stream: &OrderedStream| stream.memory_held() > 0 && router.has_lost_majority(stream.target());
+        let refused = streams.select(|stream| is_refused(stream) && !linger.is_known_at(stream));
+        linger.set_charged(!refused.is_empty());
         if !router.sessions().budget().held_publishes.is_spent() {
             return;
         }
 
-        let is_refused = |stream: &OrderedStream| stream.memory_held() > 0 && router.has_lost_majority(stream.target());
-        for group in streams.select(|stream| is_refused(stream) && !linger.is_known_at(stream)) {
+        for group in refused {
             self.drive(group, Instant::now(), |stream, _, events| stream.abandon_publishes(events));
             self.driver.remove_stream(group);
         }

@@ -7,12 +7,15 @@ use rustc_hash::FxHashSet;
 use tokio::sync::oneshot;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, SessionRef};
+use warren_raft::meter::{Charge, Meter};
 
 use super::ordered::OrderedStream;
 use crate::queue_rpc::protocol::QueueRequest;
 
 /// How long an ended session goes on resending to queues that apply nothing.
 pub(super) const LINGER: Duration = Duration::from_secs(60);
+/// The memory of an ended session with its task and its channel of events, rounded up.
+const SESSION_BYTES: usize = 16 << 10;
 
 /// The caller of `close`. Its wait ends when the last reference to this value is dropped.
 pub(super) struct Caller(Option<oneshot::Sender<()>>);
@@ -44,12 +47,25 @@ pub(super) struct Linger {
     consumed: FxHashSet<GroupId>,
     /// The queues that were sent `SessionGone`.
     leaving: FxHashSet<GroupId>,
+    /// The session's own memory, which counts as held publishes while the session waits for a queue without a majority.
+    overhead: Charge,
 }
 
 impl Linger {
-    pub fn new(now: Instant, done: oneshot::Sender<()>, consumed: FxHashSet<GroupId>) -> Self {
+    pub fn new(now: Instant, done: oneshot::Sender<()>, consumed: FxHashSet<GroupId>, held_publishes: &Meter) -> Self {
         let caller = Some(Arc::new(Caller(Some(done))));
-        Linger { deadline: now + LINGER, caller, consumed, leaving: FxHashSet::default() }
+        Linger {
+            deadline: now + LINGER,
+            caller,
+            consumed,
+            leaving: FxHashSet::default(),
+            overhead: held_publishes.charge(0),
+        }
+    }
+
+    /// Charges the session's own memory, or ends that charge. It is far more than that of a small message.
+    pub fn set_charged(&mut self, is_charged: bool) {
+        self.overhead.set(if is_charged { SESSION_BYTES } else { 0 });
     }
 
     /// Whether a queue keeps something for this session, so that it is worth staying to send `SessionGone`.
@@ -109,7 +125,7 @@ mod tests {
     #[test]
     fn the_caller_waits_for_the_session_and_for_its_backlog() {
         let (done, mut closed) = oneshot::channel();
-        let mut linger = Linger::new(Instant::now(), done, FxHashSet::default());
+        let mut linger = Linger::new(Instant::now(), done, FxHashSet::default(), &Meter::new(0));
         let in_backlog = linger.caller().cloned();
 
         linger.release_caller();
@@ -120,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_queue_hears_of_the_end_of_both_identities() {
-        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, FxHashSet::default());
+        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, FxHashSet::default(), &Meter::new(0));
         let mut streams = StreamTable::default();
         stream(&mut streams).renew(SessionRef { id: 2, ..SESSION });
         assert!(!linger.leave(stream(&mut streams), SESSION));
@@ -129,7 +145,7 @@ mod tests {
 
     #[test]
     fn a_deleted_queue_is_left_at_once() {
-        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, FxHashSet::default());
+        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, FxHashSet::default(), &Meter::new(0));
         let mut streams = StreamTable::default();
         stream(&mut streams).close();
         assert!(linger.leave(stream(&mut streams), SESSION));
