@@ -78,7 +78,8 @@ impl BacklogSender {
     /// Runs until the queues have replied to every publish.
     pub async fn run(mut self) {
         let vhost = Arc::clone(&self.destination.vhost);
-        let names = self.destination.nodes.iter().map(|node| self.router.queue_transport().name_of(*node));
+        let peers = self.destination.nodes.iter().filter(|node| **node != self.router.me);
+        let names = peers.map(|node| self.router.queue_transport().name_of(*node));
         let nodes = names.collect::<Vec<_>>().join(", ");
         tracing::info!(vhost = &*vhost, nodes, "keeping publishes of closed channels for absent nodes");
 
