@@ -105,6 +105,16 @@ impl OrderedStream {
         known.or_else(|| cluster.find_leader(&self.target, &mut self.leader.next_member).filter(is_up))
     }
 
+    /// Whether the stream's first request should wait, because its queue is led from this node and most members are
+    /// suspected. That leader would append publishes that it cannot commit yet. A closed session would then have to stay
+    /// in memory for them, instead of handing them over to a backlog.
+    pub(super) fn awaits_majority(&self, leader: NodeId, cluster: &dyn ClusterView) -> bool {
+        self.last_request == 0
+            && leader == self.session.node
+            && self.target.is_replicated()
+            && cluster.is_paused(&self.target)
+    }
+
     /// Sends to `node` from now on. If the leader has changed, all operations without a reply are sent again.
     pub fn follow(&mut self, node: NodeId, events: &mut Events) {
         let previous = self.leader();

@@ -273,7 +273,7 @@ impl OrderedStream {
         }
 
         // Operations for a suspected node stay in the stream's buffer, which is bounded and holds up only this session.
-        let Some(leader) = self.guess_leader(cluster) else {
+        let Some(leader) = self.guess_leader(cluster).filter(|leader| !self.awaits_majority(*leader, cluster)) else {
             self.hold(now);
             return None;
         };

@@ -152,3 +152,18 @@ fn a_lost_first_request_is_resent_under_the_same_identity() {
     assert_eq!(c.sent(), "A: publish 1; A: publish 2; A: publish 1-2");
     assert_eq!(c.stream.enqueuer(), SESSION);
 }
+
+#[test]
+fn a_first_publish_stays_unsent_while_the_local_leader_lacks_its_majority() {
+    let mut c = Client::quorum();
+    c.view.leader = Some(SESSION.node);
+    c.view.suspected = Some(A);
+    c.send(1);
+    assert!(c.requests.is_empty());
+    assert!(c.stream.memory_held() > 0 && c.stream.has_only_unsent_publishes());
+
+    c.view.suspected = None;
+    c.now += TICK;
+    c.drive(|stream, now, view, events| stream.handle_timeout(now, view, events));
+    assert_eq!(c.requests.len(), 1);
+}
