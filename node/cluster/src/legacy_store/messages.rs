@@ -95,7 +95,7 @@ pub(super) struct Commit {
     pub view: Option<View>,
     #[prost(uint64, optional, tag = "4")]
     pub freeze: Option<u64>,
-    /// Nodes that a callee on another side adds to its view's `contested_by` before it releases the lock.
+    /// The caller's side, if that side contests the callee's. The callee stores these names before releasing its lock.
     #[prost(string, repeated, tag = "5")]
     pub contested_by: Vec<String>,
 }

@@ -99,7 +99,7 @@ trait Environment: Send + Sync {
     fn spare_disk(&self) -> u64;
     /// Shows a batch to the broker and returns the replies to its commands.
     fn publish(&self, committed: Committed, digest: u64) -> Vec<MetaResult>;
-    /// Tells the broker which nodes take part in the commits from now on.
+    /// Tells the broker which nodes take part in the commits from now on, and whether their side is contested.
     fn set_side(&self, view: &View);
     /// Tells the broker that a minority has changed a queue's settings, before the change is published.
     fn note_minority_change(&self);

@@ -74,7 +74,7 @@ impl LegacyStore {
         .await
     }
 
-    /// Records durably that the side of these `nodes` may lift limits, so that this side does not bring them back.
+    /// Records durably that the side of these `nodes` may lift limits, so that this side restores no limit.
     fn note_contest(&self, state: &mut State, nodes: Vec<String>) {
         if state.header.view.contest(nodes) {
             let nodes = &state.header.view.contested_by;

@@ -25,7 +25,7 @@ impl View {
         self.records_majorities() && self.last_majority != self.number
     }
 
-    /// Adds `nodes` to those that contest this view. Returns whether any of them is new.
+    /// Adds `nodes` to `contested_by`, except the view's own nodes. Returns whether `contested_by` has grown.
     pub fn contest(&mut self, nodes: impl IntoIterator<Item = String>) -> bool {
         let before = self.contested_by.len();
         self.contested_by.extend(nodes.into_iter().filter(|node| !self.nodes.contains(node)));

@@ -23,7 +23,7 @@ pub enum Authority {
     Keep,
     /// The node may relax the rules by which the queue drops messages, and must keep the other settings.
     Relax,
-    /// The node may relax those rules, and decides the routes of the messages that the queue passes on.
+    /// Like [`Authority::Relax`], but the node also decides the routes of the messages that the queue passes on.
     Route,
     /// The node decides the routes and all of the queue's settings.
     Decide,
@@ -123,8 +123,8 @@ impl Side {
             return if self.is_contested { Authority::Route } else { Authority::Decide };
         }
 
-        // A side that counts would bring back the limit that this side lifts. Absent nodes may be such a side. They may
-        // also join a side that is present, so that side must have been contested since the latest change.
+        // A side that counts would bring back the limit that this side lifts. The absent nodes may form a
+        // side that counts, or join a present side. So the present sides must have been contested since the last change.
         let absent: Vec<NodeId> = cluster.iter().copied().filter(|node| round.is_absent(*node)).collect();
         let is_outvoted = counts(&absent) || self.others.iter().any(|side| counts(side));
         let has_contested = self.changed_at.is_none_or(|changed_at| round.began > changed_at);

@@ -17,7 +17,7 @@ pub const STOPPED_AFTER: Duration = Duration::from_secs(5);
 /// gets at least this much more time to find out whether its client has read meanwhile.
 const RECHECK: Duration = Duration::from_secs(1);
 /// No reply is dropped for a connection that has fewer bytes waiting, so a program may send a batch of requests and
-/// read the replies later. Its servers wait only if the account is overdrawn by half. More
+/// read the replies later. The connection's servers wait only if the account is overdrawn by half. A larger overdraft
 /// would leave too little of a small watermark for the rest of the node.
 const ALLOWANCE_BYTES: usize = 8 << 20;
 /// The bytes of replies that may always wait for a connection.

@@ -63,7 +63,7 @@ impl Linger {
         }
     }
 
-    /// Charges the session's own memory, or ends that charge. It is far more than that of a small message.
+    /// Charges the session's own memory, or ends that charge. A session takes far more memory than a small message.
     pub fn set_charged(&mut self, is_charged: bool) {
         self.overhead.set(if is_charged { SESSION_BYTES } else { 0 });
     }

@@ -49,7 +49,7 @@ pub(super) struct Backlog {
     queues: IndexMap<GroupId, Arc<QueueTarget>, FxBuildHasher>,
     /// The bytes pushed since the last flush that did not have to wait for the disk.
     unwritten: usize,
-    /// The bytes that the disk refuses. They count as held publishes, which blocks the open channels that would add more.
+    /// Charges the bytes that the disk refuses as held publishes, to block the open channels that would add more.
     refused: Charge,
 }
 
@@ -70,9 +70,11 @@ impl Backlog {
 
     /// Whether the run may be pushed.
     ///
-    /// Nothing slows the publishers of a QoS 0 queue, so only `limit` bytes of their copies may wait for the disk. Other
-    /// publishers are slowed once the disk refuses, except those that leave without waiting for their close. These could
-    /// set the memory alarm, which would cost the clients of healthy queues their messages too.
+    /// Nothing slows the publishers of a QoS 0 queue, so only `limit` bytes of their copies may wait for the disk.
+    ///
+    /// Once the disk refuses, flow control holds other publishers, but not a client that connects for each message. Such
+    /// clients could set the memory alarm, which would cost the clients of healthy queues their messages too. Only a
+    /// worker's run always has room, because the worker may have settled its jobs.
     pub fn has_room_for(&self, run: &Run, limit: usize) -> bool {
         let held = self.refused.meter();
         match run.source {

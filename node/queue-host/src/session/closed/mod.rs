@@ -45,14 +45,14 @@ impl Destination {
     }
 }
 
-/// Who has left a run. That decides whether the run may be dropped when there is no room for it.
+/// The kind of channel that has left a [`Run`]. It decides whether a full backlog may drop the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
-    /// Anyone who published to queues that have only MQTT QoS 0 subscribers. These never hold up a publisher.
+    /// Any channel, if the run's queues have only MQTT QoS 0 subscribers. Such a queue never holds up a publisher.
     Qos0,
     /// A channel that has only published.
     Publisher,
-    /// A channel that has also consumed. It may have settled the jobs whose results these are.
+    /// A channel that has also consumed. The run may hold the results of jobs that the channel has settled.
     Worker,
 }
 

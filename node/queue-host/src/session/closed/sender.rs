@@ -38,6 +38,7 @@ pub(super) struct BacklogSender {
     abandoned: FxHashSet<GroupId>,
     /// The number of publishes that have arrived.
     total: usize,
+    /// Whether this backlog has logged a drop for lack of room.
     has_dropped: bool,
 }
 

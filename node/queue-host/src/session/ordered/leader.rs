@@ -107,7 +107,7 @@ impl OrderedStream {
 
     /// Whether the stream's first request should wait, because its queue is led from this node and most members are
     /// suspected. That leader would append publishes that it cannot commit yet. A closed session would then have to stay
-    /// in memory for them, instead of handing them over to a backlog.
+    /// in memory until the commit, instead of handing its publishes over to a backlog.
     pub(super) fn awaits_majority(&self, leader: NodeId, cluster: &dyn ClusterView) -> bool {
         self.last_request == 0
             && leader == self.session.node
