@@ -69,6 +69,7 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_plann
             Script::SlowRequester
             | Script::StoppedRequester
             | Script::SensorsBesideFullDisk
+            | Script::WorkersBesideFullDisk
             | Script::SensorsWithoutMajority,
         ) => Plan { small_bounds: true, ..Plan::quiet(3, &mut rng) },
         Some(Script::DivergedTables | Script::CrashedMajority | Script::ThreeSides | Script::AbsentNodeTakesSide) => {

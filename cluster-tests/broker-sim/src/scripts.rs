@@ -182,6 +182,8 @@ pub enum Script {
     SensorsBesidePause,
     /// Channels that close beside a paused node take bounded memory although the disk has no room
     SensorsBesideFullDisk,
+    /// Workers whose results have no room in memory or on disk leave their jobs in the queue
+    WorkersBesideFullDisk,
     /// Channels that close while their queue has no majority keep a bounded number of sessions
     SensorsWithoutMajority,
     /// A QoS 0 subscriber on a paused node delays no publisher's close, and gets the messages afterwards
@@ -310,7 +312,8 @@ impl Script {
             Script::DeletionBehindAck => leavers::scripts::deletion_behind_ack(&world).await,
             Script::ConnectionPerMessage => leavers::scripts::connection_per_message(&world).await,
             Script::SensorsBesidePause => leavers::scripts::sensors_beside_pause(&world).await,
-            Script::SensorsBesideFullDisk => leavers::scripts::sensors_beside_full_disk(&world).await,
+            Script::SensorsBesideFullDisk => leavers::full_disk::sensors(&world).await,
+            Script::WorkersBesideFullDisk => leavers::full_disk::workers(&world).await,
             Script::SensorsWithoutMajority => leavers::scripts::sensors_without_majority(&world).await,
             Script::Qos0BesidePause => leavers::scripts::qos_0_beside_pause(&world).await,
             Script::SlowRequester => crate::bounds::replies::slow_requester(&world).await,

@@ -508,6 +508,11 @@ fn closed_channels_take_bounded_memory_without_a_disk_or_a_majority() {
 }
 
 #[test]
+fn a_job_stays_in_its_queue_if_its_result_has_no_room() {
+    passes("run 1 --script workers-beside-full-disk");
+}
+
+#[test]
 fn a_close_does_not_wait_for_a_silent_qos_0_subscriber() {
     passes("run 1 --script qos0-beside-pause");
 }

@@ -5,6 +5,7 @@
 //! - A single active consumer gets its jobs in order, also if its predecessor died while it was held.
 //! - In every run, the bytes that wait stay [within their bounds](check_bounds).
 
+pub mod full_disk;
 pub mod scripts;
 
 use std::rc::Rc;

@@ -1,13 +1,11 @@
 //! Fixed stories of clients that leave.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use warren_broker::alarms::DiskLimit;
 use warren_broker::operations::Actor;
 use warren_broker::operations::admin::DeleteConditions;
 use warren_client::amqp091::Client;
@@ -231,46 +229,6 @@ pub async fn sensors_beside_pause(world: &World) -> Attempt {
         readings.sort_unstable();
         assert_eq!(readings, Vec::from_iter(0..READINGS), "{name}");
     }
-    Ok(())
-}
-
-/// Clients leave more for a paused node than their own node has memory and disk for, and do not wait for their close.
-/// The memory stays [within its bounds](super::check_bounds), every drop is counted, and a worker's result is kept.
-pub async fn sensors_beside_full_disk(world: &World) -> Attempt {
-    const PAUSED: usize = 2;
-    const READINGS: u64 = 200;
-    const READING_BYTES: usize = 40_000;
-    const SPARE_BYTES: u64 = 4 << 20;
-
-    Queue::new(UPLOADS, QueueKind::Classic, 1).declare_at(PAUSED).await?;
-    let jobs = Queue::new("jobs", QueueKind::Quorum, 3);
-    fill(0, &jobs, 1).await?;
-    let shrink_disk = world.operate(0, |broker| async move {
-        let stats = broker.alarms().stats();
-        let free = stats.disk_free.expect("the disk was measured at boot") - stats.disk_reserved;
-        broker.alarms().set_disk_limit(DiskLimit::Absolute(free - SPARE_BYTES)).await;
-        Ok::<_, Infallible>(())
-    });
-    shrink_disk.await?;
-    inject(world, Fault::Pause, PAUSED, 50_000).await;
-    sleep(Duration::from_secs(3)).await;
-
-    for _ in 0..READINGS {
-        let mut sensor = connect(0).await?;
-        publish(&mut sensor, "", UPLOADS, &Bytes::from(vec![0; READING_BYTES]));
-        let _ = timeout(Duration::from_millis(50), sensor.close()).await;
-    }
-    unhindered("a publish to a healthy queue", fill(0, &jobs, 1)).await?;
-    let (holder, _) = world.nodes[0].borrow().broker().ok_or("the node is down")?;
-    sleep(Duration::from_secs(1)).await;
-    let dropped = holder.sessions().dropped_publishes();
-    assert!(dropped > 0, "all readings have found room");
-    work_once(0, 100).await?;
-
-    await_repair(world).await;
-    sleep(Duration::from_secs(5)).await;
-    assert_eq!(holder.sessions().dropped_publishes(), dropped);
-    assert_eq!(world.queue_stats(UPLOADS).await?.ready, READINGS - dropped + 1);
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use warren_env::time::Instant;
 
 use super::Session;
-use super::closed::{Handover, Source};
+use super::closed::{Handover, Retention};
 use super::confirms::Cause;
 use super::driver::Driver;
 use super::linger::Linger;
@@ -28,6 +28,7 @@ impl Session {
     pub fn close(mut self) -> oneshot::Receiver<()> {
         self.tick(&mut Vec::new());
         self.consuming.drop_credit_requests();
+        self.remove_held_consumers();
         self.flush();
 
         // From here on only publishes and commands matter.
@@ -137,7 +138,7 @@ impl Session {
     }
 
     /// Moves the publishes that wait for paused queues to the node's [backlogs](super::closed), if it is certain that
-    /// the queues have not received them.
+    /// the queues have not received them. That decides the fate of any settlements that are held behind them.
     fn hand_over_publishes(&mut self, linger: &Linger) {
         // A publish that is routed again could otherwise overtake those that were handed over.
         let Driver { streams, router, .. } = &self.driver;
@@ -146,13 +147,17 @@ impl Session {
         }
 
         let mut handover = Handover::default();
-        let source = if self.consuming.has_consumed() { Source::Worker } else { Source::Publisher };
+        let mut has_dropped = false;
         let is_due = |stream: &OrderedStream| stream.memory_held() > 0 && router.is_paused(stream.target());
         for group in streams.select(|stream| is_due(stream) && stream.has_only_unsent_publishes()) {
+            let Some(retention) = self.driver.streams.get(&group).map(|stream| self.retention(stream)) else {
+                continue;
+            };
+            has_dropped |= retention == Retention::Drop;
+
             let Some(stream) = self.driver.streams.get_mut(&group) else { continue };
             let publishes = self.publishing.take_unsent(stream);
-            // Ask whether the stream may decouple, since a short session can close before its stream has done so.
-            handover.add(stream.target(), publishes, if stream.may_decouple() { Source::Qos0 } else { source });
+            handover.add(stream.target(), publishes, retention);
 
             // Do not linger only to send `SessionGone` to a queue that keeps nothing for this session.
             if !linger.is_known_at(stream) {
@@ -160,6 +165,22 @@ impl Session {
             }
         }
         self.driver.router.hand_over(handover, linger.caller());
+
+        if has_dropped {
+            self.requeue_held_settlements();
+        }
+        self.review_settlements();
+    }
+
+    fn retention(&self, stream: &OrderedStream) -> Retention {
+        // Ask whether the stream may decouple, since a short session can close before its stream has done so.
+        if stream.may_decouple() {
+            Retention::Qos0
+        } else if self.would_drop(stream) {
+            Retention::Drop
+        } else {
+            Retention::Keep
+        }
     }
 
     /// Drops the publishes for queues that have lost their majority, if the budget for held publishes is spent. A

@@ -151,6 +151,7 @@ impl Session {
         self.consuming.ask_for_credited(&mut self.driver, now);
         self.consuming.check_stalls(&mut self.driver, now, out);
         self.consuming.expire_attaches(&mut self.driver, &mut self.reporting, now, out);
+        self.review_settlements();
         self.flush_streams(now);
         self.send();
 

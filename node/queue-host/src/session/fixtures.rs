@@ -60,6 +60,7 @@ pub(super) fn publish(confirm: u64) -> PendingPublish {
         message: message(1),
         addressing: Addressing::Direct,
         awaits_restart: false,
+        settlements_before: 0,
         charge: None,
     }
 }

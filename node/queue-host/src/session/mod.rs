@@ -18,6 +18,7 @@
 //! | `report` | `Reporting` | Statistics, events and traces. |
 //! | `linger` | `Linger` | Leaves the queues once the session has ended. |
 //! | `closed` | [`ClosedChannels`] | Keeps what ended sessions leave for absent nodes. |
+//! | `gate` | `SettlementGate` | Holds settlements behind publishes that may be dropped. |
 
 mod api;
 mod barrier;
@@ -28,6 +29,7 @@ mod driver;
 mod events;
 #[cfg(test)]
 mod fixtures;
+mod gate;
 mod linger;
 mod ordered;
 mod outstanding;

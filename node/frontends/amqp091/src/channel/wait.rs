@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use warren_broker::node::QUEUE_TIMEOUT;
-use warren_broker::session::Barrier;
+use warren_broker::session::{Barrier, Session};
 use warren_env::time::Instant;
 use warren_proto::amqp091::{
     BasicCancel, BasicCancelOk, Egress, Method, ProtocolError, ReplyCode, ShortStr, TxCommit, TxCommitOk,
@@ -37,15 +37,18 @@ enum Reason {
 }
 
 impl Wait {
-    /// Moves the deadline while the method waits for a queue whose only node is suspected, since a timeout would close
-    /// the connection. It does so early, so that the queue has time to reply once its node is back.
-    fn outlast_pause(&mut self, context: &Context) {
+    /// Moves the deadline while the method waits for a queue whose only node is suspected, or behind settlements that
+    /// wait for such a node, since a timeout would close the connection. It does so early, so that the queue has time
+    /// to reply once the node is back.
+    fn outlast_pause(&mut self, session: &Session, context: &Context) {
         let now = Instant::now();
+        let is_paused = |queue: &ShortStr| {
+            let target = context.broker.metadata().queue_target(&context.caller.vhost, queue);
+            target.is_some_and(|target| !target.is_replicated() && context.broker.router().is_paused(&target))
+        };
         if let Reason::Order { queue, may_overtake: false, .. } = &self.reason
             && now + QUEUE_TIMEOUT / 2 >= self.deadline
-            && let Some(target) = context.broker.metadata().queue_target(&context.caller.vhost, queue)
-            && !target.is_replicated()
-            && context.broker.router().is_paused(&target)
+            && (session.holds_settlements() || is_paused(queue))
         {
             self.deadline = now + QUEUE_TIMEOUT;
         }
@@ -142,7 +145,7 @@ impl Channel {
             Some(Reason::Order { barrier, .. } | Reason::Cancel { barrier, .. }) => self.session.has_passed(*barrier),
         };
         if !ready && let Some(wait) = &mut self.wait {
-            wait.outlast_pause(context);
+            wait.outlast_pause(&self.session, context);
         }
 
         let Some(wait) = self.wait.take_if(|wait| ready || Instant::now() >= wait.deadline) else {

@@ -10,7 +10,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 use warren_raft::meter::{Charge, Meter};
 
-use super::{Run, Source};
+use super::{Retention, Run};
 use crate::intake::{Spool, SpoolOwner};
 use crate::queue_rpc::protocol::{Attributes, QueuedMessage};
 use crate::session::publish::reroute::Addressing;
@@ -68,22 +68,19 @@ impl Backlog {
         self.draining.is_empty() && self.filling.is_empty()
     }
 
-    /// Whether the run may be pushed.
-    ///
-    /// Nothing slows the publishers of a QoS 0 queue, so only `limit` bytes of their copies may wait for the disk.
-    ///
-    /// Once the disk refuses, flow control holds other publishers, but not a client that connects for each message. Such
-    /// clients could set the memory alarm, which would cost the clients of healthy queues their messages too. Only a
-    /// worker's run always has room, because the worker may have settled its jobs.
+    /// Whether the run may be pushed. Nothing slows the publishers of a QoS 0 queue, so only `limit` bytes of their
+    /// copies may wait for the disk.
     pub fn has_room_for(&self, run: &Run, limit: usize) -> bool {
-        let held = self.refused.meter();
-        match run.source {
-            Source::Qos0 => self.unwritten < limit,
-            Source::Publisher => {
-                self.refused.bytes() == 0 || held.used().saturating_sub(held.limit()) < held.limit() / 4
-            }
-            Source::Worker => true,
+        match run.retention {
+            Retention::Keep => true,
+            Retention::Qos0 => self.unwritten < limit,
+            Retention::Drop => false,
         }
+    }
+
+    /// Whether publishes stay in memory because the disk is full or failing, as of the last flush.
+    pub fn is_refused(&self) -> bool {
+        self.refused.bytes() > 0
     }
 
     pub fn push(&mut self, run: &Run) {
@@ -149,7 +146,7 @@ mod tests {
         let push = |backlog: &mut Backlog, groups: &[u64], sizes: &[usize]| {
             let targets = groups.iter().map(|group| target(QueueKind::Classic, GroupId(*group))).collect();
             let publishes = sizes.iter().map(|size| PendingPublish { message: message(*size), ..publish(0) }).collect();
-            backlog.push(&Run { targets, publishes, source: Source::Publisher });
+            backlog.push(&Run { targets, publishes, retention: Retention::Keep });
             backlog.flush();
         };
         let pop = |backlog: &mut Backlog| {
@@ -169,7 +166,8 @@ mod tests {
         let limit = budget().intake.limit();
         let mut backlog = Backlog::new(spool_owner(), &budget().held_publishes);
         let publishes = vec![PendingPublish { message: message(limit / 8), ..publish(0) }];
-        let mut run = Run { targets: vec![target(QueueKind::Classic, GroupId(7))], publishes, source: Source::Qos0 };
+        let mut run =
+            Run { targets: vec![target(QueueKind::Classic, GroupId(7))], publishes, retention: Retention::Qos0 };
 
         let mut accepted = 0;
         while accepted < 100 && backlog.has_room_for(&run, limit) {
@@ -179,38 +177,30 @@ mod tests {
         }
         assert!((8..=16).contains(&accepted), "{accepted} copies of an eighth of the limit were accepted");
 
-        run.source = Source::Publisher;
+        run.retention = Retention::Keep;
         assert!(backlog.has_room_for(&run, limit));
     }
 
     #[tokio::test]
-    async fn a_full_disk_blocks_open_channels_first_and_never_costs_a_worker_its_result() {
+    async fn what_the_disk_refuses_counts_as_held_publishes() {
         let limit = budget().intake.limit();
         let held = Meter::new(limit);
         let mut backlog = Backlog::new(spool_owner(), &held);
-        let run = |source| Run {
+        let run = Run {
             targets: vec![target(QueueKind::Classic, GroupId(7))],
             publishes: vec![PendingPublish { message: message(limit / 8), ..publish(0) }],
-            source,
+            retention: Retention::Keep,
         };
 
-        (0..8).for_each(|_| backlog.push(&run(Source::Publisher)));
-        while held.used() == 0 {
+        (0..8).for_each(|_| backlog.push(&run));
+        while !backlog.is_refused() {
             backlog.flush();
             tokio::task::yield_now().await;
         }
         assert!(held.is_spent());
 
-        for _ in 0..2 {
-            assert!(backlog.has_room_for(&run(Source::Publisher), limit));
-            backlog.push(&run(Source::Publisher));
-            backlog.flush();
-        }
-        assert!(!backlog.has_room_for(&run(Source::Publisher), limit));
-        assert!(backlog.has_room_for(&run(Source::Worker), limit));
-
-        assert_eq!(std::iter::from_fn(|| backlog.pop().unwrap()).count(), 10);
+        assert_eq!(std::iter::from_fn(|| backlog.pop().unwrap()).count(), 8);
         backlog.flush();
-        assert_eq!(held.used(), 0);
+        assert_eq!((held.used(), backlog.is_refused()), (0, false));
     }
 }

@@ -11,6 +11,8 @@
 mod backlog;
 mod sender;
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -45,22 +47,22 @@ impl Destination {
     }
 }
 
-/// The kind of channel that has left a [`Run`]. It decides whether a full backlog may drop the run.
+/// What a backlog does with a [`Run`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
-    /// Any channel, if the run's queues have only MQTT QoS 0 subscribers. Such a queue never holds up a publisher.
+pub(super) enum Retention {
+    Keep,
+    /// Keeps the run while the disk keeps up. Its queues have only MQTT QoS 0 subscribers, and hold up no publisher.
     Qos0,
-    /// A channel that has only published.
-    Publisher,
-    /// A channel that has also consumed. The run may hold the results of jobs that the channel has settled.
-    Worker,
+    /// Only counts the run, because the backlog [is full](QueueRouter::is_backlog_full). The close still waits, which
+    /// slows its client.
+    Drop,
 }
 
 /// A sequence of publishes, each of which goes to all of the `targets`.
 struct Run {
     targets: Vec<Arc<QueueTarget>>,
     publishes: Vec<PendingPublish>,
-    source: Source,
+    retention: Retention,
 }
 
 impl Run {
@@ -81,11 +83,11 @@ pub(super) struct Handover(FxHashMap<Destination, Vec<Run>>);
 
 impl Handover {
     /// Adds all of the session's publishes for one queue.
-    pub fn add(&mut self, target: &Arc<QueueTarget>, publishes: Vec<PendingPublish>, source: Source) {
+    pub fn add(&mut self, target: &Arc<QueueTarget>, publishes: Vec<PendingPublish>, retention: Retention) {
         let runs = self.0.entry(Destination::of(target)).or_default();
-        match runs.last_mut().filter(|last| last.source == source && last.has_same_messages(&publishes)) {
+        match runs.last_mut().filter(|last| last.retention == retention && last.has_same_messages(&publishes)) {
             Some(last) => last.targets.push(Arc::clone(target)),
-            None => runs.push(Run { targets: vec![Arc::clone(target)], publishes, source }),
+            None => runs.push(Run { targets: vec![Arc::clone(target)], publishes, retention }),
         }
     }
 }
@@ -101,6 +103,8 @@ struct BacklogHandle {
     arrivals: mpsc::UnboundedSender<Arrival>,
     /// Any of the backlog's queues.
     target: Arc<QueueTarget>,
+    /// Whether the disk refuses the backlog's publishes.
+    is_refused: Arc<AtomicBool>,
 }
 
 /// The backlogs of one node.
@@ -141,13 +145,40 @@ impl QueueRouter {
             let mut backlogs = self.closed_channels.backlogs.lock();
             let backlog = backlogs.entry(destination).or_insert_with_key(|destination| {
                 let (arrivals, receiver) = mpsc::unbounded_channel();
-                tokio::spawn(BacklogSender::new(self, destination.clone(), directory, receiver).run());
-                BacklogHandle { arrivals, target: Arc::clone(&runs[0].targets[0]) }
+                let sender = BacklogSender::new(self, destination.clone(), directory, receiver);
+                let is_refused = Arc::clone(&sender.is_refused);
+                tokio::spawn(sender.run());
+                BacklogHandle { arrivals, target: Arc::clone(&runs[0].targets[0]), is_refused }
             });
 
-            let caller = caller.filter(|_| runs.iter().any(|run| run.source != Source::Qos0)).cloned();
+            let caller = caller.filter(|_| runs.iter().any(|run| run.retention != Retention::Qos0)).cloned();
             let _ = backlog.arrivals.send(Arrival { runs, caller });
         }
+    }
+
+    /// Whether the backlog for a queue has no room in memory or on disk.
+    ///
+    /// What the disk refuses counts as held publishes. Flow control then holds open channels, but not a client that
+    /// connects for each message. Such clients could set the memory alarm, which would cost the clients of healthy
+    /// queues their messages too.
+    pub(super) fn is_backlog_full(&self, target: &QueueTarget) -> bool {
+        let is_refused = |backlog: &BacklogHandle| backlog.is_refused.load(Relaxed);
+        self.is_overdrawn()
+            && self.closed_channels.backlogs.lock().get(&Destination::of(target)).is_some_and(is_refused)
+    }
+
+    /// Whether any backlog [is full](Self::is_backlog_full). Cheap enough to call for each settlement.
+    #[inline]
+    pub(super) fn has_full_backlog(&self) -> bool {
+        let is_refused = |backlog: &BacklogHandle| backlog.is_refused.load(Relaxed);
+        self.is_overdrawn() && self.closed_channels.backlogs.lock().values().any(is_refused)
+    }
+
+    /// Whether held publishes are a quarter above their limit. That margin lets flow control act before any drop.
+    #[inline]
+    fn is_overdrawn(&self) -> bool {
+        let held = &self.sessions().budget().held_publishes;
+        held.used().saturating_sub(held.limit()) >= held.limit() / 4
     }
 
     /// The number of backlogs of closed channels whose nodes are back, and which are being sent.
@@ -179,9 +210,9 @@ mod tests {
         let [first, second, third] = [1, 2, 3].map(|group| target(QueueKind::Classic, GroupId(group)));
         let publishes = vec![publish(1), publish(2)];
         let mut handover = Handover::default();
-        handover.add(&first, publishes.clone(), Source::Publisher);
-        handover.add(&second, publishes, Source::Publisher);
-        handover.add(&third, vec![publish(1), publish(2)], Source::Publisher);
+        handover.add(&first, publishes.clone(), Retention::Keep);
+        handover.add(&second, publishes, Retention::Keep);
+        handover.add(&third, vec![publish(1), publish(2)], Retention::Keep);
 
         let queues: Vec<usize> = handover.0.values().flatten().map(|run| run.targets.len()).collect();
         assert_eq!(queues, [2, 1]);

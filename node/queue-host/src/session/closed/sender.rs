@@ -1,6 +1,8 @@
 //! The task that fills one backlog, and sends it to its queues once their nodes are back.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rustc_hash::FxHashSet;
@@ -26,6 +28,8 @@ pub(super) struct BacklogSender {
     destination: Destination,
     arrivals: mpsc::UnboundedReceiver<Arrival>,
     backlog: Backlog,
+    /// Tells sessions whether the disk refuses the backlog's publishes.
+    pub is_refused: Arc<AtomicBool>,
     /// The oldest publish, which has left the backlog and waits for its queues.
     next: Option<StoredPublish>,
     session: Session,
@@ -65,6 +69,7 @@ impl BacklogSender {
             destination,
             arrivals,
             backlog: Backlog::new(Arc::new(owner), &router.sessions().budget().held_publishes),
+            is_refused: Arc::default(),
             next: None,
             session,
             events,
@@ -104,6 +109,7 @@ impl BacklogSender {
 
             self.send();
             self.backlog.flush();
+            self.is_refused.store(self.backlog.is_refused(), Relaxed);
             self.release_callers();
             let is_done = self.backlog.is_empty() && self.next.is_none() && self.pending_copies() == 0;
             if is_done && self.router.closed_channels.remove(&self.destination, &self.arrivals) {

@@ -30,8 +30,6 @@ use super::report::Reporting;
 use crate::budget::Budget;
 use crate::queue_rpc::protocol::QueueReply;
 
-const FIRST_TAG: u64 = 1;
-
 /// The part of a session that follows each delivery to its settlement.
 ///
 /// Invariant: the consumers count exactly the deliveries that are unacknowledged or wait for a commit, and each
@@ -55,17 +53,12 @@ impl Consuming {
             consumers: Consumers::default(),
             window: SharedWindow::default(),
             credit_due: Vec::new(),
-            last_tag: FIRST_TAG,
+            last_tag: 1,
         }
     }
 
     pub fn consumers(&self) -> &Consumers {
         &self.consumers
-    }
-
-    /// Whether the session has ever subscribed to a queue or asked one for a message.
-    pub fn has_consumed(&self) -> bool {
-        self.last_tag > FIRST_TAG
     }
 
     /// Completes the withholding, attach or credit request that a reply answers.

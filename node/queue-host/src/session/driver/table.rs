@@ -11,6 +11,7 @@ use warren_proto::ids::GroupId;
 use warren_raft::meter::Charge;
 
 use crate::budget::Budget;
+use crate::session::gate::SettlementGate;
 use crate::session::ordered::OrderedStream;
 
 /// The idle streams that a tick visits on average. A session with no more streams than this visits all at each tick.
@@ -118,6 +119,7 @@ pub(in crate::session) struct StreamTable {
     active: Vec<GroupId>,
     /// The cost of the last visit to all streams, less what ticks and new streams have paid off since.
     sweep_debt: usize,
+    pub gate: SettlementGate,
 }
 
 impl StreamTable {
@@ -296,6 +298,7 @@ impl StreamTable {
             assert_eq!(held.bytes(), stream.memory_held(), "wrong charge for held publishes");
             assert!(*is_dirty || *is_deferred || !stream.wants_transmit(), "no flush would transmit a stream");
             assert!(*is_active || !needs_tick(stream), "no tick would visit a stream");
+            assert!(self.gate.is_closed() || !stream.has_held_settlements(), "nothing would release a settlement");
         }
 
         assert_eq!(self.sums.counted, sums, "the sums differ from the streams");

@@ -39,6 +39,8 @@ pub(in crate::session) struct PendingPublish {
     pub addressing: Addressing,
     /// Whether the publish waits for a planned restart of its queue's node. Otherwise its publisher gets a rejection.
     pub awaits_restart: bool,
+    /// How many settlements the session's [gate](crate::session::gate) had passed when the message was published.
+    pub settlements_before: u32,
     /// Counts a large message against the intake.
     pub charge: Option<Arc<MessageCharge>>,
 }
@@ -123,6 +125,11 @@ impl SendBuffer {
     /// Whether a publish or an atomic commit with results has no reply.
     pub fn has_messages(&self) -> bool {
         self.bytes() > 0
+    }
+
+    /// Whether a publish is older than the last of the `settlements` that the session's gate has passed.
+    pub fn has_publish_before(&self, settlements: u32) -> bool {
+        self.publishes.iter().any(|publish| publish.settlements_before != settlements)
     }
 
     pub fn has_unsent_publishes(&self) -> bool {
@@ -234,9 +241,9 @@ impl SendBuffer {
         self.publishes.push_back(publish);
     }
 
-    /// Whether something can be sent without passing the publish at `held_from`.
+    /// Whether something can be sent without passing the publish at `held_from`, or a held settlement.
     pub(super) fn has_unsent(&self, held_from: u64) -> bool {
-        self.cursor < self.end().min(held_from) || self.due_command().is_some()
+        self.due_command().map_or(self.cursor < self.end().min(held_from), |command| !command.is_held)
     }
 
     /// The next operation to send, if that is a command.

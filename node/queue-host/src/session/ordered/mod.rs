@@ -245,6 +245,24 @@ impl OrderedStream {
         (!self.is_closed()).then(|| self.buffer.commands.push(self.buffer.end(), request))
     }
 
+    /// Keeps the settlement that was just appended, and all later operations, from being sent.
+    pub fn hold_last_settlement(&mut self) {
+        self.buffer.commands.hold_last();
+    }
+
+    pub fn has_held_settlements(&self) -> bool {
+        self.buffer.commands.iter().any(|command| command.is_held)
+    }
+
+    pub fn release_settlements(&mut self) {
+        self.buffer.commands.release_held();
+    }
+
+    /// Returns the deliveries of the held settlements to the queue instead.
+    pub fn requeue_held_settlements(&mut self) {
+        self.buffer.commands.requeue_held(self.buffer.end());
+    }
+
     /// Whether a cancel of the consumer with this tag is pending.
     pub fn is_cancelling(&self, tag: &Bytes) -> bool {
         let mut requests = self.buffer.commands.iter().map(|command| &command.request);

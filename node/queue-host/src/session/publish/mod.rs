@@ -204,7 +204,9 @@ impl Publishing {
         let charge = driver.router.sessions().budget().intake.charge(&targets[0].vhost, message.len());
         let awaits_restart =
             driver.options.waits_for_restarts || token.is_none_or(|token| token & confirms::UNREPORTED != 0);
-        self.enqueue_at_all(driver, targets, PendingPublish { confirm, message, addressing, awaits_restart, charge });
+        let settlements_before = driver.streams.gate.passed();
+        let publish = PendingPublish { confirm, message, addressing, awaits_restart, settlements_before, charge };
+        self.enqueue_at_all(driver, targets, publish);
     }
 
     /// Hands a message to those of `targets` that are no mailboxes.

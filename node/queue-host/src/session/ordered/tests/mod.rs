@@ -90,6 +90,7 @@ impl Client {
             message,
             addressing: Addressing::Direct,
             awaits_restart: self.awaits_restart,
+            settlements_before: 0,
             charge: None,
         });
     }

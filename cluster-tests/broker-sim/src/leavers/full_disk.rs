@@ -1,0 +1,147 @@
+//! Fixed stories of clients that leave more for a paused node than their own node has memory and disk for. The memory
+//! has to stay [within its bounds](super::check_bounds).
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use warren_broker::alarms::DiskLimit;
+use warren_client::amqp091::Client;
+use warren_metastore::records::QueueKind;
+use warren_proto::amqp091::{BasicAck, BasicGet, BasicQos};
+
+use super::scripts::take;
+use super::{UPLOADS, fill};
+use crate::clients::receiver::{Mode, Receiver};
+use crate::clients::sender::publish;
+use crate::clients::{Queue, connect, short};
+use crate::faults::Fault;
+use crate::grey::scripts::{await_repair, inject, is_sound, unhindered};
+use crate::world::{Attempt, World};
+
+const JOBS: &str = "jobs";
+const PAUSED: usize = 2;
+const READINGS: u64 = 200;
+/// The number of clients that run at once.
+const CROWD: u64 = 8;
+const BODY_BYTES: usize = 40_000;
+const SPARE_BYTES: u64 = 4 << 20;
+
+/// Leaves node 0 little spare disk, and pauses the node of the uploads.
+async fn pause_beside_small_disk(world: &World, jobs: u32) -> Attempt {
+    Queue::new(UPLOADS, QueueKind::Classic, 1).declare_at(PAUSED).await?;
+    fill(0, &Queue::new(JOBS, QueueKind::Quorum, 3), jobs).await?;
+
+    let shrink_disk = world.operate(0, |broker| async move {
+        let stats = broker.alarms().stats();
+        let free = stats.disk_free.expect("the disk was measured at boot") - stats.disk_reserved;
+        broker.alarms().set_disk_limit(DiskLimit::Absolute(free - SPARE_BYTES)).await;
+        Ok::<_, Infallible>(())
+    });
+    shrink_disk.await?;
+
+    inject(world, Fault::Pause, PAUSED, 55_000).await;
+    sleep(Duration::from_secs(3)).await;
+    Ok(())
+}
+
+/// Closes without waiting long for the reply.
+async fn leave(client: Client) {
+    let _ = timeout(Duration::from_millis(50), client.close()).await;
+}
+
+fn dropped(world: &World) -> Attempt<u64> {
+    let (broker, _) = world.nodes[0].borrow().broker().ok_or("the node is down")?;
+    Ok(broker.sessions().dropped_publishes())
+}
+
+/// Runs `count` clients, a crowd at a time.
+async fn in_crowds<F: Future<Output = Attempt<Client>> + 'static>(count: u64, client: impl Fn() -> F) -> Attempt {
+    for _ in 0..count / CROWD {
+        let mut crowd = JoinSet::new();
+        for client in (0..CROWD).map(|_| client()) {
+            crowd.spawn_local(async move {
+                leave(client.await?).await;
+                Ok(())
+            });
+        }
+        crowd.join_all().await.into_iter().collect::<Attempt>()?;
+    }
+    Ok(())
+}
+
+/// Overfills the backlog with a connection for each message. Returns how many messages were kept.
+async fn overfill(world: &World) -> Attempt<u64> {
+    let sensor = || async {
+        let mut sensor = connect(0).await?;
+        publish(&mut sensor, "", UPLOADS, &Bytes::from(vec![0; BODY_BYTES]));
+        Ok(sensor)
+    };
+    in_crowds(READINGS, sensor).await?;
+
+    sleep(Duration::from_secs(1)).await;
+    assert!(dropped(world)? > 0, "all readings have found room");
+    Ok(READINGS - dropped(world)?)
+}
+
+/// Takes a job, publishes its result without a confirm, and acknowledges the job.
+async fn work(mode: Mode) -> Attempt<Client> {
+    let mut worker = Receiver::open(0, JOBS, mode, 1, 0).await?;
+    let job = take(&mut worker, 1).await?.remove(0);
+    let (Receiver::Get(mut client, _) | Receiver::Consume(mut client)) = worker else {
+        return Err("this receiver does not publish".into());
+    };
+
+    publish(&mut client, "", UPLOADS, &Bytes::from(vec![0; BODY_BYTES]));
+    client.send(BasicAck { delivery_tag: job.tag, multiple: false });
+    Ok(client)
+}
+
+/// Healthy queues are served meanwhile, and every drop is counted.
+pub async fn sensors(world: &World) -> Attempt {
+    pause_beside_small_disk(world, 0).await?;
+    let kept = overfill(world).await?;
+    unhindered("a publish to a healthy queue", fill(0, &Queue::new(JOBS, QueueKind::Quorum, 3), 1)).await?;
+
+    await_repair(world).await;
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(dropped(world)?, READINGS - kept);
+    assert_eq!(world.queue_stats(UPLOADS).await?.ready, kept);
+    Ok(())
+}
+
+/// Each job either stays in its queue or has its result delivered, however often workers take it.
+pub async fn workers(world: &World) -> Attempt {
+    const JOB_COUNT: u32 = 20;
+    const GETS: u64 = 120;
+    /// More than the default delivery limit.
+    const SUBSCRIPTIONS: u64 = 25;
+
+    pause_beside_small_disk(world, JOB_COUNT).await?;
+
+    // This job is acknowledged while the backlog has room, so its result has to be kept when there is none.
+    let mut early = work(Mode::Get).await?;
+    early.call(BasicQos::default()).await?;
+    let kept = overfill(world).await?;
+    leave(early).await;
+
+    in_crowds(GETS, || work(Mode::Get)).await?;
+    for _ in 0..SUBSCRIPTIONS {
+        leave(work(Mode::Consume).await?).await;
+    }
+
+    // A worker that stays connected waits for the node, for longer than a get would wait for a leader.
+    let mut steady = work(Mode::Get).await?;
+    assert!(!is_sound(world), "the node is back too early");
+    steady.call(BasicGet { queue: short(JOBS), ..Default::default() }).await?;
+    assert!(is_sound(world), "the get has overtaken the acknowledgement");
+    steady.close().await;
+
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(world.queue_stats(JOBS).await?.ready, u64::from(JOB_COUNT) - 2);
+    assert_eq!(world.queue_stats(UPLOADS).await?.ready, kept + 2);
+    assert_eq!(dropped(world)?, READINGS - kept + GETS + SUBSCRIPTIONS);
+    Ok(())
+}

@@ -1,0 +1,117 @@
+//! Keeps a worker's job in its queue if the job's result may be dropped.
+//!
+//! A worker publishes a result, settles its job and leaves. If the result is for an absent node, it joins a
+//! [backlog](super::closed), which drops publishes once neither memory nor disk has room. Two rules keep the job safe:
+//!
+//! - A publish that a settlement has followed is never dropped.
+//! - While a session has publishes for a full backlog, its settlements are *held*, so the first rule cannot make that
+//!   backlog grow. They go on once those publishes are safe. If the publishes are dropped, the jobs are requeued.
+
+use super::Session;
+use super::ordered::OrderedStream;
+use crate::queue_rpc::protocol::QueueRequest;
+
+/// Decides whether a session's settlements go to their queues, and counts those that do.
+///
+/// Invariant: a stream has held settlements only while the gate is closed.
+#[derive(Debug, Default)]
+pub(super) struct SettlementGate {
+    /// Wraps around. Each publish records this count, so any other value means that a settlement has followed it.
+    passed: u32,
+    is_closed: bool,
+}
+
+impl SettlementGate {
+    /// The count for a publish to [record](super::ordered::PendingPublish::settlements_before).
+    #[inline]
+    pub fn passed(&self) -> u32 {
+        self.passed
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// Counts a settlement that removes a job from its queue. Returns false if it has to be held instead.
+    #[inline]
+    pub fn try_pass(&mut self) -> bool {
+        self.passed = self.passed.wrapping_add(u32::from(!self.is_closed));
+        !self.is_closed
+    }
+}
+
+impl Session {
+    /// Whether settlements wait because earlier publishes have no room. They do so only while a queue is paused.
+    pub fn holds_settlements(&self) -> bool {
+        self.driver.streams.gate.is_closed
+    }
+
+    /// Whether the stream's publishes would be dropped if the session closed now.
+    pub(super) fn would_drop(&self, stream: &OrderedStream) -> bool {
+        let router = &self.driver.router;
+        stream.pending().publishes() > 0
+            && !stream.may_decouple()
+            && router.is_paused(stream.target())
+            && router.is_backlog_full(stream.target())
+            && stream.has_only_unsent_publishes()
+            && !stream.pending().has_publish_before(self.driver.streams.gate.passed)
+    }
+
+    fn would_drop_any(&self) -> bool {
+        self.driver.router.has_full_backlog() && self.driver.streams.values().any(|stream| self.would_drop(stream))
+    }
+
+    /// Closes the gate if earlier publishes have no room. Call it before a client's settlement.
+    #[inline]
+    pub(super) fn guard_settlements(&mut self) {
+        if !self.holds_settlements() && self.would_drop_any() {
+            self.driver.streams.gate.is_closed = true;
+        }
+    }
+
+    /// Opens the gate if no publish is at risk any longer.
+    pub(super) fn review_settlements(&mut self) {
+        if self.holds_settlements() && !self.would_drop_any() {
+            self.release_settlements();
+        }
+    }
+
+    /// Opens the gate, for the next flush to send what it has held. The publishes so far are then never dropped.
+    pub(super) fn release_settlements(&mut self) {
+        if self.holds_settlements() {
+            self.open_gate(OrderedStream::release_settlements);
+            self.driver.streams.gate.try_pass();
+        }
+    }
+
+    /// Turns the held settlements into requeues, because publishes before them were dropped.
+    pub(super) fn requeue_held_settlements(&mut self) {
+        if self.holds_settlements() {
+            self.open_gate(OrderedStream::requeue_held_settlements);
+        }
+    }
+
+    fn open_gate(&mut self, resolve: impl Fn(&mut OrderedStream)) {
+        let streams = &mut self.driver.streams;
+        for group in streams.select(OrderedStream::has_held_settlements) {
+            if let Some(stream) = streams.get_mut(&group) {
+                resolve(stream);
+            }
+        }
+        streams.gate.is_closed = false;
+    }
+
+    /// Ends a closing session's subscriptions to the queues with held settlements. Such a queue would otherwise deliver
+    /// a requeued job to the same consumer, and count the session's end towards the job's delivery limit.
+    pub(super) fn remove_held_consumers(&mut self) {
+        if !self.holds_settlements() {
+            return;
+        }
+
+        for group in self.driver.streams.select(OrderedStream::has_held_settlements) {
+            for (_, consumer) in self.consuming.consumers().of(group).filter(|(_, consumer)| !consumer.cancelled) {
+                self.driver.command(group, QueueRequest::Remove { tag: consumer.handle.tag.clone() });
+            }
+        }
+    }
+}
