@@ -162,6 +162,7 @@ impl Broker {
             directory: Arc::clone(&self.spools),
             account: self.sessions.budget().intake.account(&caller.vhost),
             connection: caller.connection,
+            disk_margin: 0,
             content: "transaction",
             wake: Box::new(session.waker()),
         })

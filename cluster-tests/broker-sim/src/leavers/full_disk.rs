@@ -27,7 +27,8 @@ const READINGS: u64 = 200;
 /// The number of clients that run at once.
 const CROWD: u64 = 8;
 const BODY_BYTES: usize = 40_000;
-const SPARE_BYTES: u64 = 4 << 20;
+/// A little more than the 64 MiB that a backlog leaves free.
+const SPARE_BYTES: u64 = 68 << 20;
 
 /// Leaves node 0 little spare disk, and pauses the node of the uploads.
 async fn pause_beside_small_disk(world: &World, jobs: u32) -> Attempt {

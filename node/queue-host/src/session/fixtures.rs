@@ -40,7 +40,14 @@ pub(super) fn budget() -> Budget {
 pub(super) fn spool_owner() -> Arc<SpoolOwner> {
     let directory = Arc::new(SpoolDirectory::new("unused".as_ref(), || Ok(0)));
     let account = budget().intake.account("/");
-    Arc::new(SpoolOwner { directory, account, connection: 1, content: "transaction", wake: Box::new(|| ()) })
+    Arc::new(SpoolOwner {
+        directory,
+        account,
+        connection: 1,
+        disk_margin: 0,
+        content: "transaction",
+        wake: Box::new(|| ()),
+    })
 }
 
 /// The stream to the quorum queue [`GROUP`], which is opened on first use.

@@ -184,7 +184,7 @@ impl SpoolFile {
 
     /// Fails if there is no space for `bytes` more. Takes the turn if they exceed the virtual host's normal share.
     fn claim_space(&self, bytes: u64) -> io::Result<()> {
-        let spare = (self.owner.directory.spare)()?.saturating_sub(bytes);
+        let spare = (self.owner.directory.spare)()?.saturating_sub(bytes + self.owner.disk_margin);
         let used = self.disk().bytes.load(Relaxed) + bytes;
         if used <= spare / SHARE_DIVISOR {
             return Ok(());

@@ -40,6 +40,8 @@ pub struct SpoolOwner {
     /// The id of the connection. While disk space is short, one connection of the virtual host may keep writing, and
     /// all its spools share that right.
     pub connection: u64,
+    /// The bytes of spare disk space that the files must not count on.
+    pub disk_margin: u64,
     /// What log lines call the records, such as "transaction".
     pub content: &'static str,
     /// Called when [`Spool::flush`] or [`Spool::pop`] can go on.

@@ -46,8 +46,14 @@ impl Node {
         let notify = Arc::clone(&woken);
         let wake = Box::new(move || notify.notify_one());
         let account = self.intake.account(vhost);
-        let owner =
-            SpoolOwner { directory: Arc::clone(&self.directory), account, connection, content: "transaction", wake };
+        let owner = SpoolOwner {
+            directory: Arc::clone(&self.directory),
+            account,
+            connection,
+            disk_margin: 0,
+            content: "transaction",
+            wake,
+        };
         Client { spool: Spool::new(Arc::new(owner)), woken, sent: VecDeque::new() }
     }
 

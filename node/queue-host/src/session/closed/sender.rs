@@ -22,6 +22,9 @@ use crate::session::linger::{Caller, LINGER};
 const TICK: Duration = Duration::from_millis(100);
 /// Bytes that are published between two checks for back-pressure: about one read of a socket.
 const CHUNK_BYTES: usize = 128 << 10;
+/// Even a quiet node's pending writes and disk reserve vary by tens of megabytes. A backlog leaves them this much, since
+/// waiting for an absent node must not set the disk alarm.
+const DISK_MARGIN: u64 = 64 << 20;
 
 pub(super) struct BacklogSender {
     router: Arc<QueueRouter>,
@@ -61,6 +64,7 @@ impl BacklogSender {
             directory: Arc::clone(directory),
             account: router.sessions().budget().closed_channels.account(&destination.vhost),
             connection: session.id().id,
+            disk_margin: DISK_MARGIN,
             content: "backlog of closed channels",
             wake: Box::new(session.waker()),
         };
