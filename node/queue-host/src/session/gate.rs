@@ -6,6 +6,9 @@
 //! - A publish that a settlement has followed is never dropped.
 //! - While a session has publishes for a full backlog, its settlements are *held*, so the first rule cannot make that
 //!   backlog grow. They go on once those publishes are safe. If the publishes are dropped, the jobs are requeued.
+//!
+//! A commit, a checkpoint, an attach and the release of a departed client's consumers cannot wait for an absent node.
+//! They let the settlements go on, so their session's publishes are kept even by a full backlog.
 
 use super::Session;
 use super::ordered::OrderedStream;
@@ -18,14 +21,20 @@ use crate::queue_rpc::protocol::QueueRequest;
 pub(super) struct SettlementGate {
     /// Wraps around. Each publish records this count, so any other value means that a settlement has followed it.
     passed: u32,
+    /// The count when a settlement first overtook a publish that the session had yet to get.
+    overtaken_at: Option<u32>,
     is_closed: bool,
 }
 
 impl SettlementGate {
     /// The count for a publish to [record](super::ordered::PendingPublish::settlements_before).
     #[inline]
-    pub fn passed(&self) -> u32 {
-        self.passed
+    pub fn stamp(&self) -> u32 {
+        self.overtaken_at.unwrap_or(self.passed)
+    }
+
+    fn freeze_stamp(&mut self) {
+        self.overtaken_at.get_or_insert(self.passed);
     }
 
     pub fn is_closed(&self) -> bool {
@@ -46,14 +55,20 @@ impl Session {
         self.driver.streams.gate.is_closed
     }
 
-    /// Whether the stream's publishes would be dropped if the session closed now.
+    /// Says that the next settlement overtakes publishes which still wait in the connection's input. The session cannot
+    /// tell those from later ones, so all count as published before it.
+    pub fn expect_overtaken_publishes(&mut self) {
+        self.driver.streams.gate.freeze_stamp();
+    }
+
+    /// Whether the stream's publishes may be dropped once the session has closed.
     pub(super) fn would_drop(&self, stream: &OrderedStream) -> bool {
         let router = &self.driver.router;
         stream.pending().publishes() > 0
             && !stream.may_decouple()
             && router.is_paused(stream.target())
             && router.is_backlog_full(stream.target())
-            && stream.has_only_unsent_publishes()
+            && stream.may_have_only_unsent_publishes()
             && !stream.pending().has_publish_before(self.driver.streams.gate.passed)
     }
 
@@ -66,6 +81,13 @@ impl Session {
     pub(super) fn guard_settlements(&mut self) {
         if !self.holds_settlements() && self.would_drop_any() {
             self.driver.streams.gate.is_closed = true;
+
+            // A held settlement must not join the command of one that has passed.
+            for group in self.consuming.consumers().queues() {
+                if let Some(stream) = self.driver.streams.get_mut(&group) {
+                    stream.seal_commands();
+                }
+            }
         }
     }
 
@@ -113,5 +135,29 @@ impl Session {
                 self.driver.command(group, QueueRequest::Remove { tag: consumer.handle.tag.clone() });
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_held_settlement_follows_no_publish() {
+        let mut gate = SettlementGate { is_closed: true, ..SettlementGate::default() };
+        let publish = gate.stamp();
+        assert!(!gate.try_pass());
+        assert_eq!(publish, gate.passed);
+    }
+
+    #[test]
+    fn a_settlement_follows_the_publishes_that_it_has_overtaken() {
+        let mut gate = SettlementGate::default();
+        assert!(gate.try_pass());
+        assert_eq!(gate.stamp(), gate.passed);
+
+        gate.freeze_stamp();
+        assert!(gate.try_pass());
+        assert_ne!(gate.stamp(), gate.passed);
     }
 }

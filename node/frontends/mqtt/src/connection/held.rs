@@ -71,7 +71,10 @@ impl Connection {
         let mut passing = ahead.take_passing(&mut self.transport.input);
         while let Some(frame) = Frame::split(&mut passing, self.mqtt.settings.max_packet_size)? {
             match self.mqtt.settings.packet_limits.read(&frame, self.version)? {
-                Packet::Ack { kind, packet_id, reason } => self.acknowledged(kind, packet_id, reason)?,
+                Packet::Ack { kind, packet_id, reason } => {
+                    self.session.expect_overtaken_publishes();
+                    self.acknowledged(kind, packet_id, reason)?;
+                }
                 Packet::Pingreq => write::frame(self.transport.output.buffer(), kind::PINGRESP, &[]),
                 _ => debug_assert!(false, "only pings and acknowledgements pass"),
             }

@@ -137,7 +137,7 @@ fn settle_one(
     reporting.symptoms.settled(delivery, settlement);
     let Some(consumer) = consumers.get_mut(delivery.consumer as usize) else { return };
 
-    // A requeue loses no job, and a presettled delivery must not come a second time.
+    // A requeue leaves the job to its queue, and a presettled delivery must not come a second time.
     let ends_job = consumer.feed.is_none() && !consumer.presettled && !matches!(settlement, Settlement::Requeue { .. });
     let is_held = ends_job && !streams.gate.try_pass();
 

@@ -245,6 +245,11 @@ impl OrderedStream {
         (!self.is_closed()).then(|| self.buffer.commands.push(self.buffer.end(), request))
     }
 
+    /// Lets no later settlement join the commands so far.
+    pub fn seal_commands(&mut self) {
+        self.buffer.commands.seal();
+    }
+
     /// Keeps the settlement that was just appended, and all later operations, from being sent.
     pub fn hold_last_settlement(&mut self) {
         self.buffer.commands.hold_last();

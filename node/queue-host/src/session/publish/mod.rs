@@ -204,7 +204,7 @@ impl Publishing {
         let charge = driver.router.sessions().budget().intake.charge(&targets[0].vhost, message.len());
         let awaits_restart =
             driver.options.waits_for_restarts || token.is_none_or(|token| token & confirms::UNREPORTED != 0);
-        let settlements_before = driver.streams.gate.passed();
+        let settlements_before = driver.streams.gate.stamp();
         let publish = PendingPublish { confirm, message, addressing, awaits_restart, settlements_before, charge };
         self.enqueue_at_all(driver, targets, publish);
     }
