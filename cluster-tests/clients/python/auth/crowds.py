@@ -34,7 +34,11 @@ EXPORTED = 40
 
 
 class Gate:
-    """A gate in front of the node's backends. While it is shut, it holds requests and counts them."""
+    """A gate in front of the node's backends. While it is shut, it holds requests and counts them.
+
+    Each handler closes its streams. Otherwise the garbage collector does so on another thread, and can unregister a
+    descriptor that a new connection has reused. That connection would never be answered.
+    """
 
     def __init__(self, s: Scenario) -> None:
         self.held = 0
@@ -59,6 +63,7 @@ class Gate:
                 await self.admit()
                 verdict = b"allow management"
             writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%s" % (len(verdict), verdict))
+        writer.close()
 
     async def relay_ldap(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         replies, requests = await asyncio.open_connection(HOST, self.slapd_port)
@@ -72,6 +77,8 @@ class Gate:
             await self.admit()
             requests.write(request)
         relaying.cancel()
+        requests.close()
+        writer.close()
 
     @contextmanager
     def shut(self) -> Iterator[None]:
