@@ -48,7 +48,7 @@ async fn pause_beside_small_disk(world: &World, jobs: u32) -> Attempt {
     Ok(())
 }
 
-/// Closes without waiting long for the reply.
+/// Closes a connection, and waits only briefly for `connection.close-ok`.
 async fn leave(client: Client) {
     let _ = timeout(Duration::from_millis(50), client.close()).await;
 }
@@ -100,7 +100,7 @@ async fn work(mode: Mode) -> Attempt<Client> {
     Ok(client)
 }
 
-/// Healthy queues are served meanwhile, and every drop is counted.
+/// Sensors overfill the backlog. A healthy queue is still served, and every dropped reading is counted.
 pub async fn sensors(world: &World) -> Attempt {
     pause_beside_small_disk(world, 0).await?;
     let kept = overfill(world).await?;
@@ -113,7 +113,7 @@ pub async fn sensors(world: &World) -> Attempt {
     Ok(())
 }
 
-/// Each job either stays in its queue or has its result delivered, however often workers take it.
+/// Each job either stays in its queue or has its result delivered, however often workers take that job.
 pub async fn workers(world: &World) -> Attempt {
     const JOB_COUNT: u32 = 20;
     const GETS: u64 = 120;

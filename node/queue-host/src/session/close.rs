@@ -138,7 +138,7 @@ impl Session {
     }
 
     /// Moves the publishes that wait for paused queues to the node's [backlogs](super::closed), if it is certain that
-    /// the queues have not received them. That decides the fate of any settlements that are held behind them.
+    /// the queues have not received them. If publishes are dropped, the held settlements become requeues.
     fn hand_over_publishes(&mut self, linger: &Linger) {
         // A publish that is routed again could otherwise overtake those that were handed over.
         let Driver { streams, router, .. } = &self.driver;

@@ -19,7 +19,7 @@ use crate::queue_rpc::protocol::QueueRequest;
 /// Invariant: a stream has held settlements only while the gate is closed.
 #[derive(Debug, Default)]
 pub(super) struct SettlementGate {
-    /// Wraps around. Each publish records this count, so any other value means that a settlement has followed it.
+    /// Wraps around. Each publish records this count. If the count changes, a settlement has followed the publish.
     passed: u32,
     /// The count when a settlement first overtook a publish that the session had yet to get.
     overtaken_at: Option<u32>,
@@ -41,7 +41,7 @@ impl SettlementGate {
         self.is_closed
     }
 
-    /// Counts a settlement that removes a job from its queue. Returns false if it has to be held instead.
+    /// Counts a settlement that removes a job from its queue. Returns false if the gate holds the settlement.
     #[inline]
     pub fn try_pass(&mut self) -> bool {
         self.passed = self.passed.wrapping_add(u32::from(!self.is_closed));
@@ -56,7 +56,7 @@ impl Session {
     }
 
     /// Says that the next settlement overtakes publishes which still wait in the connection's input. The session cannot
-    /// tell those from later ones, so all count as published before it.
+    /// tell the waiting publishes from later ones, so every further publish counts as made before that settlement.
     pub fn expect_overtaken_publishes(&mut self) {
         self.driver.streams.gate.freeze_stamp();
     }
@@ -76,7 +76,7 @@ impl Session {
         self.driver.router.has_full_backlog() && self.driver.streams.values().any(|stream| self.would_drop(stream))
     }
 
-    /// Closes the gate if earlier publishes have no room. Call it before a client's settlement.
+    /// Closes the gate if earlier publishes have no room. Call this before a client's settlement.
     #[inline]
     pub(super) fn guard_settlements(&mut self) {
         if !self.holds_settlements() && self.would_drop_any() {
@@ -98,7 +98,7 @@ impl Session {
         }
     }
 
-    /// Opens the gate, for the next flush to send what it has held. The publishes so far are then never dropped.
+    /// Opens the gate, so the next flush sends the held settlements. The publishes so far are then never dropped.
     pub(super) fn release_settlements(&mut self) {
         if self.holds_settlements() {
             self.open_gate(OrderedStream::release_settlements);

@@ -22,8 +22,8 @@ use crate::session::linger::{Caller, LINGER};
 const TICK: Duration = Duration::from_millis(100);
 /// Bytes that are published between two checks for back-pressure: about one read of a socket.
 const CHUNK_BYTES: usize = 128 << 10;
-/// Even a quiet node's pending writes and disk reserve vary by tens of megabytes. A backlog leaves them this much, since
-/// waiting for an absent node must not set the disk alarm.
+/// Even a quiet node's pending writes and disk reserve vary by tens of megabytes. A backlog leaves this much space
+/// free, since waiting for an absent node must not set the disk alarm.
 const DISK_MARGIN: u64 = 64 << 20;
 
 pub(super) struct BacklogSender {

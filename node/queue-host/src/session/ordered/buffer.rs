@@ -127,7 +127,7 @@ impl SendBuffer {
         self.bytes() > 0
     }
 
-    /// Whether a publish is older than the last of the `settlements` that the session's gate has passed.
+    /// Whether a settlement has followed any of these publishes. `settlements` is the gate's current count.
     pub fn has_publish_before(&self, settlements: u32) -> bool {
         self.publishes.iter().any(|publish| publish.settlements_before != settlements)
     }

@@ -263,7 +263,7 @@ impl OrderedStream {
         self.buffer.commands.release_held();
     }
 
-    /// Returns the deliveries of the held settlements to the queue instead.
+    /// Replaces each held settlement with a requeue of its deliveries.
     pub fn requeue_held_settlements(&mut self) {
         self.buffer.commands.requeue_held(self.buffer.end());
     }
