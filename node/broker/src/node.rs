@@ -59,6 +59,7 @@ use warren_queue_host::stats::Stats;
 
 /// The components of a running node. Frontends and management reach them through the broker, and no component refers
 /// back to it.
+#[derive(warren_env::SendSync)]
 pub struct Broker {
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) plugins: tokio::sync::watch::Sender<Plugins>,

@@ -18,7 +18,7 @@ pub mod simulation;
 pub mod tick;
 pub mod time;
 
-pub use warren_macros::boxed;
+pub use warren_macros::{SendSync, boxed};
 
 /// Whether the caller runs in the simulation, which has time for checks that walk a component's whole state.
 #[inline]

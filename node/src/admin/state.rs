@@ -28,6 +28,7 @@ use crate::{data_dir, frontends};
 const REPLY_DELAY: Duration = Duration::from_millis(100);
 
 /// One node's state as operators see it.
+#[derive(warren_env::SendSync)]
 pub struct NodeState {
     /// What it was started with.
     pub configuration: Configuration,

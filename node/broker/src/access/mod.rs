@@ -29,6 +29,7 @@ use warren_queue_host::stats::Stats;
 pub use watch::{Revoked, Watch};
 
 /// Logs users in, and checks what they may do.
+#[derive(warren_env::SendSync)]
 pub struct Access {
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) metadata: Metadata,

@@ -19,6 +19,7 @@ use super::{Permission, Resource};
 
 /// One login. Rights belong to it and not to the name: two tokens of one user may grant different things, and neither
 /// gets the permissions of an internal user with that name.
+#[derive(warren_env::SendSync)]
 pub struct Principal {
     /// The user's name.
     pub name: Arc<str>,

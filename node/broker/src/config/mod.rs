@@ -41,7 +41,7 @@ pub struct Limits {
 }
 
 /// What a node needs to know to start, read once from the configuration.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, warren_env::SendSync)]
 pub struct NodeConfig {
     /// `name@host`.
     pub name: String,

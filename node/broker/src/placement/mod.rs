@@ -31,6 +31,7 @@ pub use weakness::Weakness;
 pub(crate) const REDUNDANT: usize = 3;
 
 /// Describes the cluster to the planner, and asks it for nodes. It changes nothing and calls no peer.
+#[derive(warren_env::SendSync)]
 pub struct Placer {
     me: NodeId,
     metadata: Metadata,

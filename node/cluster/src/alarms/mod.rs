@@ -53,6 +53,7 @@ pub struct ResourceStats {
 }
 
 /// The alarms of all nodes, as this one knows them.
+#[derive(warren_env::SendSync)]
 pub struct Alarms {
     me: NodeId,
     name: String,

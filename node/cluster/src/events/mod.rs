@@ -62,7 +62,7 @@ pub struct Trace {
 }
 
 /// A node's events, traced messages and history entries that wait to be published or stored.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, warren_env::SendSync)]
 pub struct Events {
     /// Whether the event exchange takes events.
     enabled: AtomicBool,

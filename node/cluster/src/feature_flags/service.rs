@@ -84,6 +84,7 @@ pub enum FlagsError {
 }
 
 /// Tells which feature flags are enabled on this node, and enables them across the cluster.
+#[derive(warren_env::SendSync)]
 pub struct FeatureFlags {
     member: Arc<Member>,
     controller: Arc<Controller>,

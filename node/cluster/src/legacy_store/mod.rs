@@ -118,6 +118,7 @@ trait Environment: Send + Sync {
 }
 
 /// One node's part of the store.
+#[derive(warren_env::SendSync)]
 struct LegacyStore {
     name: String,
     cluster: u64,

@@ -13,6 +13,7 @@ use crate::metadata::Metadata;
 use crate::peer_calls::{PeerCalls, Refusal};
 
 /// Admits joining nodes, lists peers and detects this node's own removal.
+#[derive(warren_env::SendSync)]
 pub struct LocalMember {
     /// This node.
     pub me: NodeId,

@@ -100,6 +100,7 @@ pub trait Observer: Send + Sync {
 }
 
 /// The state that this node's member of the metadata group shares with the [`Metadata`] handles.
+#[derive(warren_env::SendSync)]
 struct Shared {
     node: NodeId,
     /// Distinguishes this process's requests from those made before a restart.

@@ -1,13 +1,9 @@
-//! The attribute [`macro@boxed`], which `warren-env` re-exports.
-//!
-//! `async-trait` and `async-recursion` box futures too, but give each argument a lifetime of its own, with a `where`
-//! clause. Under such a clause the compiler proves anew that the whole broker is `Sync`, which takes it seconds for
-//! each function. One lifetime for all arguments needs no clause.
+//! Two macros that shorten builds. `warren-env` re-exports them.
+
+mod boxed;
+mod send_sync;
 
 use proc_macro::TokenStream;
-use quote::{ToTokens, quote};
-use syn::visit_mut::{self, VisitMut};
-use syn::{FnArg, ItemFn, Lifetime, Pat, ReceiverKind, ReturnType, parse_macro_input, parse_quote};
 
 // Reading this variable makes cargo rebuild this code for each clone that shares the target directory. See
 // `.cargo/config.toml`.
@@ -19,67 +15,35 @@ const _: Option<&str> = option_env!("WARREN_CLONE");
 /// other crates call, unless they do so for each message. The function must not be generic.
 #[proc_macro_attribute]
 pub fn boxed(_: TokenStream, item: TokenStream) -> TokenStream {
-    let mut function = parse_macro_input!(item as ItemFn);
-    let signature = &mut function.sig;
-    if signature.asyncness.take().is_none() || !signature.generics.params.is_empty() {
-        let error = syn::Error::new_spanned(&signature.ident, "expected an async fn without generic parameters");
-        return error.into_compile_error().into();
-    }
-
-    let mut elided = ElidedLifetimes { found: false };
-    elided.visit_signature_mut(signature);
-    if elided.found {
-        signature.generics = parse_quote!(<'future>);
-    }
-    let bound = elided.found.then(|| quote!(+ 'future));
-    let output = match &signature.output {
-        ReturnType::Default => quote!(()),
-        ReturnType::Type(_, output) => quote!(#output),
-    };
-    signature.output = parse_quote!(-> ::std::pin::Pin<Box<dyn ::std::future::Future<Output = #output> + Send #bound>>);
-
-    // As in an `async fn`, the future owns each argument whole, also a guard that the body never names.
-    let arguments = signature.inputs.iter().filter_map(name_of);
-    let body = &function.block.stmts;
-    function.block.stmts = parse_quote!(Box::pin(async move { #(let _ = &#arguments;)* #(#body)* }));
-    function.into_token_stream().into()
+    boxed::expand(item)
 }
 
-fn name_of(argument: &FnArg) -> Option<&dyn ToTokens> {
-    match argument {
-        FnArg::Receiver(receiver) => Some(&receiver.self_token),
-        FnArg::Typed(typed) => match &*typed.pat {
-            Pat::Ident(pattern) => Some(&pattern.ident),
-            _ => None,
-        },
-    }
-}
-
-/// Gives every elided lifetime the name `'future`.
-struct ElidedLifetimes {
-    found: bool,
-}
-
-impl VisitMut for ElidedLifetimes {
-    fn visit_lifetime_mut(&mut self, lifetime: &mut Lifetime) {
-        if lifetime.ident == "_" {
-            *lifetime = parse_quote!('future);
-            self.found = true;
-        }
-    }
-
-    fn visit_receiver_mut(&mut self, receiver: &mut syn::Receiver) {
-        if let ReceiverKind::Reference(_, lifetime, _) = &mut receiver.kind {
-            lifetime.get_or_insert_with(|| parse_quote!('_));
-        }
-        visit_mut::visit_receiver_mut(self, receiver);
-    }
-
-    fn visit_type_reference_mut(&mut self, reference: &mut syn::TypeReference) {
-        reference.lifetime.get_or_insert_with(|| parse_quote!('_));
-        visit_mut::visit_type_reference_mut(self, reference);
-    }
-
-    /// The lifetime in `Fn(&T)` is the closure's own.
-    fn visit_parenthesized_generic_arguments_mut(&mut self, _: &mut syn::ParenthesizedGenericArguments) {}
+/// Proves once that a struct is `Send` and `Sync`.
+///
+/// Without it, the compiler repeats that proof through all the types below the struct, for each function that spawns or
+/// boxes a future which refers to it. Use it for the large components that tasks share. The struct must not be generic.
+///
+/// ```
+/// #[derive(warren_macros::SendSync)]
+/// struct Node {
+///     peers: std::sync::Mutex<Vec<std::sync::Weak<Node>>>,
+/// }
+/// ```
+///
+/// Every field must be `Sync`:
+///
+/// ```compile_fail,E0277
+/// #[derive(warren_macros::SendSync)]
+/// struct Node(u8, std::cell::Cell<u8>);
+/// ```
+///
+/// Every field must also be `Send`:
+///
+/// ```compile_fail,E0277
+/// #[derive(warren_macros::SendSync)]
+/// struct Node(u8, std::sync::MutexGuard<'static, u8>);
+/// ```
+#[proc_macro_derive(SendSync)]
+pub fn send_sync(item: TokenStream) -> TokenStream {
+    send_sync::expand(item)
 }

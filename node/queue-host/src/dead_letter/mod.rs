@@ -77,6 +77,7 @@ pub const REASONS: [DeadReason; 4] =
 type Counts = [[AtomicU64; 3]; 4];
 
 /// What the queues of this node share for their dead letters.
+#[derive(warren_env::SendSync)]
 pub struct DeadLetters {
     pub(crate) runtime: tokio::runtime::Handle,
     router: OnceLock<Weak<QueueRouter>>,

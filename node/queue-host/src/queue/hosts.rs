@@ -20,6 +20,7 @@ use super::queue_transport::{LocalQueues, QueueTransport};
 use crate::queue_rpc::router::QueueLocator;
 
 /// The hosts of this node's queues, one per queue type.
+#[derive(warren_env::SendSync)]
 pub struct QueueHosts {
     /// This node.
     pub me: NodeId,

@@ -45,6 +45,7 @@ pub trait LocalQueues: Send + Sync + 'static {
 }
 
 /// Sends requests to queues and events to sessions, wherever they are.
+#[derive(warren_env::SendSync)]
 pub struct QueueTransport {
     pub(crate) me: NodeId,
     pub(super) client_ids: Mutex<ClientIds>,

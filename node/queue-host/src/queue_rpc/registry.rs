@@ -26,6 +26,7 @@ const CALL: u64 = 1 << 63;
 const SHARDS: usize = 16;
 
 /// All sessions of this process.
+#[derive(warren_env::SendSync)]
 pub struct Sessions {
     me: NodeId,
     incarnation: u64,

@@ -49,6 +49,7 @@ pub struct ClientSettings {
 }
 
 /// What a session needs to reach any queue in the cluster.
+#[derive(warren_env::SendSync)]
 pub struct QueueRouter {
     /// This node.
     pub me: NodeId,

@@ -63,6 +63,7 @@ impl Replica {
 }
 
 /// The stream data of a node.
+#[derive(warren_env::SendSync)]
 pub struct Streams {
     pub(super) directory: PathBuf,
     replicas: Mutex<FxHashMap<GroupId, Arc<Replica>>>,

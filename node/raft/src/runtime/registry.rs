@@ -15,6 +15,7 @@ const PARTS: usize = 16;
 /// Groups with their shard and what it publishes.
 type Part = FxHashMap<GroupId, (usize, Arc<Published>)>;
 
+#[derive(warren_env::SendSync)]
 pub(super) struct Registry {
     parts: Vec<RwLock<Part>>,
 }

@@ -137,6 +137,7 @@ pub struct Transport {
     inner: Arc<Inner>,
 }
 
+#[derive(warren_env::SendSync)]
 pub(crate) struct Inner {
     me: NodeId,
     identity: Identity,

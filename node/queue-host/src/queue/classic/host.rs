@@ -78,6 +78,7 @@ pub(super) struct Queues {
 }
 
 /// The classic queues of this node.
+#[derive(warren_env::SendSync)]
 pub struct ClassicHost {
     pub(super) cx: Arc<Context>,
     pub(super) queues: RwLock<Queues>,

@@ -16,6 +16,7 @@ use crate::session::registry::Sessions;
 use crate::standby::StandbyContext;
 
 /// What every member on this node shares.
+#[derive(warren_env::SendSync)]
 pub struct GroupContext {
     /// The priority mode for quorum queues that this node leads and that have no `x-priority-mode`.
     pub default_priority_mode: PriorityMode,

@@ -24,6 +24,7 @@ const LOADED_BYTES: usize = 1 << 20;
 
 /// The newest committed batches, oldest out first. Readers on other threads take a read lock for one lookup; the shard
 /// that applies takes the write lock once per entry.
+#[derive(warren_env::SendSync)]
 pub struct EntryCache {
     store: Arc<dyn LogStore>,
     parts: Box<[RwLock<Part>]>,
