@@ -67,7 +67,7 @@ impl Session {
         stream.pending().publishes() > 0
             && !stream.may_decouple()
             && router.is_paused(stream.target())
-            && router.is_backlog_full(stream.target())
+            && router.has_full_backlog_for(stream.target())
             && stream.may_have_only_unsent_publishes()
             && !stream.pending().has_publish_before(self.driver.streams.gate.passed)
     }

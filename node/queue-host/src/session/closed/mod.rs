@@ -25,6 +25,7 @@ use warren_proto::ids::NodeId;
 use self::sender::BacklogSender;
 use super::linger::Caller;
 use super::ordered::PendingPublish;
+use crate::budget::Budget;
 use crate::intake::SpoolDirectory;
 use crate::queue_rpc::router::QueueRouter;
 
@@ -53,7 +54,7 @@ pub(super) enum Retention {
     Keep,
     /// Keeps the run while the disk keeps up. Its queues have only MQTT QoS 0 subscribers, and hold up no publisher.
     Qos0,
-    /// Only counts the run, because the backlog [is full](QueueRouter::is_backlog_full). The close still waits, which
+    /// Only counts the run, because the backlog [is full](QueueRouter::has_full_backlog_for). The close still waits, which
     /// slows its client.
     Drop,
 }
@@ -161,24 +162,17 @@ impl QueueRouter {
     /// What the disk refuses counts as held publishes. Flow control then holds open channels, but not a client that
     /// connects for each message. Such clients could set the memory alarm, which would cost the clients of healthy
     /// queues their messages too.
-    pub(super) fn is_backlog_full(&self, target: &QueueTarget) -> bool {
+    pub(super) fn has_full_backlog_for(&self, target: &QueueTarget) -> bool {
         let is_refused = |backlog: &BacklogHandle| backlog.is_refused.load(Relaxed);
-        self.is_overdrawn()
+        is_overdrawn(self.sessions().budget())
             && self.closed_channels.backlogs.lock().get(&Destination::of(target)).is_some_and(is_refused)
     }
 
-    /// Whether any backlog [is full](Self::is_backlog_full). Cheap enough to call for each settlement.
+    /// Whether any backlog [is full](Self::has_full_backlog_for). Cheap enough to call for each settlement.
     #[inline]
     pub(super) fn has_full_backlog(&self) -> bool {
         let is_refused = |backlog: &BacklogHandle| backlog.is_refused.load(Relaxed);
-        self.is_overdrawn() && self.closed_channels.backlogs.lock().values().any(is_refused)
-    }
-
-    /// Whether held publishes are a quarter above their limit. That margin lets flow control act before any drop.
-    #[inline]
-    fn is_overdrawn(&self) -> bool {
-        let held = &self.sessions().budget().held_publishes;
-        held.used().saturating_sub(held.limit()) >= held.limit() / 4
+        is_overdrawn(self.sessions().budget()) && self.closed_channels.backlogs.lock().values().any(is_refused)
     }
 
     /// The number of backlogs of closed channels whose nodes are back, and which are being sent.
@@ -197,13 +191,20 @@ impl QueueRouter {
     }
 }
 
+/// Whether held publishes are a quarter above their limit. That margin lets flow control act before any drop.
+#[inline]
+fn is_overdrawn(budget: &Budget) -> bool {
+    let held = &budget.held_publishes;
+    held.used().saturating_sub(held.limit()) >= held.limit() / 4
+}
+
 #[cfg(test)]
 mod tests {
     use warren_metastore::records::QueueKind;
     use warren_proto::ids::GroupId;
 
     use super::*;
-    use crate::session::fixtures::{publish, target};
+    use crate::session::fixtures::{budget, publish, target};
 
     #[test]
     fn the_copies_of_a_fan_out_are_kept_once() {
@@ -216,5 +217,21 @@ mod tests {
 
         let queues: Vec<usize> = handover.0.values().flatten().map(|run| run.targets.len()).collect();
         assert_eq!(queues, [2, 1]);
+    }
+
+    #[test]
+    fn flow_control_acts_before_the_budget_is_overdrawn() {
+        let budget = budget();
+        let held = &budget.held_publishes;
+
+        let _within_margin = held.charge(held.limit() + held.limit() / 4 - 1);
+        assert!(held.is_spent());
+        assert!(!is_overdrawn(&budget));
+
+        let last_byte = held.charge(1);
+        assert!(is_overdrawn(&budget));
+
+        drop(last_byte);
+        assert!(!is_overdrawn(&budget));
     }
 }
