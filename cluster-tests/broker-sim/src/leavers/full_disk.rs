@@ -10,11 +10,10 @@ use tokio::time::{sleep, timeout};
 use warren_broker::alarms::DiskLimit;
 use warren_client::amqp091::Client;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::{BasicAck, BasicGet, BasicQos};
+use warren_proto::amqp091::{BasicGet, BasicQos};
 
-use super::scripts::take;
-use super::{UPLOADS, fill};
-use crate::clients::receiver::{Mode, Receiver};
+use super::{UPLOADS, fill, scripts};
+use crate::clients::receiver::Mode;
 use crate::clients::sender::publish;
 use crate::clients::{Queue, connect, short};
 use crate::faults::Fault;
@@ -87,19 +86,6 @@ async fn overfill(world: &World) -> Attempt<u64> {
     Ok(READINGS - dropped(world)?)
 }
 
-/// Takes a job, publishes its result without a confirm, and acknowledges the job.
-async fn work(mode: Mode) -> Attempt<Client> {
-    let mut worker = Receiver::open(0, JOBS, mode, 1, 0).await?;
-    let job = take(&mut worker, 1).await?.remove(0);
-    let (Receiver::Get(mut client, _) | Receiver::Consume(mut client)) = worker else {
-        return Err("this receiver does not publish".into());
-    };
-
-    publish(&mut client, "", UPLOADS, &Bytes::from(vec![0; BODY_BYTES]));
-    client.send(BasicAck { delivery_tag: job.tag, multiple: false });
-    Ok(client)
-}
-
 /// Sensors overfill the backlog. A healthy queue is still served, and every dropped reading is counted.
 pub async fn sensors(world: &World) -> Attempt {
     pause_beside_small_disk(world, 0).await?;
@@ -120,6 +106,7 @@ pub async fn workers(world: &World) -> Attempt {
     /// More than the default delivery limit.
     const SUBSCRIPTIONS: u64 = 25;
 
+    let work = |mode| scripts::work(0, mode, BODY_BYTES);
     pause_beside_small_disk(world, JOB_COUNT).await?;
 
     // This job is acknowledged while the backlog has room, so its result has to be kept when there is none.

@@ -145,15 +145,22 @@ pub async fn deletion_behind_ack(world: &World) -> Attempt {
     Ok(())
 }
 
-/// Takes a job, publishes its result without a confirm, acknowledges the job and closes.
-async fn work_once(node: usize, result_bytes: usize) -> Attempt {
-    let mut worker = Receiver::open(node, "jobs", Mode::Get, 0, 0).await?;
+/// Takes a job, publishes its result without a confirm, and acknowledges the job.
+pub(super) async fn work(node: usize, mode: Mode, result_bytes: usize) -> Attempt<Client> {
+    let mut worker = Receiver::open(node, "jobs", mode, 1, 0).await?;
     let job = take(&mut worker, 1).await?.remove(0);
-    let Receiver::Get(mut client, _) = worker else { unreachable!("it was opened for gets") };
+    let (Receiver::Get(mut client, _) | Receiver::Consume(mut client)) = worker else {
+        return Err("this receiver does not publish".into());
+    };
 
     publish(&mut client, "", UPLOADS, &Bytes::from(vec![0; result_bytes]));
     client.send(BasicAck { delivery_tag: job.tag, multiple: false });
-    client.close().await;
+    Ok(client)
+}
+
+/// Does one job on a connection of its own.
+async fn work_once(node: usize, result_bytes: usize) -> Attempt {
+    work(node, Mode::Get, result_bytes).await?.close().await;
     Ok(())
 }
 
