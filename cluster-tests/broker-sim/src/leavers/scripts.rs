@@ -145,7 +145,7 @@ pub async fn deletion_behind_ack(world: &World) -> Attempt {
     Ok(())
 }
 
-/// Takes a job, publishes its result without a confirm, and acknowledges the job.
+/// Takes a job from the queue `jobs`, publishes the job's result without a confirm, and acknowledges the job.
 pub(super) async fn work(node: usize, mode: Mode, result_bytes: usize) -> Attempt<Client> {
     let mut worker = Receiver::open(node, "jobs", mode, 1, 0).await?;
     let job = take(&mut worker, 1).await?.remove(0);

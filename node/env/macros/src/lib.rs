@@ -20,8 +20,9 @@ pub fn boxed(_: TokenStream, item: TokenStream) -> TokenStream {
 
 /// Proves once that a struct is `Send` and `Sync`.
 ///
-/// Without it, the compiler repeats that proof through all the types below the struct, for each function that spawns or
-/// boxes a future which refers to it. Use it for the large components that tasks share. The struct must not be generic.
+/// Without this derive, the compiler walks all the types below the struct again for each function that spawns or boxes
+/// a future which refers to the struct. Use the derive for the large components that tasks share. The struct must not
+/// be generic.
 ///
 /// ```
 /// #[derive(warren_macros::SendSync)]

@@ -54,8 +54,8 @@ pub(super) enum Retention {
     Keep,
     /// Keeps the run while the disk keeps up. Its queues have only MQTT QoS 0 subscribers, and hold up no publisher.
     Qos0,
-    /// Only counts the run, because the backlog [is full](QueueRouter::has_full_backlog_for). The close still waits, which
-    /// slows its client.
+    /// Only counts the run, because the backlog [is full](QueueRouter::has_full_backlog_for). The close still waits,
+    /// which slows its client.
     Drop,
 }
 
