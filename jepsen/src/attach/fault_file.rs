@@ -1,7 +1,9 @@
 //! The file of `--faults`: `NAME.begin = COMMAND` and `NAME.heal = COMMAND` for each fault, and comment lines.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
+
+use warren_config::encoding;
 
 /// A fault, as two commands for `sh -c`.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -32,11 +34,11 @@ pub(super) enum FileError {
 
 /// The faults in the order of their first lines.
 pub(super) fn read(path: &Path) -> Result<Vec<Fault>, FileError> {
-    parse(&fs::read_to_string(path)?)
+    parse(&encoding::read_to_string(path)?)
 }
 
 fn parse(text: &str) -> Result<Vec<Fault>, FileError> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let text = text.replace("\r\n", "\n");
     let mut faults: Vec<Fault> = Vec::new();
     for (line, text) in (1..).zip(text.split(['\n', '\r']).map(str::trim)) {
         if text.is_empty() || text.starts_with('#') {
@@ -82,7 +84,9 @@ mod tests {
 
     #[test]
     fn commands_are_taken_as_written_whatever_the_editor() {
-        let faults = parse("\u{feff}# one\r\n\r\n cut.heal=up '#1'\r\ncut.begin\t= A=b down \r\n").unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "\u{feff}# one\r\n\r\n cut.heal=up '#1'\r\ncut.begin\t= A=b down \r\n").unwrap();
+        let faults = read(file.path()).unwrap();
         assert_eq!(faults, [Fault { name: "cut".into(), begin: "A=b down".into(), heal: "up '#1'".into() }]);
     }
 

@@ -4,10 +4,11 @@
 //! none of them, so only what is known to be harmless is taken, and the rest is named.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use serde_json::{Map, Value};
+use warren_config::encoding;
 
 use crate::analysis::Skipped;
 
@@ -130,8 +131,7 @@ pub(super) fn definitions(path: &Path, skipped: &mut Skipped) -> Result<Value, F
 }
 
 fn read(path: &Path) -> Result<String, FileError> {
-    let text = fs::read_to_string(path).map_err(|source| FileError::Unreadable { path: path.to_owned(), source })?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    encoding::read_to_string(path).map_err(|source| FileError::Unreadable { path: path.to_owned(), source })
 }
 
 fn name_left_out(what: &str, names: BTreeSet<String>, skipped: &mut Skipped) {
@@ -142,6 +142,8 @@ fn name_left_out(what: &str, names: BTreeSet<String>, skipped: &mut Skipped) {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -1,6 +1,7 @@
 //! A parsed definitions document. Parsing is lenient: the import checks required fields, since it can name the object
 //! that lacks one.
 
+use encoding_rs::UTF_8;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -13,6 +14,8 @@ const MAX_BYTES: usize = 192 << 20;
 pub enum Fault {
     #[error("the definitions are longer than {} MiB", MAX_BYTES >> 20)]
     TooLong,
+    #[error("the definitions cannot be read: they are neither UTF-8 nor UTF-16 with a byte order mark")]
+    NotText,
     #[error("the definitions are empty")]
     Empty,
     #[error("the definitions cannot be read: they are not a JSON object")]
@@ -157,12 +160,16 @@ pub(super) struct Binding {
 }
 
 impl Document {
-    /// Reads a document of a cluster. A byte order mark is no part of it.
+    /// Reads a document of a cluster. It is UTF-8, unless a byte order mark says that it is UTF-16.
     pub fn parse(text: &[u8]) -> Result<Self, Fault> {
-        let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
         if text.len() > MAX_BYTES {
             return Err(Fault::TooLong);
         }
+        let (text, _, has_invalid_bytes) = UTF_8.decode(text);
+        if has_invalid_bytes || text.contains('\0') {
+            return Err(Fault::NotText);
+        }
+        let text = text.as_bytes();
         if text.iter().all(u8::is_ascii_whitespace) {
             return Err(Fault::Empty);
         }
@@ -253,6 +260,17 @@ mod tests {
         let document = Document::parse(text.as_bytes()).unwrap();
         assert_eq!(document.queues.len(), 1);
         assert_eq!(document.queues[0].durable, None);
+    }
+
+    #[test]
+    fn utf16_needs_its_mark_and_no_invalid_byte_is_replaced() {
+        let text = "\u{feff}{\"queues\": [{\"name\": \"größe\", \"vhost\": \"/\"}]}";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(Document::parse(&utf16).unwrap().queues[0].name, "größe");
+
+        for bytes in [&utf16[2..], b"{\0}\0", b"{\"queues\": [{\"name\": \"gr\xf6\xdfe\", \"vhost\": \"/\"}]}"] {
+            assert!(matches!(Document::parse(bytes), Err(Fault::NotText)));
+        }
     }
 
     #[test]

@@ -221,8 +221,7 @@ pub fn read(path: &Path) -> io::Result<String> {
     if bytes.len() as u64 > MAX_FILE {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("larger than {MAX_FILE} bytes")));
     }
-    let bytes = crate::encoding::to_utf8(bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(crate::encoding::to_string_lossy(&bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Erlang terms without their comments.

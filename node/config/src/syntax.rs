@@ -112,6 +112,7 @@ pub fn parse_line(line: &str, substitute: Substitute<'_>) -> Result<Line, Syntax
     if line.len() > MAX_LINE {
         return Err(SyntaxError::LineTooLong);
     }
+    // Files that were joined have a byte order mark on later lines too.
     let line = line.trim_start_matches('\u{feff}').trim();
     if line.is_empty() || line.starts_with('#') {
         return Ok(Line::Blank);

@@ -54,12 +54,18 @@ fn included_files_are_read_in_place() {
 
 #[test]
 fn encodings_and_line_ends_do_not_change_a_value() {
-    for (mark, end) in [("", "\r"), ("\u{feff}", "\r\n")] {
-        let text = format!("{mark}# note{end}default_pass = größe{end}");
-        let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-        for content in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-            assert_eq!(load_tree(&[("w.conf", &content)]).unwrap().settings.defaults.pass, "größe");
+    for end in ["\r", "\r\n"] {
+        let text = format!("# note{end}default_pass = größe{end}");
+        let marked = format!("\u{feff}{text}");
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+        let little_endian = utf16(u16::to_le_bytes);
+        let big_endian = utf16(u16::to_be_bytes);
+        for content in [text.as_bytes(), marked.as_bytes(), &little_endian[..], &big_endian[..]] {
+            assert_eq!(load_tree(&[("w.conf", content)]).unwrap().settings.defaults.pass, "größe");
         }
+
+        let unmarked = load_tree(&[("w.conf", &little_endian[2..])]).unwrap_err();
+        assert!(unmarked[0].contains("UTF-16 without a byte order mark"), "{unmarked:?}");
     }
     let latin1 = load_tree(&[("w.conf", b"# gr\xf6\xdfe\ndefault_pass = gr\xf6\xdfe\nno value")]).unwrap_err();
     assert!(latin1[0].ends_with("w.conf:2: is not UTF-8 text") && latin1[1].contains("w.conf:3:"), "{latin1:?}");
