@@ -1,13 +1,13 @@
 //! What counts as memory in use.
 
+use procfs::process::Process;
+
 use crate::config::settings::MemoryStrategy;
 use crate::process::allocator;
 
 /// The process's resident memory in bytes; `None` where the system does not say.
 pub fn resident() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kilobytes| kilobytes * 1024)
+    Some(Process::myself().ok()?.statm().ok()?.resident * procfs::page_size())
 }
 
 /// Bytes that the process has allocated and not freed; `None` where the allocator does not say.

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use procfs::FromRead as _;
 use serde::{Deserialize, Serialize};
 use warren_files::{self as fs, File};
 
@@ -60,8 +61,9 @@ struct Uptime {
 
 impl Uptime {
     fn now() -> Option<Self> {
+        // Read through the file layer, so that a simulated host does not see the real machine's uptime.
         let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned();
-        let seconds: f64 = fs::read_to_string("/proc/uptime").ok()?.split(' ').next()?.parse().ok()?;
+        let seconds = procfs::Uptime::from_read(fs::read("/proc/uptime").ok()?.as_slice()).ok()?.uptime;
         Some(Uptime { boot_id, ms: (seconds * 1000.0) as u64 })
     }
 

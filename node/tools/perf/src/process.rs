@@ -1,5 +1,7 @@
 //! Processor time, memory and disk writes of processes, from `/proc`.
 
+use procfs::process::Process;
+
 /// What a process used.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
@@ -23,35 +25,16 @@ impl Usage {
 
 /// Reads a process's usage; zeros if it is gone.
 pub fn usage(pid: u32) -> Usage {
+    let Ok(process) = Process::new(pid.cast_signed()) else {
+        return Usage { pid, ..Usage::default() };
+    };
+    let ticks = process.stat().map_or(0, |stat| stat.utime + stat.stime);
     Usage {
         pid,
-        cpu_seconds: cpu_seconds(pid).unwrap_or(0.0),
-        resident: resident(pid).unwrap_or(0),
-        written: written(pid).unwrap_or(0),
+        cpu_seconds: ticks as f64 / procfs::ticks_per_second() as f64,
+        resident: process.statm().map_or(0, |pages| pages.resident * procfs::page_size()),
+        written: process.io().map_or(0, |io| io.write_bytes),
     }
-}
-
-/// Linux counts processor time in hundredths of a second whatever its own tick is.
-const TICKS: f64 = 100.0;
-
-fn cpu_seconds(pid: u32) -> Option<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command's name is in parentheses and may hold anything; the numbers come after it.
-    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some((user + system) as f64 / TICKS)
-}
-
-fn resident(pid: u32) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
-}
-
-fn written(pid: u32) -> Option<u64> {
-    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    io.lines().find_map(|line| line.strip_prefix("write_bytes:"))?.trim().parse().ok()
 }
 
 #[cfg(test)]
