@@ -4,7 +4,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
+
+use jiff::Timestamp;
 
 /// Makes the run's directory in the store, and links to it.
 pub(crate) fn create(store: &Path, kind: &str, seed: u64) -> io::Result<PathBuf> {
@@ -43,32 +45,13 @@ fn relink(link: &Path, target: &Path) -> io::Result<()> {
 
 /// A time as `yyyymmddThhmmss` in UTC.
 pub fn utc(time: SystemTime) -> String {
-    let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let days = (seconds / 86_400) as i64;
-    let of_day = seconds % 86_400;
-    let (year, month, day) = civil(days);
-    let hour = of_day / 3600;
-    let minute = of_day / 60 % 60;
-    let second = of_day % 60;
-    format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}")
-}
-
-/// Year, month and day of a number of days since 1970, in the Gregorian calendar. Years are counted from March, so that
-/// the leap day is the last one of its year.
-fn civil(days: i64) -> (i64, i64, i64) {
-    let shifted = days + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 { from_march + 3 } else { from_march - 9 };
-    (year_of_era + era * 400 + i64::from(month <= 2), month, day)
+    Timestamp::try_from(time).unwrap_or_default().strftime("%Y%m%dT%H%M%S").to_string()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use super::*;
 
     #[test]

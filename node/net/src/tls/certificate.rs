@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::net::IpAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use data_encoding::HEXUPPER;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use x509_cert::attr::AttributeTypeAndValue;
@@ -79,7 +80,7 @@ impl Certificate {
 
     /// The serial number, in hexadecimal.
     pub fn serial_number(&self) -> String {
-        hex(self.fields.serial_number.as_bytes())
+        HEXUPPER.encode(self.fields.serial_number.as_bytes())
     }
 
     /// The validity period: two RFC 3339 times with ` - ` between them.
@@ -186,15 +187,11 @@ fn distinguished_name(name: &Name) -> String {
     let attribute = |attribute: &AttributeTypeAndValue| {
         let value = text(&attribute.value)
             .map(|text| escape(&text))
-            .unwrap_or_else(|| format!("#{}", hex(&attribute.value.to_der().unwrap_or_default())));
+            .unwrap_or_else(|| format!("#{}", HEXUPPER.encode(&attribute.value.to_der().unwrap_or_default())));
         format!("{}={value}", label(attribute))
     };
     let parts = name.0.iter().rev().map(|rdn| rdn.0.iter().map(attribute).collect::<Vec<_>>().join("+"));
     parts.collect::<Vec<_>>().join(",")
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |hex, byte| hex + &format!("{byte:02X}"))
 }
 
 fn label(attribute: &AttributeTypeAndValue) -> String {

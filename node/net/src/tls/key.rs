@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockModeDecrypt, KeyIvInit};
+use data_encoding::HEXUPPER_PERMISSIVE;
 use md5::{Digest, Md5};
 use pkcs8::EncryptedPrivateKeyInfoRef;
 use rustls::pki_types::PrivateKeyDer;
@@ -45,8 +46,7 @@ pub(crate) fn parse(pem: &str, password: Option<&str>) -> Result<PrivateKeyDer<'
 /// `dek_info` is `CIPHER,IV`. The key is OpenSSL's `EVP_BytesToKey` with MD5, salted with the first 8 bytes of the IV.
 fn decrypt_traditional(dek_info: &str, password: &str, data: &[u8]) -> Result<Vec<u8>, KeyError> {
     let (cipher, hex) = dek_info.split_once(',').ok_or(KeyError::Malformed)?;
-    let iv = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
-    let iv = iv.collect::<Option<Vec<u8>>>().ok_or(KeyError::Malformed)?;
+    let iv = HEXUPPER_PERMISSIVE.decode(hex.as_bytes()).map_err(|_| KeyError::Malformed)?;
     let salted = [password.as_bytes(), iv.get(..8).ok_or(KeyError::Malformed)?].concat();
     let first = Md5::digest(&salted);
     let key = [first, Md5::new_with_prefix(first).chain_update(&salted).finalize()].concat();

@@ -1,5 +1,7 @@
 //! Splits a SQL filter into tokens.
 
+use data_encoding::HEXUPPER;
+
 use super::FilterError;
 use super::expression::Scalar;
 use super::field::Field;
@@ -68,8 +70,7 @@ fn quoted(input: &mut &str, close: char) -> Option<String> {
 fn number(input: &mut &str) -> Option<Scalar<'static>> {
     if eat(input, "0x") {
         let hex = take_while(input, |c| matches!(c, '0'..='9' | 'A'..='F'))?;
-        let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
-        return bytes.collect::<Option<Vec<u8>>>().map(|bytes| Scalar::Bytes(bytes.into()));
+        return HEXUPPER.decode(hex.as_bytes()).ok().map(|bytes| Scalar::Bytes(bytes.into()));
     }
     let start = *input;
     let whole = take_while(input, |c| c.is_ascii_digit())?;
