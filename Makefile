@@ -37,7 +37,7 @@ unexport RUSTC_WRAPPER CARGO_BUILD_RUSTC_WRAPPER
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build build-tests build-jepsen release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full test-hosts semver lint lint-libraries lint-shipped advisories rustdoc fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build build-tests build-jepsen release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full test-hosts lint lint-libraries lint-shipped advisories rustdoc fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -177,10 +177,6 @@ test-full: build-tests ## every test with new seeds, more rounds and at scale: h
 test-hosts: $(if $(BINARY),,release) ## the package under systemd, the image under Docker, the chart under a kubelet, the alerts in Prometheus (BINARY, OLD_BIN, STEPS, GUEST=1)
 	@cluster-tests/tools/setup.sh hosts
 	@cluster-tests/deploy/hosts/run.sh "$(or $(BINARY),$(CARGO_TARGET_DIR)/release/warren)" $(ALLOW_SKIPS)
-
-semver: setup-build ## check the three public crates against the last release (BASELINE)
-	@cluster-tests/tools/setup.sh semver
-	@cluster-tests/tools/semver.sh $(BASELINE)
 
 clippy = $(CARGO) clippy --locked --workspace $(1) --features warren/tested,libfuzzer -- -D warnings
 

@@ -29,7 +29,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The upgrade test and the check of the public crates build the previous release.
+          # The upgrade test builds the previous release.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/as-root

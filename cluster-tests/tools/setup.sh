@@ -15,7 +15,6 @@
 #   setup.sh docs      mdBook and the link checker lychee, under $WARREN_TOOLS
 #   setup.sh figures   curl, and Matplotlib under $WARREN_TOOLS
 #   setup.sh nextest   the test runner, under $WARREN_TOOLS
-#   setup.sh semver    cargo-semver-checks, under $WARREN_TOOLS
 #   setup.sh linters   shellcheck, and ruff, mypy, eslint and TypeScript under $WARREN_TOOLS
 #   setup.sh lint      those, and cargo-deny under $WARREN_TOOLS
 # Before the parts, --only-packages installs just Debian's packages, and --no-packages just the rest.
@@ -29,7 +28,6 @@ deny_version=0.19.0
 lychee_version=0.23.0
 mdbook_version=0.5.2
 nextest_version=0.9.132
-semver_version=0.51.0
 # where rustup puts Rust; behind everything else, so that another one is preferred
 PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
 
@@ -303,11 +301,6 @@ nextest() {
   rust_program cargo-nextest "$nextest_version"
 }
 
-semver() {
-  [ "$(PATH=$tools/bin:$PATH cargo semver-checks --version 2>/dev/null)" = "cargo-semver-checks $semver_version" ] && return 0
-  cargo_tool cargo-semver-checks "$semver_version"
-}
-
 lint() {
   linters
   cargo fmt --version >/dev/null 2>&1 || die "rustfmt is missing: rustup component add rustfmt"
@@ -337,7 +330,7 @@ fi
 
 for part in "$@"; do
   case $part in
-    build | clients | docs | hosts | lint | linters | maven | nextest | registries | s3 | semver) "$part" ;;
+    build | clients | docs | hosts | lint | linters | maven | nextest | registries | s3) "$part" ;;
     containers) python_env "$tests/deploy/containers" "$env_dir/containers" ;;
     figures) python_env "$tests/bench/figures" "$tools/figures" ;;
     browser | dist | java | jepsen) ;; # packages alone

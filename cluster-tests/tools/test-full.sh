@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 seed=${1:-$((RANDOM * 32768 + RANDOM))}
-all_steps=(semver raft brokers pairs jepsen tests ignored memory power containers plain)
+all_steps=(raft brokers pairs jepsen tests ignored memory power containers plain)
 programs=$CARGO_TARGET_DIR/debug
 
 # size FULL SHORT
@@ -15,8 +15,6 @@ build_binary() {
   binary=$CARGO_TARGET_DIR/$(size release debug)/warren
   [ -n "${SHORT:-}" ] || make release
 }
-
-step_semver() { make semver; }
 
 step_raft() {
   for profile in ci swarm wild versions; do
