@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use warren_cluster::clock::now_ms;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::MqttClaim;
-use warren_proto::peer::current::broker_message::Kind;
+use warren_proto::peer::broker_message::Kind;
 
 use super::queue_transport::QueueTransport;
 use super::router::QueueRouter;

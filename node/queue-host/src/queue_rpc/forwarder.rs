@@ -19,7 +19,7 @@ use prost::Message;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_proto::peer::current as peer;
+use warren_proto::peer;
 use warren_raft::machine::EntryReader;
 use warren_raft::transport::{Lane, PeerStatus, Transport};
 

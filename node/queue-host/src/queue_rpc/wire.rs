@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
-use warren_proto::peer::{QueueDrops, current as peer};
+use warren_proto::peer::{self, QueueDrops};
 use warren_queues::{CreditState, Drops, MsgIds, PauseEpoch, Run};
 
 use super::protocol::{
