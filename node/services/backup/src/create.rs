@@ -4,7 +4,6 @@
 //! a [`queue_copy`] for each queue, and writes the manifest last.
 
 mod cut;
-mod legacy;
 mod queue_copy;
 mod results;
 mod scans;
@@ -19,7 +18,7 @@ use self::queue_copy::QueueCopy;
 use self::scans::OpenScans;
 use self::spool::Spool;
 use self::writer::Writer;
-use crate::format::manifest::{self, CHECKSUM, MANIFEST, Manifest, QueueEntry, Run, Scheduled};
+use crate::format::manifest::{self, CHECKSUM, FORMAT_OBJECTS, MANIFEST, Manifest, QueueEntry, Run, Scheduled};
 use crate::protocol::Operation;
 use crate::protocol::answers::CatalogPart;
 use crate::store::Store;
@@ -36,7 +35,7 @@ pub struct CreateOptions {
     /// Megabytes per second, at most
     #[arg(long, value_name = "MB")]
     pub rate: Option<NonZeroU32>,
-    /// 1 is the default for a directory; 2 is that of buckets, and needs Warren 0.8 to restore
+    /// Must be 2, the only format that is written
     #[arg(long, value_name = "NUMBER")]
     pub format: Option<u64>,
 }
@@ -54,11 +53,15 @@ pub fn create_for(
     options: &CreateOptions,
     progress: &Progress,
 ) -> Result<()> {
+    if options.format.is_some_and(|format| format != FORMAT_OBJECTS) {
+        return Err(Error::InvalidFormat);
+    }
+
     let run = Run { id: warren_env::random::id() >> 11, started: now(), schedule };
     link.logged("backup", &store.address().display(), progress, &mut || {
-        let writer = Writer::reserve(store, options.format, &run)?;
+        let writer = Writer::reserve(store, &run)?;
         let mut manifest = Manifest {
-            format: writer.format,
+            format: FORMAT_OBJECTS,
             id: run.id,
             warren_version: warren_broker::identity::VERSION.to_owned(),
             started: run.started.clone(),
@@ -91,10 +94,9 @@ struct Backup<'a> {
 
 impl Backup<'_> {
     fn write(&self, manifest: &mut Manifest) -> Result<()> {
-        let survey = self.link.survey()?;
-        let renewal = survey.has_warren_0_8.then_some(scans::RENEWAL);
+        self.link.require_supported_cluster()?;
         let mut copies = Vec::new();
-        let copied = self.scans.keep_during(renewal, || self.copy_all(&survey, manifest, &mut copies));
+        let copied = self.scans.keep_during(scans::RENEWAL, || self.copy_all(manifest, &mut copies));
         for copy in copies {
             let scan = copy.scan.into_inner();
             manifest.warnings.extend(scan.warnings);

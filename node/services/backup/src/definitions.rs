@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use warren_broker::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use warren_broker::quota::MAX_BYTES;
+use warren_client::Uri;
 use warren_metastore::records::MqttShare;
 
 use crate::format::manifest::{Limits, QueueEntry};
@@ -166,10 +167,8 @@ fn has_remote_uri(value: &Value) -> bool {
     match value {
         Value::Object(fields) => fields.iter().any(|(key, uris)| key.ends_with("uri") && has_remote_uri(uris)),
         Value::Array(items) => items.iter().any(has_remote_uri),
-        Value::String(uri) => uri.split_once("://").is_none_or(|(_, rest)| {
-            let authority = rest.split(['/', '?']).next().unwrap_or_default();
-            !authority.is_empty() && !authority.ends_with('@')
-        }),
+        // A URI that cannot be read counts as remote, so that a drill leaves its link out.
+        Value::String(uri) => Uri::parse_lazy(uri).ok().is_none_or(|uri| uri.given.address),
         Value::Null | Value::Bool(_) | Value::Number(_) => false,
     }
 }

@@ -27,7 +27,7 @@ pub enum Error {
     Bucket { path: PathBuf, cause: S3Error },
     #[error("an S3 address has the form s3://BUCKET/PREFIX, and none of its parts is empty, '.' or '..'")]
     InvalidAddress,
-    #[error("the format is 1 or 2 for a directory, and 2 for a bucket")]
+    #[error("backups are written only in format 2, because format 1 lacks the waiting results of atomic commits")]
     InvalidFormat,
     #[error("{path} has format 1, which is read only from a directory: copy it into one")]
     FilesInBucket { path: PathBuf },
@@ -67,8 +67,8 @@ pub enum Error {
     StreamInUse(QueueName),
     #[error("{queue} has the type {found}, and {expected} in the backup: delete it first")]
     WrongType { queue: QueueName, found: &'static str, expected: String },
-    #[error("the backup has committed results for a stream: enable the feature flag warren_0.8.0 to restore them")]
-    ResultsNeedFlag,
+    #[error("the cluster is too old for this tool: enable all its feature flags, or use the tool of its own release")]
+    ClusterTooOld,
     #[error("it was deleted, or another backup was restored into it, while this restore ran")]
     Superseded,
     #[error("the queue is at its length limit, and rejects messages")]

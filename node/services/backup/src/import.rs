@@ -7,7 +7,7 @@ use std::io::BufRead;
 
 use prost::Message as _;
 use warren_client::Receipt;
-use warren_metastore::records::{ImportProgress, QueueMark};
+use warren_metastore::records::ImportProgress;
 
 use crate::format::line;
 use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page};
@@ -51,16 +51,15 @@ pub fn import(
     progress: &Progress,
 ) -> Result<()> {
     let last_import = || retry(|| link.last_import(queue)).map(|reply| reply.imported);
-    let mut import = Import { link, queue, options, progress, skip: options.skip, earlier: None, is_unrecorded: false };
+    let mut import = Import { link, queue, options, progress, skip: options.skip, earlier: None };
     if options.resume {
         let earlier = last_import()?.ok_or(Error::NothingToResume)?;
         import.skip = earlier.messages;
         import.earlier = Some(earlier);
         progress.notify(format!("the first {} messages are left out, since an earlier run imported them", import.skip));
     } else if options.skip > 0 {
-        // Ignore an error, because Warren 0.3 does not support this request.
+        // Ignore an error. Without a record, the skipped messages are reported as unverified.
         let earlier = last_import().ok().flatten();
-        import.is_unrecorded = earlier.is_none();
         import.earlier = earlier.filter(|earlier| earlier.messages >= options.skip);
     }
 
@@ -86,8 +85,6 @@ struct Import<'a> {
     /// The record of the queue's latest import, if it covers at least `skip` messages. That import may have had another
     /// input.
     earlier: Option<ImportProgress>,
-    /// Messages are left out, and the node knows of no import at all.
-    is_unrecorded: bool,
 }
 
 impl Import<'_> {
@@ -96,12 +93,6 @@ impl Import<'_> {
         let mark = link.mark(queue, Marking::Current)?;
         self.announce_missing_route();
         let mut record = ImportProgress { mark, unverified: skip, ..ImportProgress::default() };
-        // Without `warren_0.4.0`, a restart loses the import's record. So accept a queue depth of at least `skip` as
-        // evidence that the skipped messages were imported.
-        if self.is_unrecorded && mark.is_some_and(|mark| mark.depth >= skip) && !link.survey()?.has_warren_0_4 {
-            record.mark = mark.map(|mark| QueueMark { depth: mark.depth - skip, ..mark });
-            record.unverified = 0;
-        }
         if skip == 0 {
             // Replace the previous import's record now, so that `--resume` cannot continue from it if this run is
             // killed before its first page.
@@ -147,7 +138,7 @@ impl Import<'_> {
     /// Gives a notice if the queue's dead letters have no route. It is not an error, because the input does not say
     /// whether the exported queue had one.
     fn announce_missing_route(&self) {
-        // Ignore an error, because Warren 0.3 does not support this request.
+        // Ignore an error, because the import does not depend on this notice.
         for (queue, reason) in
             self.link.check_routes(vec![self.queue.clone()], false).unwrap_or_default().missing_routes
         {
@@ -193,8 +184,8 @@ impl Import<'_> {
         let Import { link, queue, progress, skip, .. } = *self;
         let ImportProgress { mark, unverified, .. } = *record;
         let Some(before) = mark else {
-            // The node reports no mark (the queue's identity and counters) to check against, as on Warren 0.3. Give
-            // only a notice, so that a correct `--skip` still succeeds there.
+            // The node reports no mark (the queue's identity and counters) to check against. Give only a notice, so
+            // that a correct `--skip` still succeeds.
             if skip > 0 {
                 progress.notify(format!("{queue} cannot tell whether it has the {skip} messages that are left out"));
             }

@@ -59,11 +59,6 @@ pub enum Gap {
     )]
     Interrupted,
     #[error(
-        "has a machine version below 5, so dead letters that were on their way may be missing: upgrade and start all \
-         its members, and repeat the backup"
-    )]
-    OldVersion,
-    #[error(
         "has committed results that wait for a full or unavailable queue, and may be missing: repeat the backup once \
          that queue takes messages"
     )]
@@ -79,31 +74,19 @@ pub struct OutboxLeases<'a> {
     asked: BTreeSet<QueueName>,
     /// The queues whose lease has been held without interruption.
     held: BTreeSet<QueueName>,
-    /// The queues whose machine version is too old to support leases.
-    without_outbox: BTreeSet<QueueName>,
     renewed: Instant,
 }
 
 impl<'a> OutboxLeases<'a> {
     pub fn new(link: &'a dyn Link, backup: u64) -> Self {
-        OutboxLeases {
-            link,
-            backup,
-            asked: BTreeSet::new(),
-            held: BTreeSet::new(),
-            without_outbox: BTreeSet::new(),
-            renewed: Instant::now(),
-        }
+        OutboxLeases { link, backup, asked: BTreeSet::new(), held: BTreeSet::new(), renewed: Instant::now() }
     }
 
     /// Requests a lease from each of `queues` that has not been asked before. Unreachable queues are skipped.
     pub fn take(&mut self, queues: BTreeSet<QueueName>) {
         for queue in queues {
-            if self.asked.insert(queue.clone())
-                && let Ok(reply) = self.set(&queue, LEASE_TTL_MS)
-            {
-                let queues = if reply.has_no_outbox { &mut self.without_outbox } else { &mut self.held };
-                queues.insert(queue);
+            if self.asked.insert(queue.clone()) && self.set(&queue, LEASE_TTL_MS).is_ok() {
+                self.held.insert(queue);
             }
             self.renew_if_due();
         }
@@ -127,9 +110,7 @@ impl<'a> OutboxLeases<'a> {
 
     /// Ends a queue's lease. Returns a [`Gap`] if the queue was not leased without interruption.
     pub fn end(&mut self, queue: &QueueName) -> Option<Gap> {
-        if self.without_outbox.contains(queue) {
-            Some(Gap::OldVersion)
-        } else if !self.asked.contains(queue) {
+        if !self.asked.contains(queue) {
             Some(Gap::NewSource)
         } else if !self.held.remove(queue) {
             Some(Gap::Interrupted)

@@ -72,7 +72,6 @@ pub fn restore(link: &dyn Link, store: &Arc<dyn Store>, options: &RestoreOptions
             archive: &archive,
             options,
             progress,
-            has_warren_0_4: link.survey()?.has_warren_0_4,
             declared_limits: BTreeMap::new(),
             filled: Mutex::default(),
             failure: Mutex::default(),
@@ -87,7 +86,6 @@ struct Restore<'a> {
     backup: u64,
     options: &'a RestoreOptions,
     progress: &'a Progress,
-    has_warren_0_4: bool,
     declared_limits: BTreeMap<[String; 2], Limits>,
     /// The queues that have got all their messages, from this run or an earlier one.
     filled: Mutex<Vec<(QueueEntry, Filled)>>,
@@ -98,11 +96,8 @@ struct Restore<'a> {
 impl Restore<'_> {
     fn run(&mut self) -> Result<()> {
         let Restore { link, backup, options, progress, .. } = *self;
+        link.require_supported_cluster()?;
         let (mut definitions, queues) = self.select()?;
-        // An older node would skip these messages, and report success.
-        if queues.iter().any(|entry| entry.is_stream() && entry.results > 0) && !link.survey()?.has_warren_0_8 {
-            return Err(Error::ResultsNeedFlag);
-        }
         definitions.announce_remote_links(options.drill, progress);
         self.declared_limits = definitions.declared_limits();
         progress.account(|balance| queues.iter().for_each(|entry| balance.find(entry.messages)));
@@ -112,9 +107,6 @@ impl Restore<'_> {
         }
 
         progress.begin("restoring", queues.len(), options.rate);
-        if !self.has_warren_0_4 {
-            return self.change_cluster(definitions, &queues);
-        }
         holding(link, Suspension::Expiry, || {
             let changed = self.change_cluster(definitions, &queues);
             // Restart the expiry of all queues, so that clients have the full period to reconnect.
@@ -191,9 +183,6 @@ impl Restore<'_> {
     /// Warns of queues that would remove messages sooner than they did at the backup. That can happen because an
     /// existing queue keeps its arguments, and the cluster may have policies that the backup lacks.
     fn compare_retention(&self, queues: &[QueueEntry]) -> Result<()> {
-        if !self.has_warren_0_4 {
-            return Ok(());
-        }
         for some in queues.chunks(QUEUES_PER_REQUEST) {
             let notices = self.link.compare_retention(some)?.notices;
             notices.into_iter().for_each(|notice| self.progress.warn(notice));
@@ -236,15 +225,7 @@ impl Restore<'_> {
     fn missing_routes(&self, queues: &[QueueName]) -> Result<BTreeMap<QueueName, String>> {
         let mut missing = BTreeMap::new();
         for some in queues.chunks(QUEUES_PER_REQUEST) {
-            match self.link.check_routes(some.to_vec(), true) {
-                Ok(reply) => missing.extend(reply.missing_routes),
-                Err(error) if self.has_warren_0_4 || error.is_transient() => return Err(error),
-                Err(_) => {
-                    self.progress
-                        .notify("dead-letter routes are not checked, since the node runs Warren 0.3".to_owned());
-                    break;
-                }
-            }
+            missing.extend(self.link.check_routes(some.to_vec(), true)?.missing_routes);
         }
         Ok(missing)
     }
@@ -356,12 +337,8 @@ impl Restore<'_> {
             0 => self.link.mark(queue, Marking::Begin)?,
             _ => match self.link.mark(queue, Marking::Earlier)? {
                 None => {
-                    let text = format!("{queue} has no mark of the earlier run, whose messages are only counted");
-                    if self.has_warren_0_4 {
-                        self.progress.warn(text);
-                    } else {
-                        self.progress.notify(text);
-                    }
+                    self.progress
+                        .warn(format!("{queue} has no mark of the earlier run, whose messages are only counted"));
                     self.link.mark(queue, Marking::Current)?
                 }
                 earlier => earlier,
@@ -387,7 +364,7 @@ impl Restore<'_> {
         let admission = self.admission(entry);
         // Whether pages share a request must not depend on the options, so that a repeated restore resends all pages of
         // an interrupted request.
-        let joins = self.has_warren_0_4 && entry.file.pages > LONG_FILE_PAGES;
+        let joins = entry.file.pages > LONG_FILE_PAGES;
 
         let mut pages: Vec<Bytes> = Vec::new();
         self.archive.read(&file, &mut |number, page| {

@@ -38,7 +38,7 @@ use super::spool::Spool;
 use crate::format::manifest::{Manifest, QueueEntry};
 use crate::leases::{Gap, OutboxLeases, holding};
 use crate::protocol::Suspension;
-use crate::protocol::answers::{Moves, Survey};
+use crate::protocol::answers::Moves;
 use crate::{QueueName, Result};
 
 /// The most times that the catalog is read. It is read again if it shows a new queue that needs a lease.
@@ -56,15 +56,12 @@ const TRANSIT_POLL: Duration = Duration::from_millis(20);
 
 impl Backup<'_> {
     /// Copies the metadata and all queues.
-    pub(super) fn copy_all(&self, survey: &Survey, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
+    pub(super) fn copy_all(&self, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
         let mut spool =
             Spool::new(self.writer.store.directory().map_or_else(|| self.link.spool_directory(), Path::to_owned));
-        if !survey.has_warren_0_4 {
-            return self.copy_without_leases(spool, manifest, copies);
-        }
 
         // A queue's scan lists no waiting results of atomic commits, so wait for them before any list is fixed.
-        let mut late = self.await_results(survey)?;
+        let mut late = self.await_results()?;
 
         // Count how often shovels and jobs have moved messages, before and after the queues are opened. A difference
         // shows that their suspension expired in between.
@@ -74,7 +71,7 @@ impl Backup<'_> {
         self.writer.deferring(|| {
             holding(self.link, Suspension::Moves(manifest.id), || {
                 before = self.moves();
-                carriers = self.await_arrivals(&before, TRANSIT_TIMEOUT)?;
+                carriers = self.await_arrivals(&before)?;
                 self.cut(&mut spool, &mut late, manifest, copies)?;
                 after = self.moves();
                 Ok(())
@@ -98,12 +95,7 @@ impl Backup<'_> {
 
     /// Reads the open queues to their ends, and returns a warning for each gap in the cut. If a queue has to be
     /// reopened, `after` is updated with the current count of moves.
-    pub(super) fn finish_all(
-        &self,
-        queues: &mut [QueueEntry],
-        copies: &[QueueCopy],
-        after: &mut Moves,
-    ) -> Result<Vec<String>> {
+    fn finish_all(&self, queues: &mut [QueueEntry], copies: &[QueueCopy], after: &mut Moves) -> Result<Vec<String>> {
         self.copy_in_turns(copies)?;
 
         let mut gaps = Vec::new();
@@ -135,18 +127,18 @@ impl Backup<'_> {
     }
 
     /// How often shovels and jobs have moved messages on each node, if the cluster can tell.
-    pub(super) fn moves(&self) -> Moves {
+    fn moves(&self) -> Moves {
         self.link.moves().unwrap_or_default()
     }
 
     /// Waits for the messages that were in transit at the `start` of the hold. Names the shovels and links whose
     /// messages may not have arrived.
-    pub(super) fn await_arrivals(&self, start: &Moves, timeout: Duration) -> Result<Vec<String>> {
+    fn await_arrivals(&self, start: &Moves) -> Result<Vec<String>> {
         if start.in_transit == 0 {
             return Ok(Vec::new());
         }
 
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + TRANSIT_TIMEOUT;
         let mut carriers = start.carriers.clone();
         while Instant::now() < deadline {
             std::thread::sleep(TRANSIT_POLL);
@@ -268,14 +260,14 @@ impl Backup<'_> {
         // queue that it can reach was opened after it, those scans include whatever it passed on.
         for (entry, copy) in manifest.queues.iter().zip(copies) {
             if entry.is_origin && !has_new_destination {
-                copy.gap.take_if(|gap| *gap != Gap::OldVersion);
+                copy.gap = None;
             }
         }
         Ok(())
     }
 }
 
-/// Returns `names`, or the placeholder `unknown` if there are none, as in replies from Warren 0.4.
+/// Returns `names`, or the placeholder `unknown` if there are none.
 fn names_or(names: Vec<String>, unknown: &str) -> Vec<String> {
     if names.is_empty() { vec![unknown.to_owned()] } else { names }
 }
@@ -290,11 +282,11 @@ fn name_latest_movers(before: &BTreeMap<String, u64>, after: &Moves) -> String {
 
 /// Whether messages may have moved between queues between the two readings. If the cluster reports no counts, assumes
 /// so unless there is only one queue.
-pub(super) fn may_have_moved(before: &Moves, after: &Moves, queues: usize) -> bool {
+fn may_have_moved(before: &Moves, after: &Moves, queues: usize) -> bool {
     before.moves != after.moves || (before.moves.is_none() && queues > 1)
 }
 
-pub(super) fn transit_warning(carrier: String) -> String {
+fn transit_warning(carrier: String) -> String {
     format!(
         "{carrier} has the ack-mode on-publish or no-ack, and had taken messages that its destination had not \
          confirmed, which may be missing: repeat the backup once its destination takes messages"

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use parking_lot::{Mutex, MutexGuard};
 use warren_management::Code;
 
+use super::writer::Upload;
 use super::{Backup, now};
 use crate::format::manifest::{PageFile, QueueEntry};
 use crate::format::page::{CONCURRENT_PAGES, PAGE_BYTES};
@@ -134,10 +135,10 @@ impl Backup<'_> {
         let mut file = copy.file.lock();
         drop(scan);
         let bytes = page.len();
-        let pending = self.writer.append(&mut file, page)?;
+        let upload = Upload::append(&mut file, &page);
         drop(file);
 
-        self.writer.complete(pending)?;
+        self.writer.upload(upload)?;
         self.progress.add(part.messages, bytes)
     }
 
@@ -202,7 +203,6 @@ impl Backup<'_> {
         scan.found = Some(scan.messages);
 
         let file = copy.file.lock();
-        self.writer.finish(&file)?;
         entry.file = file.summary;
         entry.attempt = file.attempt;
         entry.messages = scan.messages;
@@ -219,7 +219,7 @@ impl Backup<'_> {
         }
         self.progress.update(|status| status.messages -= scan.messages);
         *scan = ScanState::default();
-        self.writer.discard(&mut copy.file.lock());
+        copy.file.lock().discard();
         true
     }
 }

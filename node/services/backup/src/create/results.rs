@@ -1,4 +1,4 @@
-//! Saves the results of atomic commits that wait for their targets. It needs format 2 and `warren_0.8.0`.
+//! Saves the results of atomic commits that wait for their targets.
 //!
 //! A result is saved behind the messages of each target that lacks it. A restore thus treats it as that queue's
 //! message, and never puts it into its source.
@@ -7,15 +7,13 @@ use std::collections::BTreeMap;
 
 use warren_management::Code;
 
+use super::writer::Upload;
 use super::{Backup, QueueCopy};
-use crate::format::manifest::FORMAT_OBJECTS;
 use crate::leases::Gap;
 use crate::protocol::Operation;
-use crate::protocol::answers::Survey;
 use crate::{QueueName, Result};
 
 /// What remains after the wait for the results of earlier commits.
-#[derive(Default)]
 pub struct Late {
     /// The queues whose results are to be saved.
     pub sources: Vec<QueueName>,
@@ -24,14 +22,8 @@ pub struct Late {
 }
 
 impl Backup<'_> {
-    pub(super) fn await_results(&self, survey: &Survey) -> Result<Late> {
-        let mut late = Late::default();
-        if survey.has_warren_0_8 && self.writer.format == FORMAT_OBJECTS {
-            late.sources = self.link.late_results()?.sources;
-        } else if survey.has_warren_0_7 {
-            late.warnings = self.link.await_results()?.notices;
-        }
-        Ok(late)
+    pub(super) fn await_results(&self) -> Result<Late> {
+        Ok(Late { sources: self.link.late_results()?.sources, warnings: Vec::new() })
     }
 
     /// Must come before any queue is opened. A result that has left its source by now is then found in its target.
@@ -75,7 +67,8 @@ impl Backup<'_> {
                 };
 
                 let bytes = page.len();
-                self.writer.complete(self.writer.append(&mut copy.file.lock(), page)?)?;
+                let upload = Upload::append(&mut copy.file.lock(), &page);
+                self.writer.upload(upload)?;
                 self.progress.add(part.messages, bytes)?;
                 count += part.messages;
                 next = part.cursor;

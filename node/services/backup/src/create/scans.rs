@@ -44,8 +44,8 @@ impl<'a> OpenScans<'a> {
         self.waiting.lock().extend(cursors);
     }
 
-    /// Does `work`, and then closes the scans that are left. `renewal` is `None` if the cluster cannot renew scans.
-    pub fn keep_during(&self, renewal: Option<Duration>, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    /// Does `work`, and then closes the scans that are left. Meanwhile it renews them once per `renewal`.
+    pub fn keep_during(&self, renewal: Duration, work: impl FnOnce() -> Result<()>) -> Result<()> {
         let outcome = std::thread::scope(|scope| {
             let (_running, ended) = mpsc::channel::<()>();
             scope.spawn(move || {
@@ -54,7 +54,7 @@ impl<'a> OpenScans<'a> {
                     if self.progress.check_cancelled().is_err() {
                         // Free the nodes' disks now, since `work` may be stuck in a write.
                         self.close();
-                    } else if renewal.is_some_and(|interval| renewed.elapsed() >= interval) {
+                    } else if renewed.elapsed() >= renewal {
                         renewed = Instant::now();
                         self.renew();
                     }
@@ -115,6 +115,6 @@ mod tests {
             assert!(later.any(|request| matches!(request, Operation::Close(Cursor { id: 3, .. }))));
             Ok(())
         };
-        scans.keep_during(Some(Duration::ZERO), stuck).unwrap();
+        scans.keep_during(Duration::ZERO, stuck).unwrap();
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use tempfile::SpooledTempFile;
 
-use super::writer::Writer;
+use super::writer::{Upload, Writer};
 use crate::error::at;
 use crate::format::manifest::{DEFINITIONS, Manifest};
 use crate::format::pages::{Reader, Summary};
@@ -48,9 +48,9 @@ impl Spool {
         let mut reader = Reader::new(self.records, self.summary);
         let mut file = manifest.record_pages();
         while let Some(page) = reader.read().map_err(|cause| Error::Corrupt { path: self.directory.clone(), cause })? {
-            writer.complete(writer.append(&mut file, page)?)?;
+            writer.upload(Upload::append(&mut file, &page))?;
         }
         manifest.records = file.summary;
-        writer.finish(&file)
+        Ok(())
     }
 }

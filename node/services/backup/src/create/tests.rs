@@ -10,7 +10,7 @@ use parking_lot::{Condvar, Mutex};
 use warren_management::Code;
 
 use super::*;
-use crate::format::manifest::{DEFINITIONS, FORMAT_FILES, FORMAT_OBJECTS};
+use crate::format::manifest::{DEFINITIONS, FORMAT_FILES};
 use crate::format::page::CONCURRENT_PAGES;
 use crate::protocol::Cursor;
 use crate::protocol::answers::{Done, Drains, Leased, Moves, QueuePart, Survey};
@@ -21,7 +21,7 @@ use crate::{Archive, QueueName, Reply, Request, Status};
 /// The reply of a cluster that has leases, and neither shovels nor deleted queues.
 fn idle(operation: &Operation) -> Reply {
     match operation {
-        Operation::Survey => Reply::new(Survey { has_warren_0_4: true, ..Survey::default() }),
+        Operation::Survey => Reply::new(Survey { has_warren_0_8: true, ..Survey::default() }),
         Operation::Moves => Reply::new(Moves { moves: Some(BTreeMap::new()), ..Moves::default() }),
         Operation::Drains => Reply::new(Drains::default()),
         _ => Reply::new(Done {}),
@@ -70,7 +70,7 @@ impl Model {
             }
             Operation::Lease { queue, ttl_ms, .. } => {
                 let unbroken = std::mem::replace(&mut self.queue(&queue).is_leased, ttl_ms > 0);
-                Reply::new(Leased { unbroken, ..Leased::default() })
+                Reply::new(Leased { unbroken })
             }
             Operation::Scan { queue, .. } => scanned(self.queue(&queue).lists_message),
             other => idle(&other),
@@ -140,7 +140,7 @@ impl Link for Mutex<Departure> {
             Operation::Lease { queue, .. } | Operation::Scan { queue, .. } if queue.name == "brief" && is_deleted => {
                 return Err(warren_management::Error::new(Code::NotFound, "no queue"));
             }
-            Operation::Lease { .. } => Reply::new(Leased { unbroken: true, ..Leased::default() }),
+            Operation::Lease { .. } => Reply::new(Leased { unbroken: true }),
             Operation::Scan { queue, .. } => scanned(queue.name == "brief" || has_arrived),
             Operation::Drains => Reply::new(Drains { is_draining: is_deleted && !has_arrived, ..Drains::default() }),
             other => idle(&other),
@@ -205,13 +205,12 @@ impl Link for LargePages<'_> {
 
 #[test]
 fn a_large_page_is_stored_before_the_next_is_read_and_comes_back_whole() {
-    for (format, largest) in [(FORMAT_FILES, None), (FORMAT_OBJECTS, Some(WINDOW_BYTES as u64))] {
+    for largest in [None, Some(WINDOW_BYTES as u64)] {
         let directory = tempfile::tempdir().unwrap();
         let store = Directory::at(directory.path());
         let cluster =
             LargePages { store: &*store, page: vec![7; WINDOW_BYTES].into(), largest, stored_before: Mutex::default() };
-        let options = CreateOptions { format: Some(format), ..CreateOptions::default() };
-        create(&cluster, &*store, &options, &Progress::default()).unwrap();
+        create(&cluster, &*store, &CreateOptions::default(), &Progress::default()).unwrap();
         assert_eq!(*cluster.stored_before.lock(), [0, 1, 2, 3]);
 
         let archive = Archive::open(Arc::clone(&store)).unwrap();
@@ -292,4 +291,31 @@ fn what_a_streams_retention_removes_is_a_notice() {
 
     let Status { notices, warnings, .. } = progress.status();
     assert_eq!((notices.len(), warnings.len()), (3, 0));
+}
+
+#[test]
+fn a_directory_gets_format_2_and_format_1_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Directory::at(directory.path());
+    let options = CreateOptions { format: Some(FORMAT_FILES), ..CreateOptions::default() };
+    assert!(matches!(create(&Trimmed, &*store, &options, &Progress::default()), Err(Error::InvalidFormat)));
+
+    create(&Trimmed, &*store, &CreateOptions::default(), &Progress::default()).unwrap();
+    assert_eq!(Archive::open(store).unwrap().manifest.format, FORMAT_OBJECTS);
+}
+
+/// A cluster whose survey reports no feature flags.
+struct Outdated;
+
+impl Link for Outdated {
+    fn call(&self, _: Request) -> Result<Reply, warren_management::Error> {
+        Ok(Reply::new(Done {}))
+    }
+}
+
+#[test]
+fn a_cluster_that_cannot_make_a_consistent_cut_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let outcome = create(&Outdated, &*Directory::at(directory.path()), &CreateOptions::default(), &Progress::default());
+    assert!(matches!(outcome, Err(Error::ClusterTooOld)));
 }

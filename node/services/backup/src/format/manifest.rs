@@ -7,7 +7,7 @@ use warren_metastore::records::QueueKind;
 
 use super::pages::Summary;
 
-/// The format with one file for each queue.
+/// The format with one file for each queue. It lacks the waiting results of atomic commits, and is only read.
 pub const FORMAT_FILES: u64 = 1;
 /// The format with one object for each page.
 pub const FORMAT_OBJECTS: u64 = 2;
@@ -57,6 +57,14 @@ pub struct PageFile {
 }
 
 impl PageFile {
+    /// Empties the file for another attempt. Its objects get new names, since a bucket may forbid replacing them.
+    pub fn discard(&mut self) {
+        if self.summary.pages > 0 {
+            self.attempt += 1;
+        }
+        self.summary = Summary::default();
+    }
+
     /// The name of a page's object in format 2.
     pub fn object_name(&self, page: u64) -> String {
         format!("{}.{}.{page:08}", self.name, self.attempt)
@@ -89,7 +97,7 @@ pub struct QueueEntry {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holds_for: Option<String>,
     pub paused: bool,
-    /// Whether the queue dead-letters or releases messages to other queues. Warren 0.3 does not report this.
+    /// Whether the queue dead-letters or releases messages to other queues. A backup of Warren 0.3 lacks this.
     #[serde(default)]
     pub passes_on: bool,
     /// The queue is not durable. Like `is_origin`, this is used only while the backup runs, and is not written to the

@@ -1,6 +1,6 @@
 //! Records how far each queue's latest import has come, for the run that goes on with it.
 //!
-//! The record is in the metadata. An import needs neither `warren_0.4.0` nor a majority, so a record that cannot be
+//! The record is in the metadata. An import needs no majority, so a record that cannot be
 //! stored stays in this node's memory instead.
 
 use std::collections::HashMap;
@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
-use warren_broker::feature_flags::Release;
 use warren_management::Result;
 use warren_metastore::records::ImportProgress;
 use warren_proto::ids::GroupId;
@@ -39,7 +38,7 @@ impl Node {
     pub(super) async fn store_import(&self, queue: &QueueName, record: ImportProgress) -> Option<ImportProgress> {
         let record = ImportProgress { written_ms: warren_env::time::wall_ms(), ..record };
         let metadata = self.broker.metadata();
-        if !self.broker.feature_flags().has(Release::V0_4) || !metadata.has_majority() {
+        if !metadata.has_majority() {
             return Some(record);
         }
 

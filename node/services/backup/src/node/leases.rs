@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use warren_broker::moves::{MoveHold, queue_config};
 use warren_broker::node::QUEUE_TIMEOUT;
-use warren_broker::outbox::LeaseError;
 use warren_management::Result;
 use warren_proto::ids::NodeId;
 
@@ -124,11 +123,7 @@ impl Node {
     pub(super) async fn lease(&self, queue: &QueueName, backup: u64, ttl_ms: u32) -> Result<Leased> {
         let target = self.target(queue).await?;
         let leased = self.broker.lease_outbox(&target, backup, Duration::from_millis(ttl_ms.into())).await;
-        match leased {
-            Ok(unbroken) => Ok(Leased { unbroken, ..Leased::default() }),
-            Err(LeaseError::OldVersion) => Ok(Leased { has_no_outbox: true, ..Leased::default() }),
-            Err(LeaseError::Unavailable) => Err(Error::NoLeader.into()),
-        }
+        Ok(Leased { unbroken: leased.map_err(|_| Error::NoLeader)? })
     }
 
     pub(super) async fn renew(&self, queues: &[QueueName]) -> Result<()> {

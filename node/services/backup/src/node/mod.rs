@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use warren_broker::feature_flags::Release;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::Context;
 use warren_broker::{Broker, Publisher};
@@ -63,12 +62,6 @@ impl Node {
     }
 
     async fn route(&self, request: Request) -> Result<Reply> {
-        let flag = self.broker.feature_flags().require(Release::V0_3, "backing up, exporting or importing messages");
-        flag.map_err(|error| NodeError::new(Code::Invalid, error.to_string()))?;
-        if matches!(request.operation, Operation::Take(..) | Operation::Lease { .. } | Operation::Hold { .. }) {
-            let flag = self.broker.feature_flags().require(Release::V0_4, "taking or holding back messages");
-            flag.map_err(|error| NodeError::new(Code::Invalid, error.to_string()))?;
-        }
         self.authorise(&request.operation).await?;
         self.check_not_standby(&request.operation)?;
         self.check_quota(&request)?;

@@ -6,7 +6,6 @@ use serde_json::Value;
 use warren_broker::access::Principal;
 use warren_broker::definitions::Document;
 use warren_broker::definitions::queue_arguments::with_former_sets;
-use warren_broker::feature_flags::Release;
 use warren_broker::metadata::batch::{Item, MANY, write_all};
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::{Context, QueueSpec};
@@ -31,12 +30,11 @@ impl Node {
     pub(super) fn survey(&self) -> Result<Survey> {
         let view = self.broker.metadata().projections().load();
         let users = User::list(view.tree())?.iter().map(|user| user.name.to_string()).collect();
-        let has_warren_0_4 = self.broker.feature_flags().has(Release::V0_4);
         Ok(Survey {
             users,
-            has_warren_0_4,
-            has_warren_0_7: self.broker.feature_flags().has(Release::V0_7),
-            has_warren_0_8: self.broker.feature_flags().has(Release::V0_8),
+            has_warren_0_4: true,
+            has_warren_0_7: true,
+            has_warren_0_8: true,
             vhosts: view.vhosts().map(|vhost| vhost.name.to_string()).collect(),
             own_moves: self.own_moves(),
         })

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use warren_broker::feature_flags::Release;
 use warren_broker::moves::{Moved, Put, Room, queue_config};
 use warren_broker::session::confirms::Cause;
 use warren_broker::session::registry::Sessions;
@@ -126,7 +125,7 @@ impl Node {
         });
         if admission.allow_overflow {
             Put::Overflowing
-        } else if had_room && self.broker.feature_flags().has(Release::V0_4) {
+        } else if had_room {
             Put::BeyondLimit
         } else {
             Put::AfterPrevious
@@ -136,9 +135,7 @@ impl Node {
     /// Whether the copy of a queue takes its messages' saved deadlines as they are.
     fn keeps_deadlines(&self, queue_ttl_ms: Option<u64>, admission: Admission) -> bool {
         let retention = Retention { age_ms: queue_ttl_ms, bytes: None };
-        admission.source_retention.is_some_and(|source| retention.covers(source))
-            && !admission.restart_ttl
-            && self.broker.feature_flags().has(Release::V0_8)
+        admission.source_retention.is_some_and(|source| retention.covers(source)) && !admission.restart_ttl
     }
 
     fn queued(

@@ -1,7 +1,6 @@
 //! Reads the marks of queues for a tool, and stores those that a repeated restore needs. Comparing two marks of a queue
 //! shows whether it was deleted, purged or restarted in between.
 
-use warren_broker::feature_flags::Release;
 use warren_broker::moves::queue_mark;
 use warren_management::Result;
 use warren_metastore::records::QueueMark;
@@ -23,9 +22,7 @@ impl Node {
             Marking::Current | Marking::Begin => queue_mark(&self.broker, &target).await?,
         };
 
-        if let (Marking::Begin, Some(mark)) = (which, mark)
-            && self.broker.feature_flags().has(Release::V0_4)
-        {
+        if let (Marking::Begin, Some(mark)) = (which, mark) {
             // Only log a failure: a repeated restore warns if it finds no mark.
             if let Err(error) = metadata.write(mark.put(&queue.vhost, &queue.name, TOOL)).await {
                 tracing::warn!(%queue, %error, "failed to store queue mark");

@@ -12,7 +12,7 @@ use crate::leases::Gap;
 use crate::protocol::answers::{LateResults, Notices, ResultScans};
 use crate::{Error, QueueName};
 
-/// How long a backup that cannot save results waits for them.
+/// How long a backup in format 1, which a tool of 0.9 may write, waits for the results that it cannot save.
 const RESULTS_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long other backups wait. A result that is saved on its way may also be saved in its target.
 const LATE_AFTER: Duration = Duration::from_secs(2);

@@ -13,7 +13,6 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use warren_broker::events::Requester;
-use warren_broker::feature_flags::Release;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::queue::cursor::Cursor as QueueCursor;
 use warren_broker::queue::protocol::QueueStats;
@@ -124,10 +123,7 @@ impl Node {
                 "due_at": item.due_at,
             })
         };
-        // Shorten the node id only with `warren_0.5.0`. The next step may go through an older node, which needs the
-        // whole id.
-        let bits = if self.broker.feature_flags().has(Release::V0_5) { Cursor::EXACT_BITS } else { u64::MAX };
-        let cursor = taken.cursor.map(|cursor| Cursor { node: cursor.node & bits, ..cursor });
+        let cursor = taken.cursor.map(|cursor| Cursor { node: cursor.node & Cursor::EXACT_BITS, ..cursor });
         let mut shown = json!({"cursor": cursor, "deleted": taken.deleted, "left": taken.left, "shared": taken.shared});
         shown["messages"] = Page::decode(page).map_err(NodeError::internal)?.messages.iter().map(show).collect();
         Ok(shown)

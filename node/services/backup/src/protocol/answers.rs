@@ -1,7 +1,7 @@
 //! What a node answers to each [`Operation`](super::Operation).
 //!
-//! An answer is a JSON object that does not name its type. Warren 0.4 sends the fields of all answers in each, and an
-//! older release lacks the newer fields. So every type ignores unknown fields and has a default for each of its own.
+//! An answer is a JSON object that does not name its type. Every type ignores unknown fields and has a default for
+//! each of its own, so that a release can add fields.
 
 use std::collections::BTreeMap;
 
@@ -67,8 +67,8 @@ pub struct QueuePart {
     pub cursor: Option<Cursor>,
     /// The queue's total number of messages. It is set only in the first part, and never for a stream.
     pub found: Option<u64>,
-    /// A bound on the bytes of the queue's largest message. It is set only in a backup's first part, and neither for a
-    /// stream nor by Warren 0.8.
+    /// A bound on the bytes of the queue's largest message. It is set only in a backup's first part, and never for a
+    /// stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub largest: Option<u64>,
     /// The messages in the page.
@@ -83,13 +83,10 @@ pub struct QueuePart {
 pub struct Survey {
     pub users: Vec<String>,
     pub vhosts: Vec<String>,
-    /// Whether `warren_0.4.0` is enabled.
+    /// A node always sends this field and the next two as true. A tool of 0.9 takes an absent one for a disabled
+    /// feature flag, and would then make no consistent cut.
     pub has_warren_0_4: bool,
-    /// Whether `warren_0.7.0` is enabled.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_warren_0_7: bool,
-    /// Whether `warren_0.8.0` is enabled.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_warren_0_8: bool,
     /// What shovels and jobs have moved on the answering node alone.
     #[serde(flatten)]
@@ -100,13 +97,12 @@ pub struct Survey {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Moves {
-    /// By node, how often shovels and jobs have moved messages. Nodes without moves are left out. `None` from Warren
-    /// 0.3.
+    /// By node, how often shovels and jobs have moved messages. Nodes without moves are left out. `None` if the
+    /// counts are unknown.
     pub moves: Option<BTreeMap<String, u64>>,
     /// The messages that shovels and links have acknowledged at their sources, and whose copies are unconfirmed.
     pub in_transit: usize,
-    /// The names of the shovels and links with messages in transit. Warren 0.4 reports neither these nor
-    /// `latest_movers`.
+    /// The names of the shovels and links with messages in transit.
     pub carriers: Vec<String>,
     /// By node, the name of the shovel, link or job that has made the last of its `moves`.
     pub latest_movers: BTreeMap<String, String>,
@@ -125,7 +121,7 @@ pub struct DiskRoom {
 pub struct Drains {
     /// A deleted queue still passes messages on.
     pub is_draining: bool,
-    /// Names those queues, as far as they are known. Warren 0.4 names none.
+    /// Names those queues, as far as they are known.
     pub draining: Vec<String>,
     pub notices: Vec<String>,
 }
@@ -153,8 +149,6 @@ pub struct ResultScans {
 pub struct Leased {
     /// The lease, which makes the queue keep the messages that it would pass to other queues, has never lapsed.
     pub unbroken: bool,
-    /// The queue's machine version is too old for a lease.
-    pub has_no_outbox: bool,
 }
 
 /// Answers `Define`, `CompareRetention` and `AwaitResults`.
@@ -192,8 +186,7 @@ pub struct Published {
     pub revived: u64,
     /// The messages for which the queue had no room.
     pub overflowed: u64,
-    /// The messages that will expire before their saved deadline, because their queue's time to live is shorter. A node
-    /// of Warren 0.7 omits this count.
+    /// The messages that will expire before their saved deadline, because their queue's time to live is shorter.
     pub shortened: u64,
 }
 

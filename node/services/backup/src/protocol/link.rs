@@ -14,7 +14,7 @@ use super::answers::{
 };
 use super::{Admission, Cursor, Marking, Operation, Purpose, QueueName, Reply, Request};
 use crate::format::manifest::QueueEntry;
-use crate::{Progress, Result, S3Settings};
+use crate::{Error, Progress, Result, S3Settings};
 
 /// Attempts at a step that a change of leader may have interrupted.
 const ATTEMPTS: usize = 3;
@@ -60,12 +60,13 @@ impl dyn Link + '_ {
         self.ask(Operation::Survey)
     }
 
-    pub(crate) fn moves(&self) -> Result<Moves> {
-        self.ask(Operation::Moves)
+    /// Refuses a cluster that would silently miss messages in a backup, or skip some in a restore.
+    pub(crate) fn require_supported_cluster(&self) -> Result<()> {
+        if self.survey()?.has_warren_0_8 { Ok(()) } else { Err(Error::ClusterTooOld) }
     }
 
-    pub(crate) fn await_results(&self) -> Result<Notices> {
-        self.ask(Operation::AwaitResults)
+    pub(crate) fn moves(&self) -> Result<Moves> {
+        self.ask(Operation::Moves)
     }
 
     pub(crate) fn late_results(&self) -> Result<LateResults> {

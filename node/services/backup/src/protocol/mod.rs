@@ -51,7 +51,7 @@ impl From<&QueueEntry> for QueueName {
 pub struct Cursor {
     pub node: u64,
     pub id: u64,
-    /// Whether its pages count as those of an export. Warren 0.3 neither sends nor reads this.
+    /// Whether its pages count as those of an export.
     #[serde(default)]
     pub is_export: bool,
 }
@@ -77,7 +77,6 @@ pub struct Admission {
     /// unless its own limits are lower.
     pub source_limits: Option<SourceLimits>,
     /// The retention of that queue. The messages keep their deadlines in its copy, unless the copy's retention is lower.
-    /// Releases before 0.8 neither send nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_retention: Option<Retention>,
 }
@@ -105,7 +104,7 @@ pub struct Put {
     pub queue: QueueName,
     pub backup: u64,
     pub number: u64,
-    /// The number of following pages that are sent in the same request. Needs `warren_0.4.0`.
+    /// The number of following pages that are sent in the same request.
     #[serde(default)]
     pub joined: u64,
     pub admission: Admission,
@@ -119,10 +118,10 @@ pub enum Operation {
     Scan {
         queue: QueueName,
         purpose: Purpose,
-        /// Asks only to open the scan, without reading its first page. Warren 0.3 sends the page anyway.
+        /// Asks only to open the scan, without reading its first page.
         #[serde(default)]
         only_open: bool,
-        /// Makes `only_open` hold for a stream too. Releases before 0.8 ignore it.
+        /// Makes `only_open` hold for a stream too.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         defer_stream: bool,
     },
@@ -160,15 +159,14 @@ pub enum Operation {
     Import {
         queue: QueueName,
         admission: Admission,
-        /// What to record once the queue has confirmed this page. Warren 0.3 neither sends nor reads it.
+        /// What to record once the queue has confirmed this page.
         record: Option<Box<ImportProgress>>,
-        /// Asks only for the queue's mark. Warren 0.3 treats the request as the import of an empty page, and returns no
-        /// mark.
+        /// Asks only for the queue's mark.
         mark: Option<Marking>,
     },
     /// Asks how far the latest import into the queue has come. It is never forwarded.
     LastImport(QueueName),
-    /// Asks which of the queues' dead letters would have no route. It is never forwarded, and Warren 0.3 refuses it.
+    /// Asks which of the queues' dead letters would have no route. It is never forwarded.
     CheckRoutes {
         queues: Vec<QueueName>,
         /// Whether to also report queues that have no dead-letter exchange at all.
@@ -180,11 +178,10 @@ pub enum Operation {
         subject: String,
         outcome: String,
         messages: u64,
-        /// Set if the tool works in one virtual host. Releases before 0.5 neither send nor read it.
+        /// Set if the tool works in one virtual host.
         #[serde(default)]
         vhost: Option<String>,
     },
-    // The following ones need `warren_0.4.0`.
     /// Opens a scan of the catalog's queues alone.
     Queues,
     /// Gives a notice for each queue that removes messages sooner than it did at the backup.
@@ -193,6 +190,7 @@ pub enum Operation {
     /// node that is down and may have one.
     Drains,
     /// Waits for the results of earlier atomic commits. Gives a notice for each queue whose results have not arrived.
+    /// Only a tool of 0.9 sends it, for a backup in format 1.
     AwaitResults,
     /// Suspends moves of messages or queue expiry on every node, or renews that suspension. A `ttl_ms` of 0 ends it.
     Hold {
@@ -209,7 +207,6 @@ pub enum Operation {
     /// Restarts the expiry of these queues.
     Renew(Vec<QueueName>),
     Take(QueueName, Take),
-    // The following ones need `warren_0.8.0`.
     /// Restarts the idle time of these scans, on whichever nodes they are.
     KeepScans(Vec<Cursor>),
     /// Waits briefly for the results of earlier atomic commits, and asks which queues still have some.

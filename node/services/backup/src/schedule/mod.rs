@@ -79,8 +79,7 @@ struct Scheduler {
 impl Scheduler {
     async fn run(self) {
         while tokio::time::timeout(TICK, self.stopped()).await.is_err() {
-            let is_active = Status::read(&self.broker).is_some_and(|status| !status.waits_for_flag);
-            if is_active
+            if Status::read(&self.broker).is_some()
                 && !self.broker.maintenance().is_in_maintenance()
                 && let Some(claim) = Claim::take_if_due(&self.broker, &self.settings, &self.destination).await
             {

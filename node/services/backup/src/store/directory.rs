@@ -99,7 +99,7 @@ impl Store for Directory {
 }
 
 /// Creates a file that only its owner can read. It never replaces one.
-pub fn create_private(path: &Path) -> Result<File> {
+fn create_private(path: &Path) -> Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))
 }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use address::Address;
-pub use directory::{Directory, check_room, create_private};
+pub use directory::{Directory, check_room};
 pub use s3::{AddressingStyle, S3Error, S3Settings};
 
 use crate::Result;

@@ -152,7 +152,7 @@ struct EmptyCluster;
 impl Link for EmptyCluster {
     fn call(&self, request: Request) -> Result<Reply, warren_management::Error> {
         Ok(match request.operation {
-            Operation::Survey => Reply::new(Survey { has_warren_0_4: true, ..Survey::default() }),
+            Operation::Survey => Reply::new(Survey { has_warren_0_8: true, ..Survey::default() }),
             Operation::Catalog | Operation::Queues => Reply::new(CatalogPart::default()),
             Operation::Moves => Reply::new(Moves::default()),
             Operation::Drains => Reply::new(Drains::default()),
