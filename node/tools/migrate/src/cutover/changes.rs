@@ -110,7 +110,7 @@ impl Cutover<'_, '_> {
             if self.carry(&differences)? {
                 differences = self.differences(false)?;
             }
-            // Federate again, to cover new virtual hosts and to update the twin policies of a Warren 0.3 target.
+            // Federate again, to cover new virtual hosts.
             if (Step::Consumers as usize..Step::Cleanup as usize).contains(&self.state.done) {
                 self.federate()?;
             }

@@ -1,6 +1,6 @@
 //! Federates the target's queues from the source, without touching the operator's policies.
 //!
-//! The upstream itself asks for all queues. Warren 0.3 needs [policies](super::legacy) for that.
+//! The upstream itself asks for all queues.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,9 +12,9 @@ use super::{Cutover, Step};
 use crate::api::{Api, UPSTREAM, name_of, path, text};
 use crate::definitions::{Key, Kind};
 use crate::error::{Error, Result};
-use crate::transfer::{has_exact_puts, pause};
+use crate::transfer::pause;
 
-/// The upstream's name, its links' consumer tag, and the prefix of the policies' names.
+/// The upstream's name, and its links' consumer tag.
 pub const NAME: &str = "warren-cutover";
 const ALL_QUEUES: &str = "all-queues";
 /// How long the links may take to follow a change of their upstream.
@@ -44,25 +44,13 @@ impl Cutover<'_, '_> {
     pub(super) fn federate(&mut self) -> Result<()> {
         self.state.federated.extend(self.state.vhosts.values().cloned());
         self.save()?;
-        // Find out whether one upstream can federate all queues without a policy. That came in `warren_0.4.0` together
-        // with exact puts (publishes that keep a message's delivery count and due time), so probe for those. Ignore
-        // errors: the preflight has reported the virtual hosts that the user cannot access.
-        let mut answers = self.state.vhosts.values().map(|vhost| self.target.amqp.with(vhost, has_exact_puts));
-        let needs_no_policy = answers.find_map(Result::ok).unwrap_or(false);
-        self.target.amqp.disconnect();
 
         let api = &self.target.api;
         for (old, new) in &self.state.vhosts {
             let resource = path(&["parameters", UPSTREAM, new, NAME]);
-            let mut upstream = json!({"uri": self.source.amqp.uri_of(old), "consumer-tag": NAME, "move": true});
-            // An existing upstream keeps its mode. Changing it would restart its links, and the source would delete the
-            // auto-delete queues that they consume from.
-            let existing = api.find(&resource)?.map(|parameter| parameter["value"].clone());
-            if existing.as_ref().map_or(needs_no_policy, |value| value[ALL_QUEUES] == true) {
-                upstream[ALL_QUEUES] = json!(true);
-            } else {
-                self.update_twins(new)?;
-            }
+            let mut upstream =
+                json!({"uri": self.source.amqp.uri_of(old), "consumer-tag": NAME, "move": true, ALL_QUEUES: true});
+            let existing = self.find_upstream(&resource)?;
             // The links follow these two keys without a restart.
             if self.is_two_way() {
                 upstream["two-way"] = json!(true);
@@ -75,11 +63,26 @@ impl Cutover<'_, '_> {
         Ok(())
     }
 
+    /// The definition of the cutover's upstream, if it exists.
+    ///
+    /// Refuses an upstream that federates by policies. Changing its mode would restart its links, and the source would
+    /// delete the auto-delete queues that they consume from. Deleting it would leave those policies behind.
+    fn find_upstream(&self, resource: &str) -> Result<Option<Value>> {
+        let definition = self.target.api.find(resource)?.map(|parameter| parameter["value"].clone());
+        if definition.as_ref().is_some_and(|definition| definition[ALL_QUEUES] != true) {
+            let remedy = "its cutover federates by policies: finish or undo it with the tool of Warren 0.9";
+            return Err(Error::usage("target", remedy));
+        }
+        Ok(definition)
+    }
+
     pub(super) fn unfederate(&self) -> Result<()> {
         let vhosts: BTreeSet<&String> = self.state.vhosts.values().chain(&self.state.federated).collect();
         for vhost in vhosts {
-            self.target.api.delete(&path(&["parameters", UPSTREAM, vhost, NAME]))?;
-            self.delete_twins(vhost, &[])?;
+            let resource = path(&["parameters", UPSTREAM, vhost, NAME]);
+            if self.find_upstream(&resource)?.is_some() {
+                self.target.api.delete(&resource)?;
+            }
         }
         if !self.choices.is_two_way {
             return Ok(());

@@ -8,7 +8,6 @@ mod checks;
 mod choices;
 mod copies;
 mod federation;
-mod legacy;
 mod link_checks;
 mod link_receipts;
 mod losses;

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::Cutover;
-use super::federation::NAME;
 use super::preflight::some_of;
 use crate::api::{name_of, text};
 use crate::error::Result;
@@ -39,8 +38,7 @@ impl Cutover<'_, '_> {
 
 /// Describes how a queue's policies differ between the clusters, if that changes what they set.
 fn change(source: &Value, target: &Value) -> Option<String> {
-    // A cutover to an older Warren federates the queues by policies of its own.
-    if text(target, "policy").starts_with(NAME) || settings(source)? == settings(target)? {
+    if settings(source)? == settings(target)? {
         return None;
     }
 

@@ -12,7 +12,7 @@ use super::checks::is_client;
 use crate::api::{Api, name_of, path, text};
 use crate::definitions::normalize::EXACT_ARGUMENTS;
 use crate::error::Result;
-use crate::transfer::{Delayed, Skip, has_puts, setting, show};
+use crate::transfer::{Delayed, Skip, has_exact_puts, setting, show};
 
 /// The most names in one line. Further names are only counted.
 const MAX_NAMES: usize = 20;
@@ -183,8 +183,11 @@ impl Cutover<'_, '_> {
             let source = self.source.amqp.server_property(&old, MAX_SIZE_PROPERTY);
             let target = self.target.amqp.server_property(&new, MAX_SIZE_PROPERTY);
             target_version = self.target.amqp.server_property(&new, "version").ok().flatten().or(target_version);
-            if let Ok(false) = self.target.amqp.with(&new, has_puts) {
-                problems.push("the target must be Warren 0.3 or later, and its amqp user an administrator".into());
+            if let Ok(false) = self.target.amqp.with(&new, has_exact_puts) {
+                problems.push(
+                    "the target must be Warren with its feature flags enabled, and its amqp user an administrator"
+                        .into(),
+                );
             }
             for (limit, reply) in limits.iter_mut().zip([source, target]) {
                 match reply {

@@ -9,7 +9,7 @@ use warren_client::Tally;
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct LinkCounts {
-    /// The count of the link's current worker, which is all that a target without `warren_0.7.0` reports.
+    /// The count of the link's current worker.
     pub forwarded: u64,
     /// By the name of each node that has replied.
     pub tallies: BTreeMap<String, Tally>,

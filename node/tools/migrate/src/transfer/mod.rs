@@ -12,7 +12,6 @@ mod departures;
 mod destination;
 mod history;
 mod journal;
-mod legacy;
 mod lifetimes;
 mod limits;
 mod mover;
@@ -36,13 +35,13 @@ use serde_json::Value;
 use warren_client::Loss;
 
 use crate::amqp::Amqp;
-use crate::api::{Api, Name, SHOVEL, parameter, text};
+use crate::api::{Api, Name, text};
 use crate::cli::Console;
 use crate::error::{Error, Result, Status};
 pub use account::{Account, Moved, check_all};
 pub use backlog::{Finding, SourceBacklog, SourceLoss};
 pub use delayed::Delayed;
-pub use destination::{has_exact_puts, has_puts};
+pub use destination::has_exact_puts;
 use history::{History, Trend};
 pub use journal::{ACCOUNTS, Journal};
 use limits::{Precautions, Unfit};
@@ -53,12 +52,12 @@ pub use options::{Options, Pace, TransferCommand};
 pub use queue_marks::ask as ask_for_mark;
 use report::Round;
 pub use report::show;
+use snapshot::Snapshot;
 pub use snapshot::{Queue, Skip, depth, least, setting};
-use snapshot::{Snapshot, shovel_name};
 pub use target::create as create_queue;
 pub use upstreams::SAVED;
 
-/// How long deleted shovels and links may take to stop.
+/// How long deleted links may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The least time for which a round may move, however short the interval is.
 const MIN_ROUND: Duration = Duration::from_secs(1);
@@ -72,7 +71,7 @@ pub struct Transfer<'a, 'c> {
     history: History,
     same_cluster: Option<bool>,
     /// The target's HTTP API. It is used to check policies and bindings if the target may confirm a message and then
-    /// drop it, as RabbitMQ and Warren 0.3 may.
+    /// drop it, as RabbitMQ may.
     pub target_api: Option<Api>,
     has_exact_puts: Option<bool>,
     /// The kinds and names of the source's objects that were looked for in the target.
@@ -248,13 +247,6 @@ impl<'a, 'c> Transfer<'a, 'c> {
         if snapshot.remaining() > 0 {
             self.disable(snapshot)?;
         }
-        // Delete the shovels of release 0.2, except those of auto-delete queues, which would be deleted with their
-        // messages when the shovel stops consuming.
-        for name in snapshot.shovels.iter().filter(|name| snapshot.queues.get(name).is_some_and(|q| !q.auto_delete)) {
-            let api = self.api;
-            let shovel = shovel_name(name);
-            self.change(format!("delete shovel {}", show(&shovel)), || api.delete(&parameter(SHOVEL, &shovel)))?;
-        }
         let mut active: Vec<_> = snapshot.orphaned().map(|(name, _)| name.clone()).collect();
         active.sort_by_key(|name| (self.history.queues[name].last_turn, Reverse(snapshot.queues[name].messages)));
         active.truncate(self.options.pace.max_active());
@@ -373,11 +365,10 @@ impl<'a, 'c> Transfer<'a, 'c> {
         })
     }
 
-    /// Deletes the shovels of release 0.2, and restores the upstreams once no shovel can create demand.
+    /// Restores the upstreams.
     fn clean_up(&mut self, snapshot: &Snapshot) -> Result<()> {
         let api = self.api;
         let options = self.options;
-        self.delete_legacy_shovels(snapshot)?;
         for (name, upstream) in snapshot.upstreams.iter().filter(|(_, upstream)| upstream.copy().is_some()) {
             self.change(format!("restore upstream {}", show(name)), || upstream.restore(api, name, options.prefer))?;
         }

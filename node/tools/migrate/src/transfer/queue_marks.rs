@@ -65,7 +65,7 @@ pub fn ask(channel: &mut Channel, name: &str) -> Result<Option<QueueMark>, amqp0
     let question =
         QueueDeclare { queue: ShortStr::truncated(EXACT_PUTS), passive: true, arguments, ..Default::default() };
     let reply = match channel.declare(question) {
-        // Warren 0.3 treats the request as an ordinary passive declare, and replies "not found" or "access refused".
+        // The queue does not exist, or this user may not ask for its mark.
         Ok(None) | Err(amqp091::Error::ChannelClosed(403, _)) => return Ok(None),
         Ok(Some(reply)) => reply,
         Err(error) => return Err(error),

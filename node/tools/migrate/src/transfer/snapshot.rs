@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 use warren_client::republish::is_subscription;
 use warren_metastore::pcre;
 use warren_metastore::records::Hold;
@@ -11,23 +10,10 @@ use warren_metastore::records::Hold;
 use super::delayed::Delayed;
 use super::options::Options;
 use super::upstreams::{self, Upstream};
-use crate::api::{Api, Name, ONLY_OUTBOX, SHOVEL, UPSTREAM, UPSTREAM_SET as SET, is_of_warren, name_of, text};
+use crate::api::{Api, Name, ONLY_OUTBOX, UPSTREAM, UPSTREAM_SET as SET, is_of_warren, name_of, text};
 use crate::error::Result;
 
 const PATTERN: &str = "federation-upstream-pattern";
-/// Marks a shovel that release 0.2 of this command has created.
-const MARKER: &str = "?hostname=warren-transfer";
-/// Bytes of a queue's name that fit in its shovel's.
-const MAX_NAME: usize = 180;
-
-pub fn shovel_name((vhost, queue): &Name) -> Name {
-    let digest = if queue.len() > MAX_NAME {
-        format!("{:x}", bytes::Bytes::from_owner(Sha256::digest(queue)))
-    } else {
-        String::new()
-    };
-    (vhost.clone(), format!("transfer-{}{digest}", &queue[..queue.floor_char_boundary(MAX_NAME)]))
-}
 
 pub struct Queue {
     /// Ready and unacknowledged; `None` while the source has no statistics of it.
@@ -137,8 +123,6 @@ pub struct Snapshot {
     /// The queues to drain.
     pub queues: BTreeMap<Name, Queue>,
     pub skipped: BTreeMap<Name, Skip>,
-    /// The queues that have a shovel from this command's release 0.2.
-    pub shovels: BTreeSet<Name>,
     pub upstreams: BTreeMap<Name, Upstream>,
     /// The upstreams of `queues`.
     pub feeding: BTreeSet<Name>,
@@ -149,7 +133,6 @@ impl Snapshot {
         let mut parameters = api.list("parameters")?;
         parameters.retain(|parameter| options.covers(text(parameter, "vhost")));
         let mut snapshot = Snapshot { upstreams: upstreams::read(api, &parameters, options)?, ..Snapshot::default() };
-        snapshot.shovels = parameters.iter().filter_map(own_shovel).collect();
         for queue in api.queues_with_outboxes()?.iter().filter(|queue| in_scope(queue, options)) {
             let name = name_of(queue);
             if let Some(skip) = Skip::of(queue) {
@@ -177,15 +160,6 @@ impl Snapshot {
     pub fn check_conflicts(&self, options: &Options) -> Result<()> {
         self.upstreams.iter().try_for_each(|(name, upstream)| upstream.definition(name, options.prefer).map(drop))
     }
-}
-
-/// The queue of a parameter that is one of this command's shovels.
-fn own_shovel(parameter: &Value) -> Option<Name> {
-    let name = name_of(parameter);
-    let definition = &parameter["value"];
-    let queue = (name.0.clone(), text(definition, "src-queue").to_owned());
-    let is_marked = parameter["component"] == SHOVEL && text(definition, "src-uri").ends_with(MARKER);
-    (is_marked && name == shovel_name(&queue)).then_some(queue)
 }
 
 /// A queue's number of messages, or `None` if the queue is unavailable and its count may be stale.

@@ -165,7 +165,7 @@ impl QueueTransfer<'_> {
     /// Moves messages with a take. Returns false if the caller must still fetch messages over AMQP.
     fn take(&mut self, mut take: Take<'_>, go_on: &mut dyn FnMut() -> bool) -> Result<bool, Failure> {
         let mut batch = FIRST_BATCH;
-        // Fall back to deliveries if the first step fails, as it does on Warren 0.3, which has no takes.
+        // Fall back to deliveries if the first step fails for any reason, such as a missing right.
         let Ok(mut page) = take.step(&[], self.fitting(batch)?) else { return Ok(false) };
         self.outcome.left = Some(page.left);
 
