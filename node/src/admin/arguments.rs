@@ -10,8 +10,7 @@ use super::dispatch::Call;
 use super::response::{CommandResult, reply, value};
 use super::{OPERATOR, invalid};
 
-/// The dry run of `import_definitions --update-arguments`. It is a command of its own, because an older node would
-/// ignore an option and import the document.
+/// The dry run of `import_definitions --update-arguments`. It changes nothing.
 pub const PLAN_UPDATES: &str = "plan_argument_updates";
 /// The field of an import's reply that lists the changed queues.
 pub const UPDATED_QUEUES: &str = "updated_queues";

@@ -22,7 +22,7 @@ pub async fn list(broker: &Broker, request: &Request) -> CommandResult {
     })?;
 
     let found = history::list(broker, &filter).await;
-    let warning = |node: &String| format!("the entries of {node} are missing: it is down, slow, or older than 0.4");
+    let warning = |node: &String| format!("the entries of {node} are missing: it is down or slow");
     rows_with_warnings(found.items.iter().rev(), found.unresponsive.iter().map(warning).collect())
 }
 

@@ -9,7 +9,6 @@ use rustix::process::{Resource, getrlimit};
 use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::alarms::{DiskLimit, MemoryLimit};
-use warren_broker::feature_flags::Release;
 use warren_management::node::{self, ListenerInfo, NOT_APPLICABLE};
 use warren_management::wire::{DOCUMENT, Request};
 use warren_management::{App, Process, Result, events, lifecycle, maintenance};
@@ -34,18 +33,12 @@ pub fn stop(state: &NodeState) -> CommandResult {
 /// `drain`. With `--restarting`, the peers expect the node back after its next orderly stop.
 pub async fn drain(state: &NodeState, request: &Request) -> CommandResult {
     let broker = state.broker()?;
-    let is_restarting = request.flag("restarting");
     // This comes first, because a stop hook goes on to stop the node even if the drain times out.
-    if is_restarting {
+    if request.flag("restarting") {
         broker.maintenance().expect_back();
     }
 
-    let drained = reply(maintenance::drain(state, OPERATOR).await)?;
-    if is_restarting && !broker.feature_flags().has(Release::V0_7) {
-        let warning = "--restarting has no effect until the feature flag warren_0.7.0 is enabled";
-        return Ok(Response::Value(json!({"warnings": [warning]})));
-    }
-    Ok(drained)
+    reply(maintenance::drain(state, OPERATOR).await)
 }
 
 /// `is_running`.

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use warren_broker::Broker;
-use warren_broker::feature_flags::Release;
 use warren_broker::secret_rotation::{self, Fingerprints};
 use warren_management::health::{self, Affected, Health, Pauses};
 use warren_management::history::Operation;
@@ -99,7 +98,6 @@ pub async fn plan(state: &NodeState, request: &Request) -> Result<Plan> {
     let health = survey(state).await?;
     refuse_if_any(divergence(&health).as_slice())?;
     refuse_if_any(&health.nodes_out_of_service())?;
-    refuse_if_any(&health.nodes_without_rolling_restart())?;
 
     // This node goes last, so that it can still report on another that does not return.
     let mut names: Vec<String> = broker.metadata().nodes().iter().map(|node| node.name.to_string()).collect();
@@ -228,9 +226,6 @@ fn unreplicated(broker: &Broker) -> Vec<String> {
 /// What happens to the messages that other nodes route to this node's durable classic queues during its restart.
 fn new_messages(broker: &Broker) -> String {
     let at_risk = "publishes without confirms, and dead letters without at-least-once,";
-    if !broker.feature_flags().has(Release::V0_7) {
-        return format!("publishes with confirms are rejected; {at_risk} are dropped, since warren_0.7.0 is disabled");
-    }
     format!(
         "publishes with confirms are rejected (STOMP and MQTT 3 publishers wait); {at_risk} wait for up to {} seconds \
          (net_ticktime), and are dropped after that",
@@ -289,7 +284,6 @@ async fn advance(state: &NodeState, request: &Request) -> Result<Stage> {
 
 /// This node's alarms that are not among the request's [`KNOWN_ALARMS`].
 fn new_alarms(broker: &Broker, request: &Request) -> Vec<String> {
-    // The command line of release 0.6 sends no list, and could not decode `Stage::Alarmed`.
     let Some(known) = request.args.get(KNOWN_ALARMS).and_then(Value::as_array) else { return Vec::new() };
     let own = broker.alarms().own().iter().map(|resource| resource.name());
     own.filter(|name| known.iter().all(|old| old != name)).map(str::to_owned).collect()

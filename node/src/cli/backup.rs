@@ -8,6 +8,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use warren_backup::cli::{Command, Invocation, NodeOptions};
 use warren_backup::{Link, METHOD, Reply, Request, S3Settings};
+use warren_config::encoding;
 use warren_config::files::Files;
 use warren_management::{Code, Error};
 
@@ -135,7 +136,8 @@ fn find_binding_key(
     // Search the text, because a line with a syntax error yields no key. The problem of a misspelt key names the right
     // one.
     let contents: Vec<Vec<u8>> = paths.iter().filter_map(|path| std::fs::read(path).ok()).collect();
-    let text = String::from_utf8_lossy(&contents.join(&b'\n')).replace('\u{feff}', "");
+    let texts: Vec<_> = contents.iter().filter_map(|bytes| encoding::to_string_lossy(bytes).ok()).collect();
+    let text = texts.join("\n");
     BINDING_KEYS.into_iter().find(|key| {
         text.lines().any(|line| line.trim_start().starts_with(*key))
             || problems.iter().any(|problem| problem.text.contains(*key))
@@ -154,6 +156,7 @@ mod tests {
         for (text, fails) in [
             ("backup.s3.proxy = htp:/proxy", true),
             ("backup.s3.proxy = $(UNSET)", true),
+            ("\u{feff}backup.s3.kms_key_id = alias/backups\nheartbeat = soon", true),
             ("backup.s3.porxy = http://127.0.0.1:3128", true),
             ("backup.s3.kms_key_id = alias/backups\nheartbeat = soon", true),
             ("backup.s3.kms_key_id = alias/backups", false),

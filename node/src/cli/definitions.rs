@@ -166,10 +166,6 @@ pub async fn import(call: &Call) -> Exit {
         complain!("Warning: {notice}");
     }
 
-    if updates_arguments(call) && reply.value.get(UPDATED_QUEUES).is_none() {
-        let reason = "the definitions were imported, but no queue was changed: --update-arguments needs Warren 0.8";
-        return call.refused(&Error::new(Code::Unavailable, reason));
-    }
     if !call.formatter().is_json() {
         print_updates(&reply.value);
     }

@@ -202,10 +202,7 @@ pub fn cluster_status(value: &Value, _: &Unit) -> String {
         None => out.push_str("(none)\n"),
     }
     relayed_links(&mut out, &value["relayed_links"]);
-    // Nodes before release 0.4 report no findings, so the section is left out for them.
-    if value["findings"].is_array() {
-        list(&mut out, "Findings", &value["findings"], warren_management::health::describe);
-    }
+    list(&mut out, "Findings", &value["findings"], warren_management::health::describe);
     heading(&mut out, "Listeners");
     for listeners in value["listeners"].as_object().into_iter().flat_map(|map| map.values()) {
         for item in listeners.as_array().into_iter().flatten() {

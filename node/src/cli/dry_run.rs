@@ -31,10 +31,6 @@ impl Call {
         };
         block_on(async {
             match self.call(plan, self.timeout.min(DRY_RUN_TIMEOUT)).await {
-                // Do not claim that the removal would be refused: a node before 0.6.0 refuses only the plan.
-                Ok(NodeReply { refusal: Some(refusal), .. }) if plan == PLAN_FORGET => {
-                    complain!("Failed to find out what would be deleted:\n{}", refusal.message);
-                }
                 Ok(NodeReply { refusal: Some(refusal), .. }) => complain!("It would be refused:\n{}", refusal.message),
                 Ok(reply) if plan != PLAN_FEATURE_FLAG => self.warn(&reply),
                 Ok(reply) => {
@@ -51,7 +47,7 @@ impl Call {
         })
     }
 
-    /// Warns of what will change, and converts. A refusal is left to the conversion: a node before 0.4.0 has no plan.
+    /// Warns of what will change, and converts. A refusal is left to the conversion.
     pub(super) async fn convert(&self) -> Exit {
         match self.call(PLAN_CONVERSION, self.timeout.min(DRY_RUN_TIMEOUT)).await {
             Ok(plan) => self.warn(&plan),

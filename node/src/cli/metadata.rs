@@ -28,8 +28,7 @@ async fn list_as_json(call: &Call) -> Exit {
         Ok(reply) => reply,
         Err(failure) => return call.failed(&failure),
     };
-    // A node before 0.9 sends only lines of text.
-    if reply.refusal.is_some() || reply.rows.iter().any(|row| !row.contains_key(COLUMNS[0])) {
+    if reply.refusal.is_some() {
         return call.show(reply);
     }
     print(&format::rows(call.formatter(), &COLUMNS.map(str::to_owned), &reply.rows, call.headers()));

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::Instant;
-use warren_broker::relocation::RelocationError;
 use warren_management::relocation::{PLAN, REBALANCE, STATUS, State, Status};
 use warren_management::{Code, Error};
 
@@ -31,25 +30,8 @@ pub async fn run(call: &Call) -> Exit {
     if call.command.flow == Flow::Rebalance && !call.flag("replicas") {
         return usage::wrong(call.tool, Some(call.command), "--no-wait needs --replicas");
     }
-    if names_several_nodes(call)
-        && let Err(exit) = check_takes_several(call).await
-    {
-        return exit;
-    }
     let outcome = if call.globals.dry_run { rehearse(call).await } else { relocate(call).await };
     outcome.err().unwrap_or(Exit::Ok)
-}
-
-fn names_several_nodes(call: &Call) -> bool {
-    call.args.get("more-members").and_then(|names| names.as_array()).is_some_and(|names| !names.is_empty())
-}
-
-/// Fails if the node runs a release before 0.7, which would ignore all names but the first.
-async fn check_takes_several(call: &Call) -> Result<(), Exit> {
-    if ask(call, STATUS).await?.value.get("nodes").is_none() {
-        return Err(call.refused(&Error::from(RelocationError::SeveralNodes)));
-    }
-    Ok(())
 }
 
 /// Prints the reply's warnings, or its refusal.

@@ -72,7 +72,7 @@ pub enum Purpose {
 impl Purpose {
     fn payload(self, msg: &[u8]) -> Payload<'_, 'static> {
         let aad: &[u8] = match self {
-            // Login tokens have no associated data, as in Warren 0.2, so that nodes of that release accept them too.
+            // Login tokens have no associated data. All nodes must agree on that to accept each other's tokens.
             Purpose::Login => b"",
             Purpose::Attempt => b"attempt",
             Purpose::Session => b"session",

@@ -5,7 +5,6 @@
 //! promotion, as `x-expires` does.
 
 use warren_broker::Broker;
-use warren_broker::feature_flags::Release;
 use warren_metastore::records::{MqttSession, Standby, StandbyOrigin, StandbyRole};
 use warren_metastore::tree::Tree;
 
@@ -17,8 +16,7 @@ pub struct Expiry<'a> {
 
 impl<'a> Expiry<'a> {
     pub fn new(broker: &'a Broker) -> Self {
-        let has_flag = broker.feature_flags().has(Release::V0_8);
-        Expiry { broker, promotion: Promotion::latest(&broker.metadata().tree()).filter(|_| has_flag) }
+        Expiry { broker, promotion: Promotion::latest(&broker.metadata().tree()) }
     }
 
     /// The cluster time at which a session expires; `None` if it is connected or never expires.

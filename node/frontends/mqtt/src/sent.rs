@@ -74,7 +74,7 @@ impl Sent {
         in_newest || in_recent
     }
 
-    /// Writes one list, in which an origin's newest window comes last. Warren 0.3 looks only at that one.
+    /// Writes one list, in which an origin's newest window comes last.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u16((self.recent.len() + self.newest.len()) as u16);
         for window in self.recent.iter().chain(&self.newest) {

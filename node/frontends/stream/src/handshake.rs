@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use warren_broker::access::Principal;
-use warren_broker::feature_flags::Release;
 use warren_broker::{Broker, ConnectionInfo, identity};
 use warren_connection::{Admitted, ClientNames, Refusal, Slots, admit};
 use warren_proto::stream::{Call, Code, FrameWriter, Properties, Request, key};
@@ -129,8 +128,6 @@ impl Handshake<'_> {
 
     async fn admit(&self, user: &Principal, vhost: &str) -> Result<Admitted, End> {
         let refused = |text| End::Refused(Code::VirtualHostAccessFailure, text);
-        let supported = self.broker.feature_flags().require(Release::V0_2, "the stream protocol");
-        supported.map_err(|error| refused(error.to_string()))?;
         admit(self.broker, user, vhost, None, Some(self.slots)).await.map_err(|refusal| match refusal {
             Refusal::NoSlot => refused("stream.max_connections is reached".to_owned()),
             other => refused(other.to_string()),

@@ -4,7 +4,6 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_broker::feature_flags::Release;
 use warren_broker::{Broker, clock};
 use warren_metastore::records::{BackupRun, BackupSchedule, Standby, StandbyDrill};
 
@@ -34,8 +33,6 @@ pub struct Status {
     pub plan: Plan,
     /// The runs.
     pub record: BackupSchedule,
-    /// Whether nothing runs because `warren_0.8.0` is disabled.
-    pub waits_for_flag: bool,
     /// The time since the last clean backup, or else since the schedule began.
     pub unprotected: Duration,
 }
@@ -54,7 +51,7 @@ impl Status {
             0 => broker.started().elapsed(),
             since_ms => Duration::from_millis(clock::median_wall_ms().saturating_sub(since_ms)),
         };
-        Some(Status { plan, record, waits_for_flag: !broker.feature_flags().has(Release::V0_8), unprotected })
+        Some(Status { plan, record, unprotected })
     }
 
     /// Whether two intervals have passed without a clean backup.
@@ -78,7 +75,6 @@ impl Status {
             "enabled": true,
             "destination": self.plan.destination,
             "interval_seconds": self.plan.interval.as_secs(),
-            "waits_for_flag": self.waits_for_flag,
             "overdue": self.is_overdue(),
             "running": self.record.running.as_ref().map(run),
             "last": self.record.last.as_ref().map(run),

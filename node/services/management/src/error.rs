@@ -12,8 +12,6 @@ use warren_broker::replicas::MemberError;
 use warren_metastore::records;
 use warren_metastore::tree::{AbortCode, MetaError};
 
-use crate::admin::legacy;
-
 /// The result of a management operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -67,8 +65,7 @@ impl Error {
 
     /// The error that a node has sent.
     pub fn from_wire(word: &str, message: String) -> Self {
-        let named = WIRE_CAUSES.iter().find(|(_, own)| *own == word).map(|(cause, _)| *cause);
-        let cause = named.or_else(|| legacy::cause_of(word, &message));
+        let cause = WIRE_CAUSES.iter().find(|(_, own)| *own == word).map(|(cause, _)| *cause);
         Error { code: Code::from_word(word), cause, message }
     }
 
@@ -295,7 +292,5 @@ mod tests {
             let error = Error::because(cause, "anything");
             assert_eq!(Error::from_wire(error.word(), error.message.clone()), error);
         }
-        let from_0_3 = Error::from_wire("unavailable", "not_a_cluster_node: w2".to_owned());
-        assert_eq!(from_0_3.cause, Some(Cause::NotMember));
     }
 }

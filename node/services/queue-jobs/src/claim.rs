@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use warren_broker::Broker;
-use warren_broker::feature_flags::Release;
 use warren_broker::metadata::{Metadata, WriteError};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::LatestJob;
@@ -37,7 +36,7 @@ impl JobOwnership {
     /// Takes the queue from any earlier job. `None` for a dry run, which takes nothing, and for a queue without
     /// replicas, whose jobs are all in one node's registry.
     pub async fn take(broker: &Broker, queue: &Arc<QueueTarget>, job: &Job) -> Result<Option<Self>, JobError> {
-        if job.spec.dry_run || !queue.is_replicated() || !broker.feature_flags().has(Release::V0_6) {
+        if job.spec.dry_run || !queue.is_replicated() {
             return Ok(None);
         }
 

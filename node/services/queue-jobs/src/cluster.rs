@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use warren_broker::Broker;
 use warren_broker::access::{Permission, Resource};
-use warren_broker::feature_flags::Release;
 use warren_broker::operations::admin::check_unprotected;
-use warren_broker::{Broker, BrokerError};
 use warren_management::peer_commands::PeerCommand;
 use warren_management::wire::Request;
 use warren_management::{Actor, Error, Listing, Progress, Result, peers};
@@ -84,10 +83,6 @@ pub async fn start(broker: &Arc<Broker>, actor: &Actor, vhost: &str, queue: &str
     }
     broker.check_not_standby(vhost)?;
     spec.check()?;
-    broker
-        .feature_flags()
-        .require(Release::V0_3, "redriving, moving or deleting messages")
-        .map_err(BrokerError::from)?;
     if !matches!(source.kind, QueueKind::Classic | QueueKind::Quorum) {
         return Err(JobError::QueueType { queue: queue.to_owned(), kind: source.kind.name() }.into());
     }

@@ -17,11 +17,10 @@ pub struct Owner {
     pub is_administrator: bool,
     /// Its permissions are in the metadata, where every node can check them.
     is_internal: bool,
-    /// Nodes before 0.4 neither send nor read it.
     account: Option<Account>,
     /// When its token expires, by the wall clock in ms. The same goes for this.
     expires_at: Option<u64>,
-    /// The client that started the job, for the history. Nodes before 0.8 neither send nor read it.
+    /// The client that started the job, for the history.
     pub requester: Option<Requester>,
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use warren_broker::Broker;
 use warren_broker::extension::SHOVEL;
-use warren_broker::feature_flags::Release;
 use warren_client::Tally;
 use warren_management::{Actor, Code, Error, Result};
 use warren_metastore::machine::Write;
@@ -28,7 +27,7 @@ pub async fn shovels(broker: &Broker) -> Result<Vec<Status>> {
 pub async fn links(broker: &Broker) -> Result<Vec<Status>> {
     let mut links: Vec<Status> = all(broker).await?.into_iter().filter(|status| !status.kind().is_shovel()).collect();
     let jobs = Service::of(broker)?.jobs();
-    if !broker.feature_flags().has(Release::V0_7) || !jobs.values().any(|job| job.is_of_cutover()) {
+    if !jobs.values().any(|job| job.is_of_cutover()) {
         return Ok(links);
     }
 

@@ -35,9 +35,9 @@ pub enum Call {
         from: JobId,
     },
     Restart(JobId),
-    /// Clients have polled the queues of these links. Needs `warren_0.7.0`.
+    /// Clients have polled the queues of these links.
     Polled(Vec<JobId>),
-    /// Asks what the links of cutovers have carried on the node. Needs `warren_0.7.0`.
+    /// Asks what the links of cutovers have carried on the node.
     Tallies {
         from: JobId,
     },

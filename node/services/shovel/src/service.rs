@@ -11,7 +11,6 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
 use warren_broker::extension::{Author, Extension, SHOVEL, UPSTREAM};
-use warren_broker::feature_flags::Release;
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
 use warren_client::{Tls, Uri};
@@ -22,14 +21,13 @@ use warren_proto::ids::Reference;
 use crate::Settings;
 use crate::claimant::{Claimant, Grant};
 use crate::end::Protocol;
-use crate::federation::moving::signals::{ALLOW_CHANGES, Signals, TWO_WAY, announce_polls};
+use crate::federation::moving::signals::{Signals, announce_polls};
 use crate::federation::moving::tally::Tallies;
 use crate::federation::moving::used::{self, UsedLinks};
 use crate::federation::{Upstream, check_set};
 use crate::job::{self, Job, JobId, Jobs, Key, Kind};
 use crate::lease::Lease;
 use crate::placement::LeaseRequest;
-use crate::problem::Adjustment;
 use crate::shovel::Shovel;
 use crate::status::{Report, Status};
 use crate::worker::{Stop, Worker};
@@ -124,7 +122,7 @@ impl Service {
         if leased {
             self.claimant.release().await;
         }
-        if self.broker.feature_flags().has(Release::V0_7) && self.jobs().values().any(|job| job.is_of_cutover()) {
+        if self.jobs().values().any(|job| job.is_of_cutover()) {
             self.save_tallies().await;
         }
     }
@@ -187,9 +185,7 @@ impl Service {
     /// Why this node would not run a job.
     pub(crate) fn obstacle(&self, job: &Job) -> Option<&'static str> {
         let plugin = if job.key.kind.is_shovel() { Plugin::Shovel } else { Plugin::Federation };
-        if !self.broker.feature_flags().has(Release::V0_2) {
-            Some("the feature flag warren_0.2.0 is disabled")
-        } else if !self.broker.plugins().is_enabled(plugin) {
+        if !self.broker.plugins().is_enabled(plugin) {
             Some("its plugin is disabled")
         } else if self.is_off_for_drill(job) {
             // Check for a drill before checking for a standby. Ending a drill makes the cluster a standby, so the other
@@ -237,7 +233,7 @@ impl Service {
         let mut grant = None;
         let mut previous = Arc::<Jobs>::default();
         loop {
-            let active = !self.jobs().is_empty() && self.broker.feature_flags().has(Release::V0_2);
+            let active = !self.jobs().is_empty();
             grant = if active { self.claimant.renew(grant, self.claim()).await } else { None };
             let jobs = self.jobs();
             self.reconcile(&jobs, &previous, grant.as_ref().filter(|grant| grant.lease.is_valid()));
@@ -342,39 +338,16 @@ impl Extension for Service {
     }
 
     fn validate(&self, author: &Author<'_>, vhost: &str, component: &str, value: &Value) -> Vec<String> {
-        if component != SHOVEL && crate::federation::asks_to_move(value) {
-            if !author.is_administrator {
-                return vec!["only an administrator may set the key move or all-queues".to_owned()];
-            }
-            if let Err(error) = self.broker.feature_flags().require(Release::V0_3, "the upstream key move") {
-                return vec![error.to_string()];
-            }
-            if value.get(TWO_WAY).or(value.get(ALLOW_CHANGES)).is_some()
-                && let Err(error) = self.broker.feature_flags().require(Release::V0_7, "the upstream key two-way")
-            {
-                return vec![error.to_string()];
-            }
-            if value.get(crate::federation::ALL_QUEUES).is_some()
-                && let Err(error) = self.broker.feature_flags().require(Release::V0_4, "the upstream key all-queues")
-            {
-                return vec![error.to_string()];
-            }
+        if component != SHOVEL && crate::federation::asks_to_move(value) && !author.is_administrator {
+            return vec!["only an administrator may set the key move or all-queues".to_owned()];
         }
         let check =
             |protocol, uris: &[Uri]| uris.iter().filter_map(|uri| check_uri(author, protocol, uri)).collect::<Vec<_>>();
-        // An older node would refuse a definition that needs an adjustment, and the worker may be placed there.
-        let check_flag = |adjustments: &[Adjustment]| -> Vec<String> {
-            let too_early = adjustments.iter().filter(|_| !self.broker.feature_flags().has(Release::V0_8));
-            too_early.map(|adjustment| format!("{adjustment} only with the feature flag warren_0.8.0")).collect()
-        };
-        let check_upstream =
-            |upstream: Upstream| [check(Protocol::Amqp091, &upstream.uris), check_flag(&upstream.adjustments)].concat();
+        let check_upstream = |upstream: Upstream| check(Protocol::Amqp091, &upstream.uris);
 
         let checked = match component {
             SHOVEL => Shovel::parse(value).map(|shovel| {
-                let [source, destination] =
-                    [shovel.source, shovel.destination].map(|side| check(side.protocol, &side.uris));
-                [source, destination, check_flag(&shovel.adjustments)].concat()
+                [shovel.source, shovel.destination].map(|side| check(side.protocol, &side.uris)).concat()
             }),
             UPSTREAM => Upstream::parse(value, vhost).map(check_upstream),
             _ => check_set(value, vhost).map(|set| set.into_iter().flat_map(check_upstream).collect()),

@@ -71,8 +71,6 @@ pub enum Error {
     Busy,
     #[error("the standby's state was changed meanwhile; see `warren standby status`")]
     Superseded,
-    #[error("a drill needs the feature flag warren_0.5.0: enable it once all nodes of this cluster are upgraded")]
-    DrillUnsupported,
     #[error("the first copy is not complete: wait for it, or promote with --force to serve what has arrived")]
     Incomplete,
     #[error("this cluster has stopped for a planned promotion: use --force only if its standby was not promoted")]

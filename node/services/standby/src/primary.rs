@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use warren_broker::Broker;
-use warren_broker::feature_flags::Release;
 use warren_management::history::Repeats;
 use warren_metastore::records::{Claim, Standby, StandbyDrill, StandbyOrigin, StandbyRole};
 
@@ -68,8 +67,7 @@ async fn dispatch(broker: &Arc<Broker>, call: Call, caller: u64) -> Result<Bytes
         _ if own.role() == StandbyRole::Following => Err(Error::Chained),
         Call::ReadMetadata(request) => metadata::export(broker, request, caller).await,
         Call::ReadQueues(request) => {
-            let may_rest = broker.feature_flags().has(Release::V0_5);
-            let updates = broker.queue_hosts().serve_standby(request, may_rest).await?;
+            let updates = broker.queue_hosts().serve_standby(request, true).await?;
             // Write the heartbeat after reading the queues, so that a disk snapshot with this heartbeat also has these
             // messages.
             heartbeat::beat(broker, caller).await;

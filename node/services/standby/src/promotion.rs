@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_broker::feature_flags::Release;
 use warren_broker::operations::Actor;
 use warren_broker::{Broker, clock};
 use warren_env::time::Instant;
@@ -89,9 +88,6 @@ pub async fn promote(broker: &Broker, actor: &Actor, force: bool) -> Result<Prom
 pub async fn promote_for_drill(broker: &Broker, actor: &Actor, force: bool) -> Result<Promotion> {
     actor.require_administrator()?;
     state::fence(broker).await?;
-    if !broker.feature_flags().has(Release::V0_5) {
-        return Err(Error::DrillUnsupported);
-    }
 
     let vhosts = promoted_vhosts(broker)?;
     let committed = state::update(broker, &|standby| {
@@ -216,7 +212,7 @@ pub(crate) async fn complete(broker: &Broker, began: &Standby) -> Result {
     state::advance(broker, began, &|standby| {
         // A primary that resumes after yielding has copied nothing, and keeps the origin that it had.
         let mut ops = vec![Standby::clear()];
-        if standby.revision > 0 && broker.feature_flags().has(Release::V0_5) {
+        if standby.revision > 0 {
             ops.push(origin::at_promotion(&broker.metadata().projections().load(), standby)?.put());
         }
 

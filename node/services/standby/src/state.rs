@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use warren_broker::feature_flags::Release;
 use warren_broker::metadata::WriteError;
-use warren_broker::{Broker, BrokerError, clock};
+use warren_broker::{Broker, clock};
 use warren_metastore::machine::Write;
 use warren_metastore::records::{Standby, StandbyRole};
 use warren_metastore::tree::{AbortCode, MetaError, Op};
@@ -34,7 +33,6 @@ pub async fn fence(broker: &Broker) -> Result {
 }
 
 pub fn check_supported(broker: &Broker) -> Result {
-    broker.feature_flags().require(Release::V0_4, "a warm standby").map_err(BrokerError::from)?;
     // Refuse the legacy store: its tables can diverge between nodes, so its revisions cannot be compared.
     if broker.metadata().is_legacy() { Err(Error::LegacyStore) } else { Ok(()) }
 }

@@ -3,7 +3,6 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
-use warren_broker::feature_flags::Release;
 use warren_broker::moves::{Moved, Put, check_dead_letter_route, is_deliverable, queue_config, queue_mark};
 use warren_broker::operations::QueueSpec;
 use warren_broker::publisher::adopt_deaths;
@@ -111,9 +110,7 @@ impl Channel {
             broker.topology().queue_declare_waiting(caller, spec).await.map_err(from_broker)?;
         }
 
-        // Until `warren_0.4.0` is enabled, reply with `NOT_FOUND`, like an older release that has no queue marks.
-        let queue =
-            broker.metadata().queue_target(&caller.vhost, name).filter(|_| broker.feature_flags().has(Release::V0_4));
+        let queue = broker.metadata().queue_target(&caller.vhost, name);
         let queue =
             queue.ok_or_else(|| ProtocolError::new(ReplyCode::NotFound, format!("no mark of queue '{name}'")))?;
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use warren_broker::feature_flags::Release;
 use warren_broker::limits::{ClientClaim, OnConflict};
 use warren_broker::{Broker, ConnectionInfo, identity};
 use warren_connection::{Admitted, ClientNames, Framing, Refusal, Transport, admit};
@@ -96,12 +95,6 @@ async fn negotiate(
     names.name = Some(client_name.as_deref().unwrap_or(open.container_id).to_owned());
 
     let vhost = open.hostname.and_then(|name| name.strip_prefix("vhost:")).unwrap_or(&settings.default_vhost);
-    // Refuse the connection until `warren_0.2.0` is enabled: older nodes can neither read AMQP 1.0 messages nor handle
-    // link credit.
-    broker
-        .feature_flags()
-        .require(Release::V0_2, "AMQP 1.0")
-        .map_err(|e| Fault::new(condition::PRECONDITION_FAILED, e))?;
     let admission = admit(broker, &login.user, vhost, settings.max_connections, None).await.map_err(not_admitted)?;
 
     let frame_max = open.max_frame_size.unwrap_or(u32::MAX);
@@ -132,10 +125,7 @@ async fn negotiate(
 
     let idle_timeout = open.idle_time_out.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms.into()));
 
-    // Grant the sole-connection capability only once `warren_0.4.0` is enabled, because older nodes do not track which
-    // container ids are in use.
-    let is_desired = open.desired_capabilities.multiple().any(|name| name.as_str() == Some(SOLE_CONNECTION));
-    *offers_sole = is_desired && broker.feature_flags().has(Release::V0_4);
+    *offers_sole = open.desired_capabilities.multiple().any(|name| name.as_str() == Some(SOLE_CONNECTION));
     let claim = match *offers_sole {
         true => Some(claim_container(open.container_id, &properties, &info, broker).await?),
         false => None,
@@ -149,9 +139,7 @@ async fn claim_container(
     info: &ConnectionInfo,
     broker: &Broker,
 ) -> Result<ClientClaim, Fault> {
-    // Nodes of Warren 0.8 cannot be asked to close a connection, so until all are upgraded the newcomer is refused.
-    let replaces = properties.get(ENFORCEMENT_POLICY).and_then(FieldValue::as_int) == Some(CLOSE_EXISTING)
-        && broker.feature_flags().has(Release::V0_9);
+    let replaces = properties.get(ENFORCEMENT_POLICY).and_then(FieldValue::as_int) == Some(CLOSE_EXISTING);
     let on_conflict = if replaces { OnConflict::Replace } else { OnConflict::Refuse };
 
     broker.claim_client(&info.vhost, container_id, &info.user, on_conflict).await.ok_or_else(|| {

@@ -131,9 +131,7 @@ impl Session {
         };
         self.links_changed(io);
 
-        if let Err(fault) = self.claim(id.handle, tokens) {
-            return self.fail(id.handle, fault, io);
-        }
+        self.claim(id.handle, tokens);
         if let Some(Link::Incoming(link)) = self.links.get(&id.handle) {
             self.windows.write_flow(Some(link.flow()), io);
         } else if let Some(grant) = grant {

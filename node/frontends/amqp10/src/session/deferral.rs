@@ -1,9 +1,8 @@
 //! Reads deferral tokens, by which a consumer claims the messages that it has requeued with a delivery time.
 
-use warren_broker::feature_flags::Release;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp10::{Map, Performative, Value, condition};
+use warren_proto::amqp10::{Map, Performative, Value};
 use warren_proto::message::directives::{DEFERRAL_TOKEN, MAX_TOKEN_BYTES, deferral_digest};
 
 use super::outgoing::consumer_tag;
@@ -40,10 +39,7 @@ fn digests(tokens: Value<'_>) -> Result<Vec<Digest>, Fault> {
 impl Session {
     /// Whether a queue's consumers can claim deferred messages.
     pub(super) fn offers_deferral(&self, queue: &QueueTarget) -> bool {
-        let broker = &self.cx.broker;
-        queue.kind == QueueKind::Quorum
-            && broker.feature_flags().has(Release::V0_9)
-            && broker.supported_version(&queue.record()) >= MACHINE_VERSION
+        queue.kind == QueueKind::Quorum && self.cx.broker.supported_version(&queue.record()) >= MACHINE_VERSION
     }
 
     /// Refuses an invalid token among the annotations of an outcome, if a link of the session offers deferral. For any
@@ -69,7 +65,11 @@ impl Session {
             }
             Some(Link::Outgoing(_)) => {
                 let tokens = digests(tokens)?;
-                if tokens.len() > MAX_TOKENS { Err(too_many()) } else { self.claim(handle, tokens) }
+                if tokens.len() > MAX_TOKENS {
+                    return Err(too_many());
+                }
+                self.claim(handle, tokens);
+                Ok(())
             }
             Some(Link::Incoming(_) | Link::Detached { .. }) | None => Ok(()),
         }
@@ -77,17 +77,14 @@ impl Session {
 
     /// Passes a claim on to the link's queue. Only a quorum queue has deferred messages, so any other link knows none of
     /// the tokens.
-    pub(super) fn claim(&mut self, handle: u32, tokens: Vec<Digest>) -> Result<(), Fault> {
-        let Some(Link::Outgoing(link)) = self.links.get(&handle) else { return Ok(()) };
-        let Origin::Queue(queue) = &link.origin else { return Ok(()) };
+    pub(super) fn claim(&mut self, handle: u32, tokens: Vec<Digest>) {
+        let Some(Link::Outgoing(link)) = self.links.get(&handle) else { return };
+        let Origin::Queue(queue) = &link.origin else { return };
         if tokens.is_empty() || queue.kind != QueueKind::Quorum || self.browsers.contains_key(&handle) {
-            return Ok(());
+            return;
         }
 
-        let enabled = self.cx.broker.feature_flags().require(Release::V0_9, "claiming a deferred message");
-        enabled.map_err(|error| Fault::new(condition::PRECONDITION_FAILED, error))?;
         self.queues.claim(&consumer_tag(handle), tokens);
-        Ok(())
     }
 
     /// Whether the session has to hear from its queues before it gets another claim.

@@ -2,7 +2,7 @@
 
 use warren_broker::Publisher;
 use warren_broker::error::no_queue;
-use warren_broker::feature_flags::{Feature, Release};
+use warren_broker::feature_flags::Feature;
 use warren_broker::operations::{BindingSpec, QueueSpec};
 use warren_metastore::records::{DestinationKind, QueueKind};
 use warren_proto::amqp10::address::{Address, MAX_NAME};
@@ -44,13 +44,9 @@ fn permitted(cx: &Context, address: &str, marked_as_topic: bool) -> Result<Parse
     let permit = cx.broker.feature_flags().permits(Feature::AmqpAddressV1);
     permit.map_err(|why| Fault::invalid(format!("address format v1 is not permitted: '{address}'. {why}")))?;
 
-    // Treat a bare name as a JMS topic only if no queue has that name, since programs may rely on that queue. This also
-    // needs `warren_0.4.0`, because older nodes would declare a queue for the same address.
+    // Treat a bare name as a JMS topic only if no queue has that name, since programs may rely on that queue.
     let is_topic = |name: &str| {
-        !address.starts_with('/')
-            && marked_as_topic
-            && cx.broker.feature_flags().has(Release::V0_4)
-            && cx.broker.metadata().queue(&cx.caller.vhost, name).is_none()
+        !address.starts_with('/') && marked_as_topic && cx.broker.metadata().queue(&cx.caller.vhost, name).is_none()
     };
     Ok(match parsed {
         Parsed::Queue(name) if is_topic(&name) => Parsed::Topic(name),

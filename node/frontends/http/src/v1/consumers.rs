@@ -71,8 +71,7 @@ pub async fn add_clients(call: &Call, items: &mut [Value]) -> Result<()> {
     if pids.is_empty() {
         return Ok(());
     }
-    // Ignore nodes that do not reply. A node of Warren 0.2 cannot answer this query, and the list of consumers is
-    // complete without the client details.
+    // Ignore nodes that do not reply: the list of consumers is complete without the client details.
     let clients = stats::gather(&*call.process, Query::all(Kind::Clients).only(pids)).await?.rows;
     for item in items {
         let client = item["channel_pid"].as_str().and_then(|pid| clients.get(pid));
@@ -101,7 +100,7 @@ pub async fn with_channels(call: &Call, mut consumers: Vec<Value>) -> Result<Vec
 
 /// The details of a consumer whose protocol has no channels, in RabbitMQ's form.
 fn details_without_channel(client: &Value) -> Value {
-    // Nodes before 0.8 do not tell the address, and typed clients would fail on a null.
+    // The client may be unknown or hidden from this user, and typed clients would fail on a null.
     if client["peer_port"].is_null() {
         return json!({});
     }

@@ -118,8 +118,9 @@ fn parse(text: &[u8], vhost: Option<&str>) -> Result<Document> {
         None => Document::parse(text).map_err(ApiError::bad_request),
     };
     document.map_err(|error| {
-        let json = serde_json::from_slice::<IgnoredAny>(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text));
-        error.tagged(if json.is_ok() { "invalid_definitions_file" } else { "failed_to_parse_json" })
+        let (text, _, is_malformed) = encoding_rs::UTF_8.decode(text);
+        let is_json = !is_malformed && serde_json::from_str::<IgnoredAny>(&text).is_ok();
+        error.tagged(if is_json { "invalid_definitions_file" } else { "failed_to_parse_json" })
     })
 }
 

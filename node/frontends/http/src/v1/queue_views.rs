@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use warren_broker::feature_flags::Release;
 use warren_broker::stats::{Metric, RatesMode};
 use warren_management::queues;
 use warren_management::stats::{DEPTHS, HEAD_TIMESTAMP, Kind, Query, Row};
@@ -125,12 +124,12 @@ pub fn view(call: &Call, rates: &Rates, queue: &QueueTarget, row: Option<Row>, d
     view
 }
 
-/// Whether counts of zero show that no client has declared a queue or fetched from it. Warren 0.4 counts no
-/// declarations, and each node counts only those of its own clients.
+/// Whether counts of zero show that no client has declared a queue or fetched from it. Each node counts only its own
+/// clients, so all must have replied.
 fn counts_clients(call: &Call) -> bool {
     let stats = call.broker.stats();
     let is_counting = stats.is_enabled() && stats.rates_mode() != RatesMode::None;
-    is_counting && call.broker.feature_flags().has(Release::V0_5) && call.missing_nodes.lock().is_empty()
+    is_counting && call.missing_nodes.lock().is_empty()
 }
 
 /// Fields that RabbitMQ's clients read and that never vary here: no queue is internal, has files of its own, or is an

@@ -435,7 +435,6 @@ declare namespace Api {
     enabled: true;
     destination: string;
     interval_seconds: number;
-    waits_for_flag: boolean;
     overdue: boolean;
     running: BackupRun | null;
     last: BackupRun | null;
@@ -505,11 +504,10 @@ declare namespace Api {
     notice?: string | null;
   }
 
-  /** Nodes before 0.9 send no totals. */
   interface QueueChanges extends Page<QueueChange> {
-    queues_at_risk?: number;
-    dropped_total?: number;
-    endangered_total?: number;
+    queues_at_risk: number;
+    dropped_total: number;
+    endangered_total: number;
   }
 
   interface ClientNames {

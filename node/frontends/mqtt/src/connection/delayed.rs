@@ -29,8 +29,8 @@ pub fn split(topic: &str, retain: bool) -> Result<(u32, &str), Violation> {
         })
 }
 
-/// Warren 0.3 takes a QoS 2 message that is far behind the newest of its origin for a duplicate. So one that may be
-/// held on its way gets an origin of its own, which is the same when it is resent.
+/// A QoS 2 message that may be held on its way can arrive far behind the newest of its origin. So it gets an origin of
+/// its own, which is the same when it is resent.
 #[inline]
 pub fn identify(publish: &Publish<'_>, seconds: u32, attributes: MqttAttributes) -> MqttAttributes {
     let asks_for_hold =

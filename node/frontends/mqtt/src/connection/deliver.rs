@@ -8,7 +8,6 @@ use twox_hash::XxHash64;
 use warren_broker::clock::now_ms;
 use warren_broker::dead_letter::Treatment;
 use warren_broker::defect::Defect;
-use warren_broker::feature_flags::Release;
 use warren_broker::stats::Metric;
 use warren_broker::{Delivered, Settlement};
 use warren_proto::egress::FrameSink;
@@ -256,7 +255,6 @@ impl Connection {
         prepared.expires_at_ms.filter(|_| {
             prepared.template.qos == Qos::Two
                 && self.record.as_ref().is_some_and(|record| record.expiry > 0)
-                && broker.feature_flags().has(Release::V0_4)
                 && broker.sessions().budget().check_room("a copy of a message").is_ok()
         })
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, sleep, timeout_at};
 use warren_broker::clock::now_ms;
-use warren_broker::feature_flags::Release;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::{ClientIdGuard, Takeover};
 use warren_broker::{ConnectionInfo, Publisher, Session};
@@ -135,10 +134,6 @@ async fn accept(mqtt: Arc<Mqtt>, mut transport: Transport, connect: &Connect<'_>
 
 async fn admit(mqtt: &Mqtt, transport: &mut Transport, connect: &Connect<'_>) -> Result<Admitted, Fault> {
     let broker = &mqtt.broker;
-    broker
-        .feature_flags()
-        .require(Release::V0_2, "MQTT")
-        .map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
     mqtt.settings.packet_limits.check_connect(connect)?;
     let was_drained = broker.maintenance().is_in_maintenance();
     let connected_at = Instant::now();
@@ -201,9 +196,8 @@ async fn claim(
     let written = broker.router().takeover_writes_end(&reservation);
     let mut claim = admission::keep_turn(&mut turn, written, broker.router().claim_client_id(reservation, order)).await;
 
-    // Record no takeover for a server-assigned identifier, which has had no other connection. Record none before
-    // `warren_0.3.0` is enabled either, since older nodes would never delete the records.
-    if connect.client_id.is_empty() || !broker.feature_flags().has(Release::V0_3) {
+    // Record no takeover for a server-assigned identifier, which has had no other connection.
+    if connect.client_id.is_empty() {
         claim.missed_by = Box::default();
     }
     Ok(Admitted { login, admission, claim })

@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_broker::BrokerError;
 use warren_broker::access::Permission;
-use warren_broker::feature_flags::Release;
 use warren_broker::queue_rpc::mailbox;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
@@ -209,7 +208,7 @@ impl Connection {
             return Ok(());
         }
 
-        let can_convert = broker.feature_flags().has(Release::V0_4) && !broker.metadata().is_legacy();
+        let can_convert = !broker.metadata().is_legacy();
         let is_lasting = !broker.home_is_lost(queue) && !stored.auto_delete && stored.exclusive_owner.is_none();
         let writes = if can_convert && is_lasting {
             vec![durable(&stored, self.mqtt.settings.durable_queue_type).update(stored.mod_revision)]

@@ -1,7 +1,6 @@
 //! The admin protocol, and the calls that nodes make to each other with it.
 
 pub mod any_node;
-pub(crate) mod legacy;
 pub mod peer_commands;
 pub mod peers;
 pub mod wire;

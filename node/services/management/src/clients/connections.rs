@@ -44,7 +44,7 @@ pub struct ConnectionInfo {
     pub peer_cert_validity: Option<String>,
     /// `running`, `flow`, `blocking` or `blocked`.
     pub state: String,
-    /// Why the connection's publishes wait. It is absent if they do not, and on nodes before 0.7.0.
+    /// Why the connection's publishes wait. It is absent if they do not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold_reason: Option<String>,
     pub channels: usize,

@@ -24,7 +24,7 @@ impl Backups {
         if !self.vhosts.iter().all(|vhost| is_visible(vhost)) {
             return Vec::new();
         }
-        let Status { plan, record, waits_for_flag, unprotected } = &self.status;
+        let Status { plan, record, unprotected } = &self.status;
         let list = format!("warren backup list {}", quoted(&plan.destination));
         let last_clean = match &record.last_clean {
             Some(run) => format!("The last clean backup is {}.", run.address),
@@ -48,11 +48,6 @@ impl Backups {
             let reason = format!("Old backups could not be deleted: {}.", error.trim_end_matches('.'));
             let remedy = "Allow the deletion, unless the store removes them by its own rules. This shows the backups:";
             found.push(finding(Problem::BackupNotPruned, reason, remedy, &list));
-        }
-        if *waits_for_flag {
-            let reason = "Scheduled backups wait for the feature flag warren_0.8.0.".to_owned();
-            let command = "warren ctl enable_feature_flag warren_0.8.0";
-            found.push(finding(Problem::BackupWaiting, reason, "Upgrade all nodes, and enable it:", command));
         }
         found
     }
@@ -86,7 +81,7 @@ mod tests {
         let problems = |seconds: u64, hidden: &str| {
             let plan = Plan { destination: "/backups".to_owned(), interval: Duration::from_secs(60) };
             let unprotected = Duration::from_secs(seconds);
-            let status = Status { plan, record: BackupSchedule::default(), waits_for_flag: false, unprotected };
+            let status = Status { plan, record: BackupSchedule::default(), unprotected };
             let backups = Backups { status, vhosts: vec!["/".to_owned(), "shop".to_owned()] };
             Vec::from_iter(backups.findings(&|vhost| vhost != hidden).iter().map(|finding| finding.problem))
         };

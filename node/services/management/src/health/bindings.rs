@@ -1,6 +1,6 @@
 //! Finds the bindings of headers exchanges that have a list or a table as a value.
 //!
-//! Such a value matches only a header that equals it. Before 0.5.0 it matched every value, and a list is easily
+//! Such a value matches only a header that equals it. A list is easily
 //! mistaken for "any of these", so its destination may miss messages that it is meant to get.
 
 use warren_broker::Broker;

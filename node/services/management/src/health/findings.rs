@@ -111,8 +111,6 @@ pub enum Problem {
     ConfigDiffers,
     /// Nodes still accept the previous cluster secret.
     PreviousSecret,
-    /// Scheduled backups wait for a feature flag.
-    BackupWaiting,
     /// Old backups could not be deleted.
     BackupNotPruned,
     /// A node is drained.
@@ -125,7 +123,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 44] = [
+    pub const ALL: [Problem; 43] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -165,7 +163,6 @@ impl Problem {
         Problem::ConfigChanged,
         Problem::ConfigDiffers,
         Problem::PreviousSecret,
-        Problem::BackupWaiting,
         Problem::BackupNotPruned,
         Problem::Maintenance,
         Problem::Standby,
@@ -214,7 +211,6 @@ impl Problem {
             Problem::ConfigChanged => "config_changed",
             Problem::ConfigDiffers => "config_differs",
             Problem::PreviousSecret => "previous_secret",
-            Problem::BackupWaiting => "backup_waiting",
             Problem::BackupNotPruned => "backup_not_pruned",
             Problem::Maintenance => "maintenance",
             Problem::Standby => "standby",
@@ -239,7 +235,6 @@ impl Problem {
             | Problem::ConfigChanged
             | Problem::ConfigDiffers
             | Problem::PreviousSecret
-            | Problem::BackupWaiting
             | Problem::BackupNotPruned
             | Problem::Maintenance
             | Problem::Standby

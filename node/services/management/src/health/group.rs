@@ -103,8 +103,7 @@ impl Group {
         for member in &mut members {
             let Some(report) = &member.report else { continue };
             member.lag = report.last_index.map(|index| longest - index);
-            // Releases before 0.3 report no log position, so assume that their members have caught up.
-            let has_reached = report.position().is_none_or(|position| position >= target);
+            let has_reached = report.applied.is_some_and(|position| position >= target);
             member.up_to_date = report.state.is_online() && !report.incomplete && has_reached;
         }
 

@@ -17,37 +17,37 @@ use crate::{Process, peers};
 /// An outbox without progress for this long is stalled. A target's failover takes a few seconds.
 pub(super) const OUTBOX_STALL: Duration = Duration::from_secs(15);
 
-/// What only a node itself can tell of its health. Releases before 0.4 report none of it.
+/// What only a node itself can tell of its health.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Signs {
     /// The peers to which it has no route.
     pub unreachable: Vec<String>,
-    /// The host names of peers that it cannot resolve, each with the error. Releases before 0.6 report none.
+    /// The host names of peers that it cannot resolve, each with the error.
     pub unresolved: BTreeMap<String, String>,
-    /// How far its wall clock is ahead of the median of all nodes. Releases before 0.8 do not report it.
+    /// How far its wall clock is ahead of the median of all nodes.
     pub clock_error_ms: i64,
     pub lacks_metadata_leader: bool,
     pub slow_disk: bool,
-    /// The time of a write in ms, if that has been slow for a while. Releases before 0.6 do not report it.
+    /// The time of a write in ms, if that has been slow for a while.
     pub slow_write_ms: Option<u64>,
     /// The name and address of each process that this node has recently refused for using a running peer's name.
     pub duplicates: Vec<(String, String)>,
     /// The group ids of the queues that make no progress in forwarding their dead letters or held messages.
     pub stalled_outboxes: Vec<u64>,
-    /// Stalled results and refused commits. Releases before 0.7 report none.
+    /// Stalled results and refused commits.
     pub commits: CommitSigns,
-    /// The configured nodes that the cluster lacks. Releases before 0.5 do not report this.
+    /// The configured nodes that the cluster lacks.
     pub shortfall: Shortfall,
-    /// Problems that will appear later, such as expiring certificates. Releases before 0.6 do not report them.
+    /// Problems that will appear later, such as expiring certificates.
     pub outlook: Outlook,
-    /// Catching up and repairing wait for disk space. Releases before 0.5 do not report it.
+    /// Catching up and repairing wait for disk space.
     pub lacks_room: bool,
-    /// The groups whose replica has damaged entries. Releases before 0.5 report none.
+    /// The groups whose replica has damaged entries.
     pub damaged: BTreeSet<u64>,
-    /// Since when its stop hook has been running, in ms of cluster time. Releases before 0.6 do not report it.
+    /// Since when its stop hook has been running, in ms of cluster time.
     pub stopping_since: Option<u64>,
-    /// The nodes that a forced recovery has left behind, and that have not joined again. Releases before 0.6 report none.
+    /// The nodes that a forced recovery has left behind, and that have not joined again.
     pub left_behind: Vec<String>,
 }
 

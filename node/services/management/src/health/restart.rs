@@ -32,14 +32,6 @@ impl Health {
         described.collect()
     }
 
-    /// Describes each node of a release that has no rolling restart. Such a node is recognised by reporting no shared
-    /// configuration keys.
-    pub fn nodes_without_rolling_restart(&self) -> Vec<String> {
-        let old =
-            self.running().filter(|node| node.signs().is_some_and(|signs| signs.outlook.config.shared.is_empty()));
-        old.map(|node| format!("node {} is older than 0.6: restart it with its supervisor", node.name)).collect()
-    }
-
     /// Describes each node with a replica that needs a newer machine version than the node offers.
     pub fn nodes_blocked_on_version(&self) -> Vec<String> {
         let blocked = self.running().filter(|node| {

@@ -89,7 +89,7 @@ impl Health {
             name: node.name.clone(),
             running: node.state.is_reachable(),
             state: node.state,
-            version: node.facts.as_ref().and_then(|facts| facts.product_version.clone()),
+            version: node.facts.as_ref().map(|facts| facts.product_version.clone()),
             being_drained: node.is_drained,
             alarms: node.alarms.clone(),
             slow_disk: node.has_slow_disk(),
@@ -130,7 +130,7 @@ impl Health {
                 replicas.extend(member.report.as_ref().map(|report| CatchingUp {
                     id: &group.id,
                     node: &member.node,
-                    applied: report.position().unwrap_or_default().min(group.target),
+                    applied: report.applied.unwrap_or_default().min(group.target),
                     target: group.target,
                     missing_bytes: report.missing_bytes.unwrap_or_default(),
                 }));

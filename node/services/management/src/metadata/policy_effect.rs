@@ -4,7 +4,7 @@
 use warren_broker::Broker;
 use warren_broker::policy::settings::Target::{Classic, Exchange, Quorum, Stream};
 use warren_broker::policy::settings::{Setting, Target};
-use warren_broker::policy::{Kind, QuorumSettings, dead_letters_rejected, predates_options};
+use warren_broker::policy::{Kind, QuorumSettings};
 use warren_metastore::projections::{Policies, View};
 use warren_metastore::records::{ApplyTo, Definition, Hold, OperatorPolicy, Policy, QueueKind};
 use warren_queues::quorum::Config;
@@ -114,30 +114,8 @@ fn judge(view: &View, kind: Kind, policy: &Policy, budget: &mut usize) -> Option
         }
     }
 
-    let reason = reason(policy, &targets)
-        .or_else(|| outdated_overflow(view, policy, budget))
-        .or_else(|| missing_prerequisite(view, kind, policy, budget))?;
+    let reason = reason(policy, &targets).or_else(|| missing_prerequisite(view, kind, policy, budget))?;
     Some(Ineffective { vhost: policy.vhost.to_string(), kind, name: policy.name.to_string(), reason })
-}
-
-/// Reports a policy that set `reject-publish-dlx` before quorum queues supported it, if the policy matches a quorum
-/// queue of that time. Such a queue still drops its head.
-fn outdated_overflow(view: &View, policy: &Policy, budget: &mut usize) -> Option<String> {
-    if !dead_letters_rejected(&policy.definition) || policy.rejects_in_older_queues() {
-        return None;
-    }
-    let vhost = view.vhost(&policy.vhost)?;
-    *budget = budget.checked_sub(vhost.queue_count())?;
-
-    let alone = Policies::default().with_draft(policy.clone());
-    let mut older = vhost.queues().filter(|queue| predates_options(&queue.record()));
-    let is_named =
-        warren_env::blocking::in_place(|| older.any(|queue| alone.of_queue(&queue.name, queue.kind).policy.is_some()));
-    is_named.then(|| {
-        "sets overflow without effect on older quorum queues, which drop their head until the policy is set again \
-         with the feature flag warren_0.5.0 enabled"
-            .to_owned()
-    })
 }
 
 /// A value that works only together with other settings.

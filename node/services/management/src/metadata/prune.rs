@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 use warren_broker::events::Attributed;
-use warren_broker::feature_flags::Release;
 use warren_broker::operations::admin::DeleteConditions;
 use warren_broker::{Broker, field_json};
 use warren_metastore::projections::QueueTarget;
@@ -74,9 +73,7 @@ pub async fn exchange(broker: &Broker, actor: &Actor, vhost: &str, name: &str, t
     let holding = metadata.queue_target(vhost, &exchange.hold().unwrap_or(Hold::Delay).queue_name(name));
     if let Some(queue) = &holding {
         require_empty(broker, queue, timeout).await?;
-    }
-    if let Some(queue) = holding.filter(|_| broker.feature_flags().has(Release::V0_4)) {
-        broker.topology().delete_exchange_if_empty(name, &queue, timeout).by(actor.name()).await?;
+        broker.topology().delete_exchange_if_empty(name, queue, timeout).by(actor.name()).await?;
     } else {
         metadata.write(Exchange::delete(vhost, name, DeleteExchange::Always)).by(actor.name()).await?;
     }

@@ -9,7 +9,15 @@ const SECTIONS: [&str; 5] = ["parameters", "policies", "queues", "exchanges", "b
 
 /// Reads a document for import into `vhost`, whichever virtual hosts it names.
 pub fn parse(text: &[u8], vhost: &str) -> Result<Document> {
-    let given = serde_json::from_slice(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text));
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(text);
+    if is_malformed {
+        return Err(Error::new(
+            Code::Invalid,
+            "the definitions cannot be read: they are neither UTF-8 nor UTF-16 text",
+        ));
+    }
+
+    let given = serde_json::from_str(&text);
     let mut given: Map<String, Value> =
         given.map_err(|error| Error::new(Code::Invalid, format!("the definitions cannot be read: {error}")))?;
     let mut document = json!({});

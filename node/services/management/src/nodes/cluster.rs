@@ -67,8 +67,8 @@ pub struct NodeFacts {
     cpu_cores: usize,
     listeners: Vec<ListenerInfo>,
     rabbitmq_version: String,
-    /// Warren's own version. Warren 0.1 does not report it.
-    pub(crate) product_version: Option<String>,
+    /// Warren's own version.
+    pub(crate) product_version: String,
     pub(crate) ready: bool,
     pub(crate) partitions: Vec<String>,
     pub(crate) relays: Relays,
@@ -95,7 +95,7 @@ pub async fn local_facts(process: &dyn Process) -> NodeFacts {
         cpu_cores: warren_env::blocking::cores(),
         listeners: node::listeners(process),
         rabbitmq_version: node::client_version(process).to_owned(),
-        product_version: Some(identity::VERSION.to_owned()),
+        product_version: identity::VERSION.to_owned(),
         ready: process.is_ready(),
         partitions: process.broker().map(|broker| broker.legacy().partitions()).unwrap_or_default(),
         relays: process.broker().map(|broker| relays(broker)).unwrap_or_default(),
@@ -135,7 +135,7 @@ pub async fn status(process: &dyn Process) -> Result<ClusterStatus> {
             rabbitmq_name: identity::PRODUCT,
             rabbitmq_version,
             erlang_version: NOT_APPLICABLE,
-            product_version: product_version.unwrap_or_else(|| "0.1".to_owned()),
+            product_version,
         };
         let maintenance = if node.is_drained { "marked for maintenance" } else { "not under maintenance" };
         status.cpu_cores += cpu_cores;

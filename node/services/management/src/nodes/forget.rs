@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use warren_broker::Broker;
 use warren_broker::events::{Attributed, UNKNOWN_USER};
-use warren_broker::feature_flags::Release;
 use warren_broker::forget::{ForgetError, NodeRemoval};
 use warren_broker::replicas::{MemberError, Safety};
 use warren_metastore::records::{Queue, Stored};
@@ -150,8 +149,7 @@ async fn remove_with_vote(
     progress: &Progress,
 ) -> Result<()> {
     let node = NodeId::of_name(name);
-    let needs_vote = broker.feature_flags().has(Release::V0_4) && broker.node_removal().needs_vote_of(node);
-    if !needs_vote || !request_vote(broker, name).await {
+    if !broker.node_removal().needs_vote_of(node) || !request_vote(broker, name).await {
         return remove_on_leader(broker, name, last, timeout, progress).await;
     }
 

@@ -37,7 +37,7 @@ pub async fn list(process: &dyn Process, caller: &Context, queue: &str) -> Resul
     let mut report = stats::gather(process, Query::all(Kind::MessageGroups).only([key.clone()])).await?;
 
     let groups = report.rows.remove(&key).and_then(|mut row| row.fields.remove(LARGEST));
-    let silent = || Error::new(Code::Timeout, "the queue's leader is unreachable, or is older than Warren 0.5");
+    let silent = || Error::new(Code::Timeout, "the queue's leader is unreachable");
     serde_json::from_value(groups.ok_or_else(silent)?).map_err(Error::internal)
 }
 

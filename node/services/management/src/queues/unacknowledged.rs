@@ -52,7 +52,7 @@ pub async fn list(process: &dyn Process, caller: &Context, queue: &str) -> Resul
     let mut report = stats::gather(process, Query::all(Kind::Unacknowledged).only([key.clone()])).await?;
 
     let holders = report.rows.remove(&key).and_then(|mut row| row.fields.remove(HOLDERS));
-    let silent = || Error::new(Code::Timeout, "the queue's leader is unreachable, or is older than Warren 0.5");
+    let silent = || Error::new(Code::Timeout, "the queue's leader is unreachable");
     serde_json::from_value(holders.ok_or_else(silent)?).map_err(Error::internal)
 }
 

@@ -17,7 +17,7 @@ use crate::queues::{self, QueueCounts, Selector};
 use crate::wire::Request;
 use crate::{Code, Error, Result, peers};
 
-/// The argument of [`LOCAL_GROUPS`] that names groups. Releases before 0.4 ignore it, and report all.
+/// The argument of [`LOCAL_GROUPS`] that names groups.
 pub(crate) const ONLY: &str = "groups";
 
 /// The state of a group's member.
@@ -118,26 +118,21 @@ pub struct Replica {
     pub effective: u16,
     /// The oldest and the newest machine version that it supports.
     pub supported: (u16, u16),
-    /// The last index of its log. Older releases report neither this nor `voter`.
+    /// The last index of its log.
     pub last_index: Option<u64>,
-    /// The last index that it has applied and synced. Releases before 0.4 do not report it.
+    /// The last index that it has applied and synced.
     pub applied: Option<u64>,
     /// Whether it votes.
     pub voter: Option<bool>,
     /// Whether it lacks part of a stream's history, or has damaged entries.
     #[serde(default)]
     pub incomplete: bool,
-    /// The bytes of a stream's history that the replica lacks. Releases before 0.4 do not report them.
+    /// The bytes of a stream's history that the replica lacks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_bytes: Option<u64>,
 }
 
 impl Replica {
-    /// The replica's applied index, or its last log index if it runs Warren 0.3, which reports only that.
-    pub(crate) fn position(&self) -> Option<u64> {
-        self.applied.or(self.last_index)
-    }
-
     fn of_metadata(member: MemberInfo) -> Option<Self> {
         let log = member.log?;
         Some(Replica {
@@ -241,7 +236,7 @@ impl Replicas {
     /// The position of the member that has come the furthest.
     pub fn furthest(&self, group: GroupId) -> u64 {
         let replicas = self.groups.get(&group).into_iter().flatten().filter(|(_, replica)| replica.state.is_online());
-        replicas.filter_map(|(_, replica)| replica.position()).max().unwrap_or_default()
+        replicas.filter_map(|(_, replica)| replica.applied).max().unwrap_or_default()
     }
 
     pub fn on(&self, group: GroupId, node: NodeId) -> Option<&Replica> {

@@ -14,7 +14,6 @@ use std::time::Duration;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::TryRecvError;
 use warren_broker::Broker;
-use warren_broker::feature_flags::Release;
 use warren_broker::replicas::Placement;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
@@ -49,10 +48,7 @@ pub async fn run(process: Arc<dyn Process>, delay: Duration) {
         tokio::time::sleep((delay / 3).clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
         restart_after_breaks(&mut waiting, &mut events);
 
-        // Wait for the 0.4 flag. Older nodes do not record an operator's transfer as the preferred leader, so a return
-        // could undo it.
-        if broker.feature_flags().has(Release::V0_4)
-            && broker.metadata().nodes().len() > 1
+        if broker.metadata().nodes().len() > 1
             && let Err(error) = round(&*process, &mut waiting, delay).await
         {
             tracing::warn!(%error, "failed to return leaders");
@@ -119,7 +115,7 @@ fn preferred(queue: &QueueTarget) -> Option<NodeId> {
     record.preferred_leader().filter(|node| record.members.iter().any(|member| member.node == *node))
 }
 
-/// Makes this node the preferred leader of queues without one. Before 0.4, an operator may have put them here.
+/// Makes this node the preferred leader of queues without one. Warren 0.3 stored no such preference.
 async fn adopt(broker: &Arc<Broker>, mut unplaced: Vec<Arc<QueueTarget>>) {
     // While another replica may not lead, this node may only be standing in for it.
     let may_lead = broker.placer().nodes_that_may_lead();

@@ -90,8 +90,7 @@ pub struct Status {
     pub state: State,
     /// The first of `nodes`.
     pub node: Option<String>,
-    /// The nodes to decommission. A rebalance has none, and releases before 0.7 report only `node`.
-    #[serde(default)]
+    /// The nodes to decommission. A rebalance has none.
     pub nodes: Vec<String>,
     /// Moves in all.
     pub total: u64,

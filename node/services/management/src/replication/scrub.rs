@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use warren_broker::Broker;
-use warren_broker::feature_flags::Release;
 
 use crate::queues::Selector;
 use crate::{Code, Error, Result};
@@ -25,12 +24,6 @@ pub struct ScrubbedReplica {
 /// Reads the local replicas of the selected queues. It fails if one cannot be read for another reason than damage.
 #[warren_env::boxed]
 pub async fn run(broker: &Broker, selector: &Selector) -> Result<Vec<ScrubbedReplica>> {
-    // Before the 0.5 flag, damage that is found stops its replica, so scrubbing two nodes could cost a serving queue
-    // its majority.
-    if !broker.feature_flags().has(Release::V0_5) {
-        return Err(Error::new(Code::Unavailable, "scrubbing needs the feature flag 'warren_0.5.0': enable it first"));
-    }
-
     let queues = selector.select(broker);
     let groups: Vec<_> = queues.iter().map(|queue| queue.group).collect();
     let mut outcomes: BTreeMap<_, _> = broker.scrub(&groups).await.into_iter().collect();

@@ -76,7 +76,7 @@ pub async fn of_node(broker: &Arc<Broker>, node: &str) -> Result<Usage> {
     of_nodes(broker, &[id]).await.remove(&id).ok_or_else(silent)
 }
 
-/// The disks of those nodes that reply. Releases before 0.5 do not.
+/// The disks of those nodes that reply.
 #[warren_env::boxed]
 pub(crate) async fn of_nodes(broker: &Arc<Broker>, nodes: &[NodeId]) -> BTreeMap<NodeId, Usage> {
     let query = Query::all(Kind::Disk);

@@ -84,12 +84,11 @@ pub struct Query {
     /// For [`Kind::Attention`].
     #[serde(default)]
     pub thresholds: Thresholds,
-    /// Whether nodes state their [`Coverage`] in an extra row. [`gather`] sets it. Nodes before 0.8 do not, and would
-    /// take that row for an object.
+    /// Whether nodes state their [`Coverage`] in an extra row. [`gather`] sets it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_coverage: bool,
     /// Whether [`Kind::Queues`] includes [`HEAD_TIMESTAMP`], which may need a disk read. Naming that field in `fields`
-    /// has the same effect. Nodes before 0.8 leave it out.
+    /// has the same effect.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_head_timestamps: bool,
 }

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use warren_broker::error::no_exchange;
 use warren_client::Uri;
 use warren_metastore::projections::ExchangeView;
@@ -28,8 +28,6 @@ use crate::worker::{Pumps, Worker};
 
 /// Interval between checks for changed bindings.
 const BINDING_POLL: Duration = Duration::from_millis(250);
-/// Interval between checks for the feature flag that allows the link to record its queue.
-const FLAG_POLL: Duration = Duration::from_secs(1);
 /// Bytes of the queue's name, at most. The internal exchange's has two more.
 const MAX_QUEUE_NAME: usize = 253;
 
@@ -47,10 +45,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
 
     // Record the queue before declaring it, so that no crash leaves a queue that the cluster does not know of.
     let queue = queue_name(&worker.key, &hop.downstream.cluster, &uri);
-    let mut is_remembered = remembered::is_enabled(worker);
-    if is_remembered {
-        remembered::remember(worker, upstream, &uri, &queue).await?;
-    }
+    remembered::remember(worker, upstream, &uri, &queue).await?;
 
     let (view, bindings) = read_bindings(worker)?;
     let mirror = Mirror { worker, uri: &uri, hop: hop.clone(), queue: queue.clone(), view, bindings };
@@ -73,11 +68,6 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
     report_started();
 
     let upkeep = async {
-        while !is_remembered {
-            sleep(FLAG_POLL).await;
-            is_remembered =
-                remembered::is_enabled(worker) && remembered::remember(worker, upstream, &uri, &queue).await.is_ok();
-        }
         former::retire_all(worker, upstream, &mut pumps.second).await;
         std::future::pending::<()>().await;
     };

@@ -9,7 +9,7 @@ mod remembered;
 pub mod removal;
 mod upstream;
 
-pub use upstream::{ALL_QUEUES, MOVE, Upstream, Upstreams, asks_to_move, check_set};
+pub use upstream::{MOVE, Upstream, Upstreams, asks_to_move, check_set};
 
 /// The header that lists the upstreams of a message, newest first.
 const RECEIVED_FROM: &str = "x-received-from";

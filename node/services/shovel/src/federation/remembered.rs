@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use warren_broker::feature_flags::Release;
 use warren_client::Uri;
 use warren_metastore::machine::Write;
 use warren_metastore::records::{Stored, UpstreamQueue};
@@ -20,11 +19,6 @@ use crate::end::Protocol;
 use crate::error::{Error, Result};
 use crate::job::{Job, Kind};
 use crate::worker::Worker;
-
-/// Whether the cluster may store such records.
-pub fn is_enabled(worker: &Worker) -> bool {
-    worker.broker.feature_flags().has(Release::V0_9)
-}
 
 /// The records of the worker's exchange, oldest first.
 pub fn records(worker: &Worker) -> Vec<Stored<UpstreamQueue>> {

@@ -18,7 +18,7 @@ use crate::worker::{Stop, Worker};
 #[warren_env::boxed]
 pub async fn clean_up(worker: &Worker, upstream: &Upstream, why: Stop) -> Result {
     // A successor takes over the records, and drains the queues.
-    if why == Stop::Replaced && remembered::is_enabled(worker) {
+    if why == Stop::Replaced {
         return Ok(());
     }
 

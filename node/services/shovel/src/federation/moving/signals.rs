@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 use warren_broker::Broker;
-use warren_broker::feature_flags::Release;
 
 use crate::job::{Job, JobId, Jobs};
 use crate::rpc::{self, Call};
@@ -75,8 +74,7 @@ pub fn announce_polls(broker: &Arc<Broker>, jobs: &Jobs) {
 
     // Tell every node, because a node without a replica does not know a queue's leader. Do not wait for the replies: a
     // silent peer would delay the renewal of leases. The next get repeats a lost call.
-    let nodes = if broker.feature_flags().has(Release::V0_7) { rpc::running_nodes(broker) } else { vec![broker.me()] };
-    for node in nodes {
+    for node in rpc::running_nodes(broker) {
         let broker = Arc::clone(broker);
         let call = Call::Polled(links.clone());
         tokio::spawn(async move { rpc::call::<Value>(&broker, node, call).await });

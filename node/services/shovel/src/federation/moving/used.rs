@@ -11,7 +11,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
-use warren_broker::feature_flags::Release;
 
 use super::tally::MAX_ORPHANS;
 use crate::job::{JobId, Jobs};
@@ -31,8 +30,8 @@ struct Record {
 
 impl Record {
     /// Begins, trims or ends the record to suit the `current` links. Returns whether it has changed.
-    fn follow(&mut self, current: &BTreeSet<JobId>, may_store: bool) -> bool {
-        let needs_id = may_store && !current.is_empty();
+    fn follow(&mut self, current: &BTreeSet<JobId>) -> bool {
+        let needs_id = !current.is_empty();
         let limit = if current.is_empty() { 0 } else { current.len() + MAX_ORPHANS };
         if self.links.len() > limit {
             self.links.retain(|link| current.contains(link));
@@ -107,9 +106,8 @@ impl UsedLinks {
 /// Keeps a record for as long as there are links of a cutover, also on a node that runs none of them.
 pub fn follow_jobs(broker: &Broker, jobs: &Jobs) {
     let current: BTreeSet<JobId> = jobs.iter().filter(|(_, job)| job.is_of_cutover()).map(|(id, _)| *id).collect();
-    let may_store = broker.feature_flags().has(Release::V0_7);
     let used = broker.service::<UsedLinks>();
-    if !used.record.lock().follow(&current, may_store) {
+    if !used.record.lock().follow(&current) {
         return;
     }
 
@@ -130,17 +128,16 @@ mod tests {
     fn a_record_forgets_no_link_while_it_keeps_its_id() {
         let current = BTreeSet::from([1, 2]);
         let mut record = Record { links: BTreeSet::from([1, 3]), ..Record::default() };
-        assert!(!record.follow(&current, false));
-        assert!(record.follow(&current, true) && !record.follow(&current, true));
+        assert!(record.follow(&current) && !record.follow(&current));
         assert_eq!(record.links, BTreeSet::from([1, 3]));
 
         let first = record.id;
         record.links.extend(4..5 + MAX_ORPHANS as JobId);
-        assert!(record.follow(&current, true));
+        assert!(record.follow(&current));
         assert_eq!(record.links, BTreeSet::from([1]));
         assert_ne!(record.id, first);
 
-        assert!(record.follow(&BTreeSet::new(), true));
+        assert!(record.follow(&BTreeSet::new()));
         assert!(record.id.is_none() && record.links.is_empty());
     }
 }

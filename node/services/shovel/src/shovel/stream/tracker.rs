@@ -7,7 +7,6 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use warren_broker::feature_flags::Release;
 use warren_broker::metadata::now_ms;
 use warren_metastore::records::ShovelPosition;
 use warren_proto::ids::Reference;
@@ -119,7 +118,6 @@ impl Tracker {
         loop {
             match self.save(worker).await {
                 Save::Done => self.changed.notified().await,
-                Save::AwaitsFlag => {}
                 Save::Failed => sleep(RETRY_DELAY).await,
             }
             let _ = timeout(SAVE_INTERVAL, self.urgent.notified()).await;
@@ -145,11 +143,7 @@ impl Tracker {
             (cursor.position().cloned(), cursor.moved())
         };
 
-        let outcome = if stored(worker) == position {
-            Save::Done
-        } else if !worker.broker.feature_flags().has(Release::V0_9) {
-            Save::AwaitsFlag
-        } else {
+        if stored(worker) != position {
             let metadata = worker.broker.metadata();
             let write = ShovelPosition::replace(&metadata.tree(), vhost(worker), &worker.key.name, position.as_ref());
             if let Err(error) = metadata.write(write).await {
@@ -159,20 +153,17 @@ impl Tracker {
             if stored(worker) != position {
                 return Save::Failed;
             }
-            Save::Done
-        };
+        }
 
         self.cursor().note_saved(moved);
         self.saved.notify_one();
-        outcome
+        Save::Done
     }
 }
 
 #[derive(PartialEq)]
 enum Save {
     Done,
-    /// The position is only in memory until `warren_0.9.0` is enabled. Publishing does not wait for that.
-    AwaitsFlag,
     Failed,
 }
 

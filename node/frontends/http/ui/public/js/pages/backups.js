@@ -166,7 +166,6 @@ async function scheduleCard() {
 
   const { running, last, last_clean: clean } = schedule;
   return card("Schedule", [
-    when(schedule.waits_for_flag, notice("warn", "The schedule waits for the feature flag warren_0.8.0.")),
     when(schedule.overdue, notice("warn", "Two intervals have passed without a good backup.")),
     when(last?.error, notice("warn", `The last backup is not clean: ${last?.error}`)),
     facts({

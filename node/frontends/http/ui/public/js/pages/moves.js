@@ -26,11 +26,9 @@ export const MOVE_COLUMNS = [
  */
 let followed = null;
 
-/** Behind a load balancer, a node of version 0.6 may reply, which has only `node`. @returns {Promise<Api.Relocation>} */
-export async function loadRelocation() {
-  /** @type {Omit<Api.Relocation, "nodes"> & {node: string | null}} */
-  const reply = await get("moves");
-  return { nodes: reply.node ? [reply.node] : [], ...reply };
+/** @returns {Promise<Api.Relocation>} */
+export function loadRelocation() {
+  return get("moves");
 }
 
 /** @param {Api.RelocationStart} relocation */

@@ -22,7 +22,7 @@ export const loadDeletion = (resource) => post(`${resource}/deletion-preview${PA
 const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
 
 /** Sums up all queues, also those beyond the page. Empty if none is at risk. @param {Api.QueueChanges} page */
-function totals({ queues_at_risk: queues = 0, dropped_total: dropped = 0, endangered_total: endangered = 0 }) {
+function totals({ queues_at_risk: queues, dropped_total: dropped, endangered_total: endangered }) {
   if (!queues) return "";
   const removed = dropped ? ` In all, ${counted(dropped, "message")} would be removed at once.` : "";
   const later = endangered ? ` Up to ${counted(endangered, "message")} would be dropped later.` : "";
