@@ -353,7 +353,7 @@ fn binary(variable: &str, name: &str, command: &str) -> PathBuf {
         return PathBuf::from(path);
     }
     let this = std::env::current_exe().expect("a test knows its own path");
-    let profile = this.ancestors().nth(2).expect("a test lies in the deps folder of its profile");
+    let profile = this.ancestors().nth(5).expect("a test lies in PROFILE/build/PACKAGE/HASH/out");
     let binary = profile.join(name);
     assert!(binary.exists(), "{} does not exist: build it with `{command}`, or set {variable}", binary.display());
     binary

@@ -23,7 +23,7 @@ trap 'rm -rf "$work"' EXIT
 
 echo "rocksdb: installing $version from conda-forge into $out"
 "$(command -v micromamba || command -v conda)" create --quiet --yes --prefix "$work/conda" --override-channels \
-  --channel conda-forge "rocksdb=$version=*default" "libstdcxx-devel_$platform=15" zstd-static zlib >/dev/null
+  --channel conda-forge "rocksdb=$version=*default" "libstdcxx-devel_$platform=16" zstd-static zlib >/dev/null
 # The Rust bindings are generated from the crate's header.
 cmp --silent "$sys/rocksdb/include/rocksdb/c.h" "$work/conda/include/rocksdb/c.h" || die "conda-forge's build has another c.h"
 
@@ -41,7 +41,7 @@ END
 compile snappy.cc
 
 # Scripts of `ar` cannot quote a path, so these are relative. LZ4 comes from the crate lz4-sys.
-cp conda/lib/gcc/*/15.*/libstdc++.a cxx.a
+cp conda/lib/gcc/*/16.*/libstdc++.a cxx.a
 ar -M <<'END'
 create librocksdb.a
 addlib conda/lib/librocksdb.a

@@ -29,7 +29,8 @@ struct Line {
 }
 
 fn program() -> Option<PathBuf> {
-    let beside = std::env::current_exe().ok()?.parent()?.parent()?.join("warren-tested");
+    // A test lies in PROFILE/build/PACKAGE/HASH/out.
+    let beside = std::env::current_exe().ok()?.ancestors().nth(5)?.join("warren-tested");
     let path = std::env::var_os("WARREN_TESTED").map_or(beside, PathBuf::from);
     path.exists().then_some(path)
 }
