@@ -15,7 +15,7 @@ struct Field {
 
 impl Queue {
     /// Changes the record for a member that its group is about to add, so that a conditional write which was prepared
-    /// before fails. It needs `warren_0.6.0`.
+    /// before fails.
     pub fn count_admission(&mut self) {
         let admissions = self.unknown.read::<Field>().admissions.wrapping_add(1);
         self.unknown = self.unknown.replacing(TAG, &Field { admissions });

@@ -8,7 +8,7 @@ use super::stored::{self, Invalid, Record, Stored, Unknown};
 use crate::machine::Write;
 use crate::tree::{Comparison, Condition, Op, Payload, Tree};
 
-/// Which node makes a backup now, and how the last ones ended. It needs `warren_0.8.0`.
+/// Which node makes a backup now, and how the last ones ended.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct BackupSchedule {

@@ -251,7 +251,7 @@ impl Binding {
     }
 
     /// [`put`](Self::put) that gives a binding with arguments a leaf, so that its cost does not depend on how many
-    /// share its key. Warren 0.2 cannot read leaves. A binding that `put` has made is moved, so read the reply with
+    /// share its key. A binding that `put` has made is moved, so read the reply with
     /// [`is_new`](Self::is_new).
     pub fn put_in_leaf(&self) -> Write {
         let Some(name) = self.leaf_name() else { return self.put() };

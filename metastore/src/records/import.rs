@@ -53,7 +53,7 @@ impl ImportProgress {
         Ok(stored::get::<Self>(tree, &layout::mark(vhost, queue, TOOL))?.map(|stored| stored.record))
     }
 
-    /// Sets it; aborts with `NoSuchDestination` if the queue is gone. Needs `warren_0.4.0`.
+    /// Sets it; aborts with `NoSuchDestination` if the queue is gone.
     pub fn put(&self, vhost: &str, queue: &str) -> Write {
         put_beside_queue(vhost, queue, layout::mark(vhost, queue, TOOL), Record::encode(self)).into()
     }

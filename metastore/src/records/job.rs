@@ -41,7 +41,7 @@ impl LatestJob {
     }
 
     /// Names the job `id` in place of the one in `tree`. Aborts with `InUse` if another was named since, so that a
-    /// delayed write stops no later job, and with `NoSuchDestination` if the queue is gone. Needs `warren_0.6.0`.
+    /// delayed write stops no later job, and with `NoSuchDestination` if the queue is gone.
     pub fn replace(tree: &Tree, vhost: &str, queue: &str, id: &str) -> Write {
         let path = layout::mark(vhost, queue, TOOL);
         let put = put_beside_queue(vhost, queue, path.clone(), Record::encode(&LatestJob { id: id.to_owned() }));

@@ -95,7 +95,7 @@ impl QueueMark {
         Ok(stored::get::<Self>(tree, &layout::mark(vhost, queue, tool))?.map(|stored| stored.record))
     }
 
-    /// Sets it; aborts with `NoSuchDestination` if the queue is gone. Needs `warren_0.4.0`.
+    /// Sets it; aborts with `NoSuchDestination` if the queue is gone.
     pub fn put(&self, vhost: &str, queue: &str, tool: &str) -> Write {
         put_beside_queue(vhost, queue, layout::mark(vhost, queue, tool), Record::encode(self)).into()
     }

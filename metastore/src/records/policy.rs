@@ -112,27 +112,11 @@ struct Wire {
     /// A JSON object.
     #[prost(string, tag = "6")]
     definition: String,
+    // Tag 7 is reserved: stored policies may have it.
 }
 
-/// A field that came after [`Policy`] was released.
-#[derive(Clone, PartialEq, Message)]
-struct OverflowField {
-    #[prost(bool, tag = "7")]
-    rejects_in_older_queues: bool,
-}
 
 impl Policy {
-    /// Whether its overflow `reject-publish-dlx` also applies to quorum queues from before Warren 0.5. Earlier releases
-    /// took that overflow for `drop-head`, so a policy that they stored does not change such a queue.
-    pub fn rejects_in_older_queues(&self) -> bool {
-        self.unknown.read::<OverflowField>().rejects_in_older_queues
-    }
-
-    /// The same policy, for which [`rejects_in_older_queues`](Self::rejects_in_older_queues) holds.
-    pub fn rejecting_in_older_queues(self) -> Self {
-        Policy { unknown: self.unknown.replacing(7, &OverflowField { rejects_in_older_queues: true }), ..self }
-    }
-
     fn encode_as<R: Record>(&self) -> Payload {
         let wire = Wire {
             vhost: self.vhost.to_string(),

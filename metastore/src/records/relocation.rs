@@ -25,7 +25,7 @@ pub enum RelocationState {
     Cancelled = 4,
 }
 
-/// The cluster's latest rebalance of replicas or decommission. The record outlasts it. Needs `warren_0.6.0`.
+/// The cluster's latest rebalance of replicas or decommission. The record outlasts it.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct Relocation {
@@ -68,7 +68,7 @@ pub struct Relocation {
     /// What holds it up, for people.
     #[prost(string, optional, tag = "13")]
     pub waiting: Option<String>,
-    /// The names of the nodes that are decommissioned together with `node`. Needs `warren_0.7.0`.
+    /// The names of the nodes that are decommissioned together with `node`.
     #[prost(string, repeated, tag = "14")]
     pub further_nodes: Vec<String>,
     /// The leaving nodes to which `accepts_loss` does not apply, because they were running when it was given.

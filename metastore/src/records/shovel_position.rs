@@ -60,7 +60,7 @@ impl ShovelPosition {
     }
 
     /// Sets the position, or removes it. Does nothing if the shovel is gone, or if the position has changed since
-    /// `tree`, so that a delayed write undoes no later one. Needs `warren_0.9.0`.
+    /// `tree`, so that a delayed write undoes no later one.
     pub fn replace(tree: &Tree, vhost: Option<&str>, shovel: &str, position: Option<&Self>) -> Write {
         let path = layout::shovel_position(vhost, shovel);
         let mut guards = vec![match tree.node(&path) {

@@ -6,7 +6,7 @@ use super::layout;
 use super::stored::{self, Invalid, Record, Unknown};
 use crate::tree::{Condition, Op, Payload, Tree};
 
-/// While it exists, no shovel or federation link takes messages from the real primary. It needs `warren_0.5.0`.
+/// While it exists, no shovel or federation link takes messages from the real primary.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StandbyDrill {
     /// The virtual hosts that were promoted, in order.

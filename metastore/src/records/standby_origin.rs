@@ -7,7 +7,7 @@ use super::{Claim, layout};
 use crate::tree::{Condition, Op, Payload, Tree};
 
 /// Lists which objects a former standby copied from its primary, and which were its own. The latest promotion wrote
-/// this record, which needs `warren_0.5.0`. All lists of names are sorted.
+/// this record. All lists of names are sorted.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StandbyOrigin {
     /// The id of the primary.

@@ -78,7 +78,7 @@ impl UpstreamQueue {
         Ok(found)
     }
 
-    /// Creates or overwrites the record. Does nothing if the exchange is gone. Needs `warren_0.9.0`.
+    /// Creates or overwrites the record. Does nothing if the exchange is gone.
     pub fn put(&self) -> Write {
         self.put_if(Guard::Test(layout::exchange(&self.vhost, &self.exchange), Condition::HasPayload(true)))
     }
