@@ -295,8 +295,7 @@ pub trait LogStore: Send + Sync + 'static {
         vec![0; groups.len()]
     }
 
-    /// Says whether a group's large entries should go to blob files of its own, to which it can link. Warren 0.2 cannot
-    /// read those.
+    /// Says whether a group's large entries should go to blob files of its own, to which it can link.
     fn want_blobs(&self, _group: GroupId, _wanted: bool) {}
 
     /// Takes the location of an entry, if this process wrote it to a blob file of its group. Call it once for each

@@ -199,9 +199,15 @@ pub trait StateMachine: Send + 'static {
     /// Versions that this binary can apply.
     fn supported(&self) -> RangeInclusive<MachineVersion>;
 
+    /// The oldest version in which the machine appends commands. Every node must support it: a leader raises an older
+    /// group to it at once, without asking the members or [`may_upgrade`](Self::may_upgrade).
+    fn oldest_served(&self) -> MachineVersion {
+        *self.supported().start()
+    }
+
     /// Ready leader only: all members support a higher version. Returns whether the group may move to it now. A machine
     /// that declines is asked again, and its group does not hibernate meanwhile.
-    fn drain_for_upgrade(&mut self) -> bool {
+    fn may_upgrade(&self) -> bool {
         true
     }
 

@@ -29,6 +29,9 @@ pub struct StoreConfig {
     pub min_blob_bytes: usize,
     /// Threads that write shared blob files, counting the caller's. Each has a file of its own in every segment.
     pub blob_writers: u8,
+    /// Whether the log holds messages, which are read one at a time and can be huge. Its entries are then stored in
+    /// pages, parts or shared blob files, and its snapshots share blocks. Every store reads all of these layouts.
+    pub holds_messages: bool,
     /// Whether writes are synced. Only negative controls turn it off: a power cut then loses acknowledged entries.
     pub sync: bool,
     /// The instructions for the operator that a corruption error ends with.
@@ -47,6 +50,7 @@ impl StoreConfig {
             min_blob_bytes: MIN_BLOB_BYTES,
             // A write has about 4 MiB at most, so further threads would mostly add syncs.
             blob_writers: (warren_env::blocking::cores() / 2).clamp(1, 4) as u8,
+            holds_messages: true,
             sync: true,
             repair: WIPE,
         }
@@ -58,6 +62,7 @@ impl StoreConfig {
             segment_bytes: 16 << 20,
             block_cache: 4 << 20,
             blob_writers: 1,
+            holds_messages: false,
             repair: MOVE_AWAY,
             ..StoreConfig::queues()
         }

@@ -105,7 +105,7 @@ impl RocksStore {
         files: OnDisk,
     ) -> Result<bool, StoreError> {
         let total = files.bytes + files.blob_bytes;
-        let mut limit = (total / 2).min(self.space.max_live_to_copy(self.may_page()));
+        let mut limit = (total / 2).min(self.space.max_live_to_copy(self.config.holds_messages));
         let listed: u64 = segments.clone().map(|(number, _)| survey.listed_bytes(*number)).sum();
         if total < MIN_SPARSE_BYTES || listed >= limit {
             return Ok(false);

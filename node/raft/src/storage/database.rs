@@ -25,14 +25,6 @@ pub trait Database: LogStore {
     /// Tells the [hook](Self::on_corruption) of one of those, as a read of the missing entries would.
     fn report_incomplete(&self, _group: GroupId) {}
 
-    /// Lets large entries be stored in parts from the time that `allowed` says so.
-    fn split_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>);
-
-    /// Lets batches be stored in pages and shared blob files from the time that `allowed` says so.
-    fn page_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>);
-
-    /// Lets a snapshot share blocks of its state with the one before from the time that `allowed` says so.
-    fn share_blocks_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>);
 
     /// Says where to learn the limit of the disk alarm, for [`LogStore::has_room_above_limit`]. It must not block.
     fn follow_disk_limit(&self, _limit: Box<dyn Fn() -> u64 + Send + Sync>) {}
@@ -90,18 +82,6 @@ impl Database for RocksStore {
             let _ =
                 self.report_corruption::<()>(group, Some(entries), Err(corrupt("a blob file is missing or too short")));
         }
-    }
-
-    fn split_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>) {
-        self.split_entries_if(allowed);
-    }
-
-    fn page_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>) {
-        self.page_entries_if(allowed);
-    }
-
-    fn share_blocks_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>) {
-        self.share_blocks_if(allowed);
     }
 
     fn follow_disk_limit(&self, limit: Box<dyn Fn() -> u64 + Send + Sync>) {

@@ -112,10 +112,10 @@ impl Index {
         self.runs.iter().map(|run| run.segment).collect()
     }
 
-    /// The index before the first live entry that is in none of `kept`, which are runs of this log. From there on,
+    /// The index before the first live entry that is in none of this log's runs. From there on,
     /// entries have to be received again when a snapshot is installed.
-    pub fn keepable_up_to<'a>(&self, kept: impl IntoIterator<Item = &'a Run>) -> u64 {
-        let keepable: Ranges = kept.into_iter().map(|run| run.first..=run.last).collect();
+    pub fn keepable_up_to(&self) -> u64 {
+        let keepable: Ranges = self.runs.iter().map(|run| run.first..=run.last).collect();
         let lacking = ranges::difference(self.live.iter().cloned(), &keepable);
         lacking.first().map_or(self.last(), |range| range.start().saturating_sub(1))
     }

@@ -22,7 +22,6 @@
 //! - `sparse`: what a copy can leave out of an entry.
 //! - `damage`: finding and replacing entries that cannot be read.
 //! - `quarantine`: setting a group's data aside.
-//! - `legacy`: staying readable for Warren 0.3.
 
 mod batch;
 mod blobs;
@@ -35,7 +34,6 @@ mod directory;
 pub mod fuzzing;
 mod index;
 mod keys;
-mod legacy;
 mod options;
 mod pages;
 mod quarantine;
@@ -157,9 +155,6 @@ pub struct RocksStore {
     /// Held while [`LogStore::maintain`] runs.
     upkeep: Mutex<()>,
     on_corruption: OnceLock<OnCorruption>,
-    may_split: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    may_page: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    may_share_blocks: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     disk_limit: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     liveness: sparse::Liveness,
     lost_writes: bool,
@@ -236,9 +231,6 @@ impl RocksStore {
             groups: RwLock::new(recovered.groups),
             upkeep: Mutex::new(()),
             on_corruption: OnceLock::new(),
-            may_split: OnceLock::new(),
-            may_page: OnceLock::new(),
-            may_share_blocks: OnceLock::new(),
             disk_limit: OnceLock::new(),
             liveness: sparse::Liveness::default(),
             lost_writes,
@@ -504,8 +496,7 @@ impl LogStore for RocksStore {
     }
 
     fn keepable_up_to(&self, group: GroupId) -> u64 {
-        let Some(index) = self.index(group) else { return 0 };
-        if self.may_page() { index.keepable_up_to(&index.runs) } else { legacy::keepable_up_to(&index) }
+        self.index(group).map_or(0, |index| index.keepable_up_to())
     }
 
     fn retain(&self, group: GroupId, live: LiveCommands) {

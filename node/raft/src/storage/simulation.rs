@@ -90,7 +90,7 @@ impl Databases {
             all.entry(path.to_owned()).or_insert_with(|| Simulated { path: path.to_owned(), ..Simulated::default() });
         // Recovery discards the entries of snapshots that were half received.
         database.log.crash(0);
-        Ok(Simulated { may_share_blocks: Arc::default(), on_corruption: Arc::default(), ..database.clone() })
+        Ok(Simulated { on_corruption: Arc::default(), ..database.clone() })
     }
 }
 
@@ -100,7 +100,6 @@ fn create_durably(directory: &Path, name: &str, content: &[u8]) -> io::Result<()
     directory.parent().map_or(Ok(()), fs::sync_dir)
 }
 
-type Allowed = Box<dyn Fn() -> bool + Send + Sync>;
 
 #[derive(Clone, Default)]
 pub(super) struct Simulated {
@@ -108,18 +107,13 @@ pub(super) struct Simulated {
     log: Arc<MemStore>,
     traffic: Arc<Mutex<Traffic>>,
     /// Each process sets its own.
-    may_share_blocks: Arc<OnceLock<Allowed>>,
     on_corruption: Arc<OnceLock<OnCorruption>>,
 }
 
 impl Simulated {
-    fn may_share_blocks(&self) -> bool {
-        self.may_share_blocks.get().is_some_and(|allowed| allowed())
-    }
-
     /// The bytes of a state that are not stored yet.
     fn new_bytes(&self, group: GroupId, state: &SplitState) -> u64 {
-        let stored = if self.may_share_blocks() { self.log.durable_state(group) } else { SplitState::default() };
+        let stored = self.log.durable_state(group);
         let stored: BTreeSet<_> = stored.blocks().iter().map(|(_, block)| block.digest()).collect();
         let new = state.blocks().iter().filter(|(_, block)| !stored.contains(block.digest()));
         (state.rest().len() + new.map(|(_, block)| block.bytes().len()).sum::<usize>()) as u64
@@ -148,14 +142,6 @@ impl Database for Simulated {
 
     fn has_lost_writes(&self) -> bool {
         false
-    }
-
-    fn split_entries_if(&self, _: Box<dyn Fn() -> bool + Send + Sync>) {}
-
-    fn page_entries_if(&self, _: Box<dyn Fn() -> bool + Send + Sync>) {}
-
-    fn share_blocks_if(&self, allowed: Allowed) {
-        let _ = self.may_share_blocks.set(allowed);
     }
 
     fn on_corruption(&self, hook: OnCorruption) {
@@ -246,7 +232,7 @@ impl LogStore for Simulated {
     }
 
     fn reused_state_bytes(&self, group: GroupId) -> u64 {
-        if self.may_share_blocks() { self.log.reused_state_bytes(group) } else { 0 }
+        self.log.reused_state_bytes(group)
     }
 
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError> {

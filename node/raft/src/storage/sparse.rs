@@ -105,7 +105,7 @@ pub(super) struct Survey<'a> {
 
 impl<'a> Survey<'a> {
     pub fn new(store: &'a RocksStore) -> Self {
-        let lists = if store.may_page() { store.liveness.lists.lock().clone() } else { FxHashMap::default() };
+        let lists = if store.config.holds_messages { store.liveness.lists.lock().clone() } else { FxHashMap::default() };
         let mut listed = FxHashMap::default();
         for (group, list) in &lists {
             let Some(index) = store.index(*group) else { continue };
@@ -189,7 +189,7 @@ impl RocksStore {
         mut take: impl FnMut(Entry, u64) -> bool,
     ) -> Result<(), StoreError> {
         let list = self.liveness.lists.lock().get(&group).cloned();
-        let list = list.filter(|_| self.may_page());
+        let list = list.filter(|_| self.config.holds_messages);
         self.scan_values(group, run, run.first, run.last, |key, value| {
             // Prune only entries at or below the floor. A later entry may still be replayed, or sent to a follower that
             // applies it.

@@ -60,22 +60,8 @@ pub(super) fn uncached() -> ReadOptions {
 }
 
 impl RocksStore {
-    /// Splits huge entries whenever `allowed` says so: Warren 0.1 cannot read them. Set once.
-    pub fn split_entries_if(&self, allowed: impl Fn() -> bool + Send + Sync + 'static) {
-        let _ = self.may_split.set(Box::new(allowed));
-    }
-
     pub(super) fn splits(&self, entry: &Entry) -> bool {
-        entry.data.len() > THRESHOLD && self.may_split.get().is_some_and(|allowed| allowed())
-    }
-
-    /// Stores batches in pages and shared blob files whenever `allowed` says so: Warren 0.3 cannot read them. Set once.
-    pub fn page_entries_if(&self, allowed: impl Fn() -> bool + Send + Sync + 'static) {
-        let _ = self.may_page.set(Box::new(allowed));
-    }
-
-    pub(super) fn may_page(&self) -> bool {
-        self.may_page.get().is_some_and(|allowed| allowed())
+        entry.data.len() > THRESHOLD && self.config.holds_messages
     }
 
     pub(super) fn write_parts(&self, writer: &mut Writer, key: &EntryKey, parts: &Parts) -> Result<(), StoreError> {

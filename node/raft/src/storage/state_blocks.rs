@@ -117,13 +117,3 @@ impl BlockList {
     }
 }
 
-impl RocksStore {
-    /// Stores the blocks of snapshots by themselves whenever `allowed` says so: Warren 0.4 cannot read them. Set once.
-    pub fn share_blocks_if(&self, allowed: impl Fn() -> bool + Send + Sync + 'static) {
-        let _ = self.may_share_blocks.set(Box::new(allowed));
-    }
-
-    pub(super) fn may_share_blocks(&self) -> bool {
-        self.may_share_blocks.get().is_some_and(|allowed| allowed())
-    }
-}

@@ -34,9 +34,14 @@ fn small() -> StoreConfig {
         // Tests of shared blob files lower it.
         min_blob_bytes: usize::MAX,
         blob_writers: 1,
+        holds_messages: false,
         sync: true,
         repair: WIPE,
     }
+}
+
+fn open_for_messages(dir: &TempDir) -> RocksStore {
+    RocksStore::open(dir.path(), StoreConfig { holds_messages: true, ..small() }).unwrap()
 }
 
 fn open(dir: &TempDir) -> RocksStore {
@@ -382,8 +387,6 @@ fn installed_snapshots_keep_the_applied_entries_where_they_are() {
     // Entries 21 to 30 were never committed.
     store.stage(G, 100, &entries(21..=40, 2, 2000)).unwrap();
     store.write(&[Write::Install(G, snapshot(100, 2, vec![5..=40], b""), Bytes::new(), 20)]).unwrap();
-    assert_eq!(store.keepable_up_to(G), 20, "Warren 0.3 would not find the received ones after another snapshot");
-    store.page_entries_if(Box::new(|| true));
     assert_eq!(store.keepable_up_to(G), 100);
 
     store.stage(G, 200, &entries(150..=151, 3, 2000)).unwrap();

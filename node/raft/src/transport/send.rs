@@ -58,7 +58,7 @@ impl Transport {
         outbox.push(frame, on_break)
     }
 
-    /// Starts dialling [`Lane::Metadata`], which all peers must know by now.
+    /// Starts dialling [`Lane::Metadata`], which only a node that runs the metadata's group needs.
     pub fn enable_metadata_lane(&self) {
         if !*self.inner.has_metadata_lane.borrow() {
             self.inner.has_metadata_lane.send_replace(true);

@@ -33,10 +33,7 @@ pub fn try_open(dir: &Path) -> Result<RocksStore, StoreError> {
         blob_writers: 2,
         ..StoreConfig::queues()
     };
-    let store = RocksStore::open(dir, config)?;
-    store.page_entries_if(|| true);
-    store.share_blocks_if(|| true);
-    Ok(store)
+    RocksStore::open(dir, config)
 }
 
 /// A small generator.

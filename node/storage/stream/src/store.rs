@@ -25,7 +25,6 @@ pub struct Store {
     /// A sync must not return while an earlier one still works on its files.
     syncing: Mutex<()>,
     links: Mutex<Links>,
-    pub(crate) may_save_times: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// What the next sync has to cover.
@@ -81,13 +80,7 @@ impl Store {
             unsynced: Mutex::default(),
             syncing: Mutex::default(),
             links: Mutex::default(),
-            may_save_times: Box::new(|| false),
         }
-    }
-
-    /// Caches the summaries of timestamps in files while `is_allowed` returns true. Releases before 0.8 have none.
-    pub fn saving_times_if(self, is_allowed: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Store { may_save_times: Box::new(is_allowed), ..self }
     }
 
     /// Waits for writes under way, and ignores later ones.

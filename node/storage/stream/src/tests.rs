@@ -79,7 +79,7 @@ fn append_at(store: &Store, times: &[u64]) -> Vec<StreamSegment> {
 fn a_read_by_time_skips_no_chunk_although_timestamps_go_back() {
     let times = [10, 20, 1, 30, 31, 50, 2, 3, 4, 5, 6, 7, 40, 60, 8];
     let directory = tempfile::tempdir().unwrap();
-    let store = Store::new(directory.path().join("a")).saving_times_if(|| true);
+    let store = Store::new(directory.path().join("a"));
     let segments = append_at(&store, &times);
     let check = || {
         for time in 1..=61 {
@@ -101,9 +101,12 @@ fn a_read_by_time_skips_no_chunk_although_timestamps_go_back() {
 fn a_read_by_time_needs_an_earlier_index_only_without_its_summary() {
     for saves in [true, false] {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store::new(directory.path().join("a")).saving_times_if(move || saves);
+        let store = Store::new(directory.path().join("a"));
         store.restore(append_at(&store, &[1, 2, 3, 4, 5, 6])).unwrap();
         fs::remove_file(store.files.path(0, INDEX)).unwrap();
+        if !saves {
+            fs::remove_file(store.files.path(0, TIMES)).unwrap();
+        }
 
         assert_eq!(first_read(&store, 0, 6).is_some(), saves);
         assert_eq!(store.marked().is_empty(), saves);

@@ -69,9 +69,7 @@ impl Store {
 
     /// The file is a cache, so it is not synced, and a failure only costs a later scan.
     fn save_summary(&self, segment: &StreamSegment, summary: Summary) {
-        if (self.may_save_times)() {
-            let _ = fs::write(self.files.path(segment.first_offset, TIMES), summary.encode(segment));
-        }
+        let _ = fs::write(self.files.path(segment.first_offset, TIMES), summary.encode(segment));
     }
 
     /// Turns a cursor's time into an offset. `None` if all chunks are earlier. A failure marks the segment.

@@ -246,6 +246,7 @@ impl<M: StateMachine> Group<M> {
         }
         if role == Role::Leader {
             self.proposals.encode_in(self.replica.state.version);
+            self.maybe_raise_version();
             self.machine_timer.start(self.replica.now_ms(shared));
         }
 

@@ -18,7 +18,7 @@ const OVERHEAD: usize = 96;
 /// While nothing is consumed, a partition keeps an eighth of its limit, or this much.
 const BACKLOG_BYTES: usize = 8 << 20;
 /// Batches read from disk that a partition keeps, and the most bytes of each. A consumer with a small prefetch asks for
-/// the same batch once per message, and what was stored before `warren_0.4.0` can only be read whole.
+/// the same batch once per message, and an entry without pages can only be read whole.
 const LOADED_BATCHES: usize = 4;
 const LOADED_BYTES: usize = 1 << 20;
 

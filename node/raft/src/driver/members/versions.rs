@@ -42,10 +42,17 @@ impl MemberVersions {
         self.0.iter().find(|known| known.uid == uid.0).map(|known| (known.min, known.max))
     }
 
-    /// The version that a ready leader is to raise its group to: all members are known to support more than it has.
-    /// `appended` is the version at the end of its log.
+    /// The version that a ready leader is to raise its group to: the oldest that its machine serves, or else the newest
+    /// that all members are known to support. `appended` is the version at the end of its log.
     pub fn target(&self, replica: &Replica<impl StateMachine>, appended: MachineVersion) -> Option<MachineVersion> {
-        if replica.role != Role::Leader || appended != replica.state.version {
+        if replica.role != Role::Leader || replica.raw.raft.lead_transferee.is_some() {
+            return None;
+        }
+        let oldest_served = replica.state.machine.oldest_served();
+        if appended < oldest_served {
+            return Some(oldest_served);
+        }
+        if appended != replica.state.version {
             return None;
         }
 
@@ -58,7 +65,7 @@ impl MemberVersions {
             highest = highest.min(max);
         }
         let target = MachineVersion(highest);
-        (target > replica.state.version && highest >= lowest && replica.raw.raft.lead_transferee.is_none())
+        (target > replica.state.version && highest >= lowest )
             .then_some(target)
     }
 }

@@ -134,7 +134,7 @@ impl<M: StateMachine> Proposals<M> {
         if self.queue.is_empty() || replica.role != Role::Leader || replica.raw.raft.lead_transferee.is_some() {
             return;
         }
-        if self.waits_for_more(replica, shared) {
+        if !self.may_append(replica) || self.waits_for_more(replica, shared) {
             return;
         }
         let cx = replica.cx(shared);
@@ -156,6 +156,11 @@ impl<M: StateMachine> Proposals<M> {
         if self.queue.is_empty() && self.queue.capacity() > 4096 {
             self.queue.shrink_to(64);
         }
+    }
+
+    /// Whether the end of the log has a version in which the machine appends commands.
+    fn may_append(&self, replica: &Replica<M>) -> bool {
+        self.appended_version >= replica.state.machine.oldest_served()
     }
 
     /// Whether the queued requests should wait, to share an entry with those that follow.
@@ -199,6 +204,9 @@ impl<M: StateMachine> Proposals<M> {
 
     /// Ticks the machine, and appends the resulting commands. `current` are the nodes whose followers keep up.
     pub fn propose_tick(&mut self, replica: &mut Replica<M>, current: &[NodeId], shared: &Shared) {
+        if !self.may_append(replica) {
+            return;
+        }
         let cx = replica.cx(shared);
         replica.state.machine.followers(current, &cx);
         replica.state.machine.tick(&mut self.builder, &cx);
@@ -207,7 +215,7 @@ impl<M: StateMachine> Proposals<M> {
 
     /// Appends a version entry, once the machine is ready for it.
     pub fn raise_version(&mut self, replica: &mut Replica<M>, target: MachineVersion) {
-        if !replica.state.machine.drain_for_upgrade() {
+        if self.may_append(replica) && !replica.state.machine.may_upgrade() {
             return;
         }
 

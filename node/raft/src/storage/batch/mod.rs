@@ -45,8 +45,6 @@ pub(super) struct Batch<'a> {
     in_blobs: Pointers,
     /// What goes to shared blob files before the batch. Empty unless [`prepare`](Self::prepare) opened some.
     appends: Vec<shared::Append>,
-    /// Whether the formats of Warren 0.4 are allowed. Asked once per batch, since it is a feature flag lookup.
-    may_page: bool,
 }
 
 impl RocksStore {
@@ -76,7 +74,7 @@ impl RocksStore {
                     Ok(())
                 }
                 Write::Snapshot(group, meta, state) => batch.snapshot(store, *group, meta, &state.clone().into()),
-                Write::SplitSnapshot(group, meta, state) if store.may_share_blocks() => {
+                Write::SplitSnapshot(group, meta, state) if store.config.holds_messages => {
                     batch.snapshot(store, *group, meta, state)
                 }
                 Write::SplitSnapshot(group, meta, state) => {
@@ -153,7 +151,6 @@ impl RocksStore {
             parts: Vec::new(),
             in_blobs: Pointers::default(),
             appends: Vec::new(),
-            may_page: self.may_page(),
         })
     }
 
@@ -172,7 +169,7 @@ impl RocksStore {
 impl Batch<'_> {
     /// Opens shared blob files if these entries are worth it, and reserves memory for the others.
     pub fn prepare<'e>(&mut self, store: &RocksStore, entries: impl Iterator<Item = &'e Entry> + Clone) {
-        if self.may_page && self.appends.is_empty() {
+        if store.config.holds_messages && self.appends.is_empty() {
             self.appends = store.shared.begin(self.writer.open, entries.clone());
         }
 
@@ -257,7 +254,7 @@ impl Batch<'_> {
     /// An entry's pages, if it is to have any. A group that wants blobs stores what it applies, and reads no command
     /// back.
     fn layout(&self, store: &RocksStore, group: GroupId, entry: &Entry) -> Option<Layout> {
-        if self.may_page && !store.blobs.is_wanted(group) { Layout::of(entry) } else { None }
+        if store.config.holds_messages && !store.blobs.is_wanted(group) { Layout::of(entry) } else { None }
     }
 
     fn put_pages(&mut self, key: EntryKey, layout: &Layout) {

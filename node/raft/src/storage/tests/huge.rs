@@ -11,8 +11,7 @@ fn log() -> Vec<Entry> {
 }
 
 fn with_log(dir: &TempDir, may_split: bool) -> RocksStore {
-    let store = open(dir);
-    store.split_entries_if(move || may_split);
+    let store = if may_split { open_for_messages(dir) } else { open(dir) };
     store.write(&[Write::Create(record(G)), Write::Append(G, log())]).unwrap();
     store
 }
@@ -26,9 +25,8 @@ fn assert_intact(store: &RocksStore) {
 fn a_split_entry_survives_a_restart_and_a_copy_and_goes_with_its_group() {
     let dir = TempDir::new().unwrap();
     assert_intact(&with_log(&dir, true));
-    let store = open(&dir);
+    let store = open_for_messages(&dir);
     assert_intact(&store);
-    store.split_entries_if(|| true);
     let mut budget = u64::MAX;
     store.copy_segment(1, &mut budget).unwrap();
     store.maintain().unwrap();
@@ -69,9 +67,8 @@ fn parts_that_a_crash_left_without_their_entry_are_ignored() {
         store.write_parts(&mut store.writer.lock(), &keys::EntryKey { segment, ..SECOND }, &parts).unwrap();
     }
     drop(store);
-    let store = open(&dir);
+    let store = open_for_messages(&dir);
     assert_eq!(store.groups().unwrap()[0].last_index, 1);
-    store.split_entries_if(|| true);
     append(&store, G, log().split_off(1));
     store.maintain().unwrap();
     drop(store);

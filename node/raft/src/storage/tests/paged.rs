@@ -25,11 +25,8 @@ pub(super) fn command(entry: &Entry, position: u16) -> Option<Bytes> {
 
 /// A store without a block cache, so that every read is counted.
 pub(super) fn open_paged(dir: &TempDir, allowed: bool) -> Arc<RocksStore> {
-    let config = StoreConfig { segment_bytes: 64 << 20, block_cache: 0, ..small() };
-    let store = RocksStore::open(dir.path(), config).unwrap();
-    store.split_entries_if(|| true);
-    store.page_entries_if(move || allowed);
-    Arc::new(store)
+    let config = StoreConfig { segment_bytes: 64 << 20, block_cache: 0, holds_messages: allowed, ..small() };
+    Arc::new(RocksStore::open(dir.path(), config).unwrap())
 }
 
 /// A store that has this log in a table file.

@@ -11,9 +11,7 @@ const OTHER: GroupId = GroupId(8);
 
 fn open_shared(dir: &TempDir, allowed: bool) -> Arc<RocksStore> {
     let config = StoreConfig { segment_bytes: 64 << 20, min_blob_bytes: MIN_BLOB_BYTES, blob_writers: 2, ..small() };
-    let store = RocksStore::open(dir.path(), config).unwrap();
-    store.page_entries_if(move || allowed);
-    Arc::new(store)
+    Arc::new(RocksStore::open(dir.path(), StoreConfig { holds_messages: allowed, ..config }).unwrap())
 }
 
 /// Ten entries of 400 kB.

@@ -8,9 +8,7 @@ const BLOCK_BYTES: usize = 4096;
 
 fn sharing(dir: &TempDir) -> RocksStore {
     // One segment, so that `unflushed` counts all that is written.
-    let store = RocksStore::open(dir.path(), StoreConfig { segment_bytes: 64 << 20, ..small() }).unwrap();
-    store.share_blocks_if(|| true);
-    store
+    RocksStore::open(dir.path(), StoreConfig { segment_bytes: 64 << 20, holds_messages: true, ..small() }).unwrap()
 }
 
 fn create(store: &RocksStore) {
@@ -85,7 +83,8 @@ fn a_state_is_stored_whole_until_blocks_are_allowed() {
     take(&store, 1, 0..3);
     assert_eq!((stored_blocks(&store), store.reused_state_bytes(G)), (0, 0));
 
-    store.share_blocks_if(|| true);
+    drop(store);
+    let store = open_for_messages(&dir);
     take(&store, 2, 0..3);
     assert_eq!(stored_blocks(&store), 3);
 }
