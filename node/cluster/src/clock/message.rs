@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::outages::Outages;
 use super::{TOLERANCE_MS, WALL_TOLERANCE_MS};
 
-/// Releases before 0.8 neither send nor read the fields from `node` on.
+/// What a node tells a peer about its time.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Time {
     /// The id of the sender's cluster; 0 while it has none.
@@ -21,7 +21,7 @@ pub(super) struct Time {
     pub max_lag_ms: u64,
     pub node: Option<u64>,
     pub wall_ms: Option<u64>,
-    /// If the sender is starting, cluster time by its clock alone. It needs `warren_0.8.0`.
+    /// If the sender is starting, cluster time by its clock alone. 
     pub measured_ms: Option<u64>,
     /// Sent only in reply to a starting node.
     pub history: Option<History>,

@@ -36,8 +36,7 @@ pub(super) struct State {
     /// Empty until the metadata is current.
     members: Vec<NodeId>,
     history: History,
-    /// The cluster time at which this node last saw a majority. `None` while the node is starting, and
-    /// before `warren_0.8.0` is enabled.
+    /// The cluster time at which this node last saw a majority. `None` while the node is starting.
     majority_seen_ms: Option<u64>,
     wall_clocks: WallClocks,
     /// A wall clock was set or is not known yet, so the next comparison should not wait.
@@ -152,7 +151,7 @@ impl State {
     }
 
     /// Makes the time final.
-    pub fn settle(&mut self, keeps_outages: bool) {
+    pub fn settle(&mut self) {
         self.follow_agreement();
         set_unconfirmed(false);
         self.is_coarse = false;
@@ -162,7 +161,7 @@ impl State {
             if agreement.is_disputed(self.voters()) {
                 tracing::warn!("no majority of clocks agrees; taking the earliest time");
             }
-            if let Some(stopped_ms) = self.history.served_until_ms.filter(|_| keeps_outages) {
+            if let Some(stopped_ms) = self.history.served_until_ms {
                 self.history.outages.add(stopped_ms..now_ms());
             }
         }

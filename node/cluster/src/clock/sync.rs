@@ -20,7 +20,6 @@ use super::message::Time;
 use super::outages::Outages;
 use super::state::State;
 use super::{COARSE_TOLERANCE_MS, now_ms};
-use crate::feature_flags::{FeatureFlags, Release};
 use crate::membership::contacts::contacts;
 use crate::metadata::Metadata;
 use crate::peer_calls::{Method, PeerCalls};
@@ -45,8 +44,6 @@ pub struct ClusterClock {
     data: PathBuf,
     transport: Transport,
     cluster: AtomicU64,
-    /// Whether `warren_0.8.0` was enabled at the start. Older nodes always take the earliest time, and keep no outages.
-    has_warren_0_8: bool,
     /// The lock is held while the time is adjusted.
     state: Mutex<State>,
     /// `None` until the node is in service.
@@ -66,7 +63,6 @@ impl ClusterClock {
     pub fn open(
         data: PathBuf,
         cluster: Option<u64>,
-        flags: &FeatureFlags,
         transport: Transport,
         calls: &PeerCalls,
     ) -> Arc<Self> {
@@ -84,7 +80,6 @@ impl ClusterClock {
             data,
             transport,
             cluster: cluster.unwrap_or(0).into(),
-            has_warren_0_8: flags.has(Release::V0_8),
             state: Mutex::new(state),
             saved: Mutex::new(None),
         });
@@ -113,7 +108,7 @@ impl ClusterClock {
             max_lag_ms: max_lag_ms(),
             node: Some(self.transport.me().0),
             wall_ms: Some(wall_ms()),
-            measured_ms: agreement.filter(|_| self.has_warren_0_8).map(Agreement::measured_ms).map(at),
+            measured_ms: agreement.map(Agreement::measured_ms).map(at),
             history: None,
         }
     }
@@ -144,8 +139,7 @@ impl ClusterClock {
         let mut in_service = Vec::new();
 
         while let Some(reply) = calls.next().await {
-            // A refusal counts as a reply: a node of an older version does not know this call, so asking again is
-            // useless.
+            // A refusal counts as a reply: it comes from an incompatible node, so asking again is useless.
             replied |= matches!(reply, Ok(_) | Err(CallError::Failed { .. }));
             let Ok(Some((time, read))) = reply else { continue };
 
@@ -194,7 +188,7 @@ impl ClusterClock {
             }
         }
         self.await_votes().await;
-        self.state.lock().settle(self.has_warren_0_8);
+        self.state.lock().settle();
 
         let now = Instant::now();
         *self.saved.lock() = Some(Saved { skews: Skews::default(), first_at: now, last_at: now });
@@ -256,7 +250,7 @@ impl ClusterClock {
     }
 
     /// Compares the time with the running nodes for as long as this one runs.
-    pub async fn keep_in_step(self: Arc<Self>, metadata: Metadata, flags: Arc<FeatureFlags>) {
+    pub async fn keep_in_step(self: Arc<Self>, metadata: Metadata) {
         let mut compared_at = Instant::now();
         let mut told_ms = wall_offset_ms();
         loop {
@@ -265,10 +259,8 @@ impl ClusterClock {
             if self.saved.lock().is_some() {
                 self.follow_members(&metadata);
             }
-            if flags.has(Release::V0_8) {
-                let has_majority = metadata.has_majority();
-                self.state.lock().observe_majority(has_majority);
-            }
+            let has_majority = metadata.has_majority();
+            self.state.lock().observe_majority(has_majority);
 
             // The peers learn of a step at once. Their median would otherwise lag when all clocks are corrected.
             let is_urgent = self.state.lock().take_urgency() || is_step(told_ms, wall_offset_ms());

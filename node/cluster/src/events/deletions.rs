@@ -119,7 +119,6 @@ impl Deletions {
 
                 let groups = open.keys().copied().collect();
                 let peers: Vec<NodeId> = metadata.nodes().iter().map(|node| node.id).filter(|id| *id != me).collect();
-                // A node of Warren 0.2 refuses the call.
                 let replies = DELETERS.ask_all(&transport, &peers, &groups, REPLY_TIMEOUT).await;
 
                 for (group, user) in replies.into_iter().flatten() {

@@ -84,7 +84,7 @@ const DEPRECATED: &[(&str, Phase, &str)] = &[
     ("amqp_filter_set_bug", Phase::PermittedByDefault, "AMQP 1.0 filter sets of streams without descriptors"),
     (
         features::CLASSIC_QUEUE_MIRRORING,
-        // The phase `Removed` keeps this flag enabled, which `khepri_db` and older nodes require. Listings show instead
+        // The phase `Removed` keeps this flag enabled, which `khepri_db` requires. Listings show instead
         // whether the configuration permits mirroring.
         Phase::Removed,
         "Policies with ha-mode, which replicate classic queues with Raft",
@@ -106,33 +106,33 @@ pub const KHEPRI_DB: &str = "khepri_db";
 /// Nodes report the version 4.4.0 to clients, several of which use that release's features only then.
 pub const RABBITMQ_4_4: &str = "rabbitmq_4.4.0";
 
-/// Stored formats and peer messages that Warren 0.1 cannot read.
+/// Since this flag, the store of classic queues has a directory.
 pub const WARREN_0_2: &str = "warren_0.2.0";
 
-/// Stored formats and peer messages that Warren 0.2 cannot read.
+/// Since this flag, the store of classic queues has a manifest.
 pub const WARREN_0_3: &str = "warren_0.3.0";
 
-/// Stored formats and peer messages that Warren 0.3 cannot read.
-pub const WARREN_0_4: &str = "warren_0.4.0";
-
-/// Stored formats and peer messages that Warren 0.4 cannot read.
-pub const WARREN_0_5: &str = "warren_0.5.0";
-
-/// Stored formats and peer messages that Warren 0.5 cannot read.
-pub const WARREN_0_6: &str = "warren_0.6.0";
-
-/// Stored formats and peer messages that Warren 0.6 cannot read.
-pub const WARREN_0_7: &str = "warren_0.7.0";
-
-/// Stored formats and peer messages that Warren 0.7 cannot read.
-pub const WARREN_0_8: &str = "warren_0.8.0";
-
-/// Stored formats and peer messages that Warren 0.8 cannot read.
+/// The flag that nodes of the previous release must have enabled, to run beside this one.
 pub const WARREN_0_9: &str = "warren_0.9.0";
 
+/// Stored formats and peer messages that Warren 0.9 cannot read.
+pub const WARREN_0_10: &str = "warren_0.10.0";
+
 /// Warren's own flags, one for each minor version, oldest first. Each depends on the one before it.
-const RELEASES: [&str; 9] =
-    ["warren_0.1.0", WARREN_0_2, WARREN_0_3, WARREN_0_4, WARREN_0_5, WARREN_0_6, WARREN_0_7, WARREN_0_8, WARREN_0_9];
+///
+/// All but the last are required: a node behaves as if they were enabled, and enables them when it starts on older data.
+const RELEASES: [&str; 10] = [
+    "warren_0.1.0",
+    WARREN_0_2,
+    WARREN_0_3,
+    "warren_0.4.0",
+    "warren_0.5.0",
+    "warren_0.6.0",
+    "warren_0.7.0",
+    "warren_0.8.0",
+    WARREN_0_9,
+    WARREN_0_10,
+];
 
 /// Warren's own flags that the release `version` does not have yet.
 pub fn releases_after(version: &str) -> impl Iterator<Item = &'static str> {
@@ -169,8 +169,6 @@ pub fn core() -> Vec<Entry> {
         doc_url: DOCS.to_owned(),
         ..Properties::flag(name, Stability::Stable, desc)
     }));
-    // The features of 4.4 wait for `warren_0.9.0`. The dependency also keeps this flag, which Warren 0.8 does not know,
-    // off in a cluster that is formed without that one.
     all.push(Properties {
         depends_on: needs(&["rabbitmq_4.3.0", WARREN_0_9]),
         doc_url: DOCS.to_owned(),
@@ -179,9 +177,12 @@ pub fn core() -> Vec<Entry> {
 
     all.extend(RELEASES.iter().enumerate().map(|(index, name)| {
         let version = name.trim_start_matches("warren_").trim_end_matches(".0");
+        let is_required = index + 1 < RELEASES.len();
+        let stability = if is_required { Stability::Required } else { Stability::Stable };
         Properties {
             depends_on: needs(&RELEASES[index.saturating_sub(1)..index]),
-            ..Properties::flag(name, Stability::Stable, &format!("Formats and messages of Warren {version}"))
+            require_level: RequireLevel::Soft,
+            ..Properties::flag(name, stability, &format!("Formats and messages of Warren {version}"))
         }
     }));
 
@@ -207,6 +208,8 @@ mod tests {
         let word = |name: &str| registry.get(name).map(|e| (e.properties.stability, e.properties.require_word()));
         assert_eq!(word("quorum_queue"), Some((Stability::Required, "hard")));
         assert_eq!(word("rabbitmq_4.2.0"), Some((Stability::Required, "soft")));
+        assert_eq!(word("warren_0.9.0"), Some((Stability::Required, "soft")));
+        assert_eq!(word("warren_0.10.0"), Some((Stability::Stable, "none")));
         assert_eq!(word("khepri_db"), Some((Stability::Stable, "none")));
         assert_eq!(word("rabbitmq_4.3.0"), Some((Stability::Stable, "none")));
         assert_eq!(word("transient_nonexcl_queues"), Some((Stability::Experimental, "none")));

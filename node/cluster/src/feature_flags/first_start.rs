@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::catalogue::{KHEPRI_DB, WARREN_0_2};
+use super::catalogue::KHEPRI_DB;
 use super::file::Enabled;
 use super::registry::{CORE, Registry, Stability};
 
@@ -27,6 +27,14 @@ impl Forced {
     /// Whether the list has `-khepri_db`. A plain list that omits the flag does not select the legacy store.
     pub fn selects_legacy_store(&self) -> bool {
         matches!(self, Forced::Changes { without, .. } if without.contains(KHEPRI_DB))
+    }
+
+    /// The required flags that the list tries to leave disabled.
+    pub(super) fn ineffective<'a>(&'a self, registry: &Registry) -> Vec<&'a str> {
+        let Forced::Changes { without, .. } = self else { return Vec::new() };
+        let is_required =
+            |name: &&str| registry.get(name).is_some_and(|entry| entry.properties.stability == Stability::Required);
+        without.iter().map(String::as_str).filter(is_required).collect()
     }
 
     /// Reads `a,b`, which may be empty, or `+a,-b`.
@@ -120,7 +128,7 @@ pub fn initial(
         Forced::Only(only) => {
             known(only)?;
             // Add Warren's own flags to a list that names none of them. Such a list was written for RabbitMQ, and
-            // classic queues are not durable without those flags.
+            // does not mean to turn them off.
             let is_for_rabbitmq = !only.iter().any(|name| is_warrens(name));
             let implied = of(Stability::Stable).filter(|name| is_for_rabbitmq && is_warrens(name));
             implied.chain(only.iter().cloned()).collect()
@@ -162,10 +170,6 @@ pub fn initial(
         names.remove(&out);
     }
 
-    // The legacy store requires `warren_0.2.0`, which keeps older binaries without that store from joining.
-    if forced.selects_legacy_store() && !names.contains(WARREN_0_2) {
-        return Err(StartRefused::Forced(format!("`-{KHEPRI_DB}` requires `{WARREN_0_2}` on all nodes")));
-    }
     Ok(names)
 }
 
@@ -246,15 +250,15 @@ mod tests {
             initial(&registry, &forced, |_| true).unwrap().into_iter().filter(|name| is_warrens(name)).collect()
         };
         let all = own(Forced::No);
-        assert!(all.iter().any(|name| name == WARREN_0_2));
-        for list in ["", "khepri_db", "quorum_queue,stream_queue", "-rabbitmq_4.3.0", "-khepri_db"] {
+        assert_eq!(all.len(), 10);
+        for list in ["", "khepri_db", "quorum_queue,stream_queue", "-rabbitmq_4.3.0", "-khepri_db", "-warren_0.9.0"] {
             assert_eq!(own(Forced::parse(list).unwrap()), all, "{list}");
         }
-        for list in ["-warren_0.2.0", "khepri_db,warren_0.1.0"] {
-            assert_eq!(own(Forced::parse(list).unwrap()), ["warren_0.1.0"], "{list}");
+        let required: Vec<String> = all.iter().filter(|name| *name != "warren_0.10.0").cloned().collect();
+        for list in ["-warren_0.10.0", "khepri_db,warren_0.1.0"] {
+            assert_eq!(own(Forced::parse(list).unwrap()), required, "{list}");
         }
-        assert!(all.iter().any(|name| name == "warren_0.4.0"));
-        assert_eq!(own(Forced::parse("-warren_0.3.0").unwrap()), ["warren_0.1.0", "warren_0.2.0"]);
+        assert_eq!(Forced::parse("-warren_0.9.0,-khepri_db").unwrap().ineffective(&registry), ["warren_0.9.0"]);
     }
 
     #[test]
@@ -269,7 +273,7 @@ mod tests {
                 "{list}"
             );
         }
-        for list in ["rabbitmq_4.3.0", "-rabbitmq_4.3.0", "-warren_0.9.0"] {
+        for list in ["rabbitmq_4.3.0", "-rabbitmq_4.3.0"] {
             assert!(!flags(list).contains(RABBITMQ_4_4), "{list}");
         }
     }

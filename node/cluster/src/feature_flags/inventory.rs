@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::catalogue::WARREN_0_9;
 use super::registry::{Properties, RequireLevel, Stability};
 
 /// The error code for nodes whose flags are incompatible.
@@ -67,6 +68,18 @@ impl Inventory {
         }
     }
 
+    /// Whether the node runs Warren 0.9.
+    pub fn is_of_previous_release(&self) -> bool {
+        major_and_minor(&self.version) == Some((0, 9))
+    }
+
+    /// Whether the node runs the previous release, and still uses formats and messages that are older than it.
+    ///
+    /// A node without data does not count. It has not even the hard-required flags, and adopts those of its cluster.
+    fn has_unfinished_upgrade(&self) -> bool {
+        self.is_of_previous_release() && self.enabled.contains("feature_flags_v2") && self.has_off(WARREN_0_9)
+    }
+
     /// Whether the node knows the flag and has it off.
     pub fn has_off(&self, name: &str) -> bool {
         self.flags.contains_key(name) && !self.enabled.contains(name)
@@ -85,13 +98,15 @@ pub enum Incompatible {
         /// The other node and its version.
         other: (String, String),
     },
+    /// The name of a node of the previous release that has not enabled that release's flag.
+    UnfinishedUpgrade(String),
 }
 
 impl Incompatible {
     /// The error code.
     pub fn word(&self) -> &'static str {
         match self {
-            Incompatible::Flags(_) => INCOMPATIBLE_FLAGS,
+            Incompatible::Flags(_) | Incompatible::UnfinishedUpgrade(_) => INCOMPATIBLE_FLAGS,
             Incompatible::Version { .. } => INCOMPATIBLE_VERSION,
         }
     }
@@ -108,6 +123,10 @@ impl Incompatible {
             Incompatible::Version { one: (a, va), other: (b, vb) } => {
                 format!("{a} runs version {va} and {b} version {vb}; only adjacent minor versions are compatible")
             }
+            Incompatible::UnfinishedUpgrade(node) => format!(
+                "{node} has not enabled the feature flag {WARREN_0_9}, which this release requires; run `warren ctl \
+                 enable_feature_flag all` while all nodes run 0.9, and then upgrade"
+            ),
         }
     }
 }
@@ -125,6 +144,9 @@ impl std::error::Error for Incompatible {}
 pub fn check_compatible(own: &Inventory, theirs: &[Inventory]) -> Result<(), Incompatible> {
     for other in theirs {
         check_versions((&own.node, &own.version), (&other.node, &other.version))?;
+        if other.has_unfinished_upgrade() {
+            return Err(Incompatible::UnfinishedUpgrade(other.node.clone()));
+        }
     }
 
     let mut missing: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -234,6 +256,18 @@ pub(crate) mod tests {
         assert!(check_compatible(&old, std::slice::from_ref(&on)).is_err());
         old.enabled.insert("x".into());
         assert_eq!(check_compatible(&old, &[on]), Ok(()), "a node that was downgraded");
+    }
+
+    #[test]
+    fn a_member_of_the_previous_release_needs_its_flag() {
+        let known = ["feature_flags_v2", WARREN_0_9];
+        let at = |version: &str, enabled: &[&str]| Inventory { version: version.into(), ..node("b", &known, enabled) };
+        let check = |peer| check_compatible(&Inventory { node: "a".into(), ..at("0.10.0", &known[..1]) }, &[peer]);
+
+        assert_eq!(check(at("0.9.0", &known[..1])), Err(Incompatible::UnfinishedUpgrade("b".into())));
+        assert_eq!(check(at("0.9.0", &known)), Ok(()));
+        assert_eq!(check(at("0.9.0", &[])), Ok(()), "a node without data");
+        assert_eq!(check(at("0.10.0", &known[..1])), Ok(()), "a whole cluster that starts on older data");
     }
 
     #[test]

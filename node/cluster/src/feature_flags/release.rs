@@ -7,40 +7,17 @@ use super::catalogue;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "the variants are version numbers")]
 pub enum Release {
-    V0_2,
-    V0_3,
-    V0_4,
-    V0_5,
-    V0_6,
-    V0_7,
-    V0_8,
-    V0_9,
+    V0_10,
 }
 
 impl Release {
     /// All releases in the order of their variants, so that a variant is its own index.
-    pub(super) const ALL: [Release; 8] = [
-        Release::V0_2,
-        Release::V0_3,
-        Release::V0_4,
-        Release::V0_5,
-        Release::V0_6,
-        Release::V0_7,
-        Release::V0_8,
-        Release::V0_9,
-    ];
+    pub(super) const ALL: [Release; 1] = [Release::V0_10];
 
     /// The name of the release's feature flag.
     pub const fn flag(self) -> &'static str {
         match self {
-            Release::V0_2 => catalogue::WARREN_0_2,
-            Release::V0_3 => catalogue::WARREN_0_3,
-            Release::V0_4 => catalogue::WARREN_0_4,
-            Release::V0_5 => catalogue::WARREN_0_5,
-            Release::V0_6 => catalogue::WARREN_0_6,
-            Release::V0_7 => catalogue::WARREN_0_7,
-            Release::V0_8 => catalogue::WARREN_0_8,
-            Release::V0_9 => catalogue::WARREN_0_9,
+            Release::V0_10 => catalogue::WARREN_0_10,
         }
     }
 }

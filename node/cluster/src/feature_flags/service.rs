@@ -75,6 +75,9 @@ pub enum FlagsError {
     /// This node is incompatible with the other nodes.
     #[error("{0}")]
     Incompatible(String),
+    /// A running peer of an earlier release cannot work beside this one.
+    #[error("the cluster is not ready for this release, so the node's data was left unchanged: {0}")]
+    ClusterNotReady(String),
     /// Deprecated features that are denied here and in use.
     #[error("{0}")]
     InUse(EnableError),
@@ -211,6 +214,11 @@ impl FeatureFlags {
         !self.inventory().unsupported.contains(name)
     }
 
+    /// Whether a flag is enabled on this node. Until [`agree`](Self::agree), that is what the previous run has stored.
+    pub fn is_enabled(&self, name: &str) -> bool {
+        self.registry().id(name).is_some_and(|id| self.member.states().is_on(id))
+    }
+
     /// Whether every node reads the formats and peer messages of `release`. The check is one atomic load.
     pub fn has(&self, release: Release) -> bool {
         self.releases[release as usize].is_some_and(|id| self.member.states().is_on(id))
@@ -245,6 +253,9 @@ impl FeatureFlags {
     pub fn found(&self, forced: &Forced, others: &[BTreeSet<String>]) -> Result<(), FlagsError> {
         let everywhere = |name: &str| self.supports(name) && others.iter().all(|other| other.contains(name));
         let names = first_start::initial(self.registry(), forced, everywhere)?;
+        for feature_flag in forced.ineffective(self.registry()) {
+            tracing::warn!(feature_flag, "a required feature flag cannot be left disabled");
+        }
         self.begin_with(&names)?;
         *self.wanted.lock() = names;
         Ok(())

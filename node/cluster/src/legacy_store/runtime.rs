@@ -22,7 +22,6 @@ use super::messages::{Header, Request, Response, View};
 use super::round::RoundResult;
 use crate::abandon::{EXIT_INTERNAL, EXIT_LOG_WRITE_FAILED, abandon};
 use crate::alarms::{self, Alarms};
-use crate::feature_flags::catalogue::{WARREN_0_6, WARREN_0_9};
 use crate::feature_flags::states::States;
 use crate::metadata::Metadata;
 use crate::metadata::gate::MetaResult;
@@ -149,11 +148,11 @@ impl Environment for NodeEnvironment {
     }
 
     fn has_majority_writes(&self) -> bool {
-        self.flags.registry().id(WARREN_0_6).is_some_and(|id| self.flags.is_on(id))
+        true
     }
 
     fn records_majorities(&self) -> bool {
-        self.flags.registry().id(WARREN_0_9).is_some_and(|id| self.flags.is_on(id))
+        true
     }
 
     fn pause(&self) {

@@ -120,15 +120,11 @@ impl Introduction for Callers {
         if let Some(address) = fields[ADDRESS].as_str() {
             self.announced.lock().insert(name.to_owned(), address.to_owned());
             self.has_announcements.notify_one();
-        }
 
-        // Warren 0.2 announces no address, so it is guessed: nodes on different hosts usually have the same port.
-        let guess = || Some(format!("{}:{}", name.split_once('@')?.1, self.own.address.rsplit_once(':')?.1));
-        let mut heard = self.heard.lock();
-        if let Some(address) = fields[ADDRESS].as_str().map(str::to_owned).or_else(guess)
-            && heard.len() < MAX_CALLERS
-        {
-            heard.insert(name.to_owned(), address);
+            let mut heard = self.heard.lock();
+            if heard.len() < MAX_CALLERS {
+                heard.insert(name.to_owned(), address.to_owned());
+            }
         }
         Ok(())
     }

@@ -169,7 +169,7 @@ impl Introduction for Fence {
     }
 }
 
-/// Adds a field to an introduction, which is a JSON object. Older releases ignore the fields that they do not know.
+/// Adds a field to an introduction, which is a JSON object. Peers ignore the fields that they do not know.
 pub(super) fn with_field(introduction: Bytes, name: &str, value: Value) -> Bytes {
     let Ok(mut fields) = serde_json::from_slice::<Map<String, Value>>(&introduction) else { return introduction };
     fields.insert(name.to_owned(), value);

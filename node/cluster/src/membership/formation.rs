@@ -73,8 +73,7 @@ pub struct Hello {
     /// The names of its cluster's nodes, as far as it knows.
     #[serde(default)]
     pub nodes: BTreeSet<String>,
-    /// The node that it expects to form the cluster, which may be itself. Only a blank node with a fixed list says so,
-    /// and releases before 0.5 do not.
+    /// The node that it expects to form the cluster, which may be itself. Only a blank node with a fixed list says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founder: Option<String>,
 }

@@ -1,6 +1,4 @@
 //! Compresses commands that have many operations. Each operation spells out its paths, so most bytes are repeats.
-//!
-//! Warren 0.7 cannot read a compressed command, so none is written before the flag `warren_0.8.0` is enabled.
 
 use bytes::Bytes;
 use miniz_oxide::deflate::compress_to_vec;

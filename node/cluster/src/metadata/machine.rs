@@ -139,7 +139,7 @@ impl StateMachine for MetaMachine {
     }
 
     fn needs_current_followers(&self) -> bool {
-        self.shared.has(Release::V0_7)
+        true
     }
 
     fn is_small(request: &Bytes) -> bool {

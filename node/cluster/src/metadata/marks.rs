@@ -32,7 +32,7 @@ impl Marks for RouteMarks {
 
         // The revisions of the legacy store can go back, so a peer might never reach them.
         let shared = self.shared.upgrade()?;
-        if !shared.has(Release::V0_7) || shared.is_legacy() {
+        if  shared.is_legacy() {
             return None;
         }
         self.lag.next_mark(sent)

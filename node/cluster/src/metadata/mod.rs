@@ -52,7 +52,6 @@ use resend::Resends;
 use visibility::Visibility;
 
 use crate::events::{Attributed, INTERNAL_USER, RequestDetails, acting_user};
-use crate::feature_flags::{FeatureFlags, Release};
 
 /// Shortest pause before a command that was not applied yet is sent again. The machine applies it once.
 const RETRY: Duration = Duration::from_millis(200);
@@ -131,7 +130,6 @@ struct Shared {
     current: AtomicBool,
     /// The settings of quorum queues that apply where neither arguments nor policies set a value.
     queue_defaults: Config,
-    flags: OnceLock<Weak<FeatureFlags>>,
     visibility: OnceLock<Visibility>,
     lag: Arc<lag::Lag>,
     followed: Followed,
@@ -164,10 +162,6 @@ pub struct WriteLimits {
 }
 
 impl Shared {
-    fn has(&self, release: Release) -> bool {
-        self.flags.get().and_then(Weak::upgrade).is_some_and(|flags| flags.has(release))
-    }
-
     /// The index that all other running nodes are known to have applied; `u64::MAX` if replies do not wait for them.
     fn visible_index(&self) -> u64 {
         self.visibility.get().map_or(u64::MAX, |visibility| visibility.min_applied(self.others().into_iter()))
@@ -237,7 +231,6 @@ impl Metadata {
                 nodes: watch::Sender::new(()),
                 current: AtomicBool::new(false),
                 queue_defaults,
-                flags: OnceLock::new(),
                 visibility: OnceLock::new(),
                 lag: Arc::default(),
                 followed: Followed::default(),
@@ -268,11 +261,6 @@ impl Metadata {
         MetaMachine::new(Arc::clone(&self.shared))
     }
 
-    /// Sets the flags that decide which messages the other nodes understand. Only the first call has an effect.
-    pub fn follow_flags(&self, flags: &Arc<FeatureFlags>) {
-        let _ = self.shared.flags.set(Arc::downgrade(flags));
-    }
-
     /// Sets the group's host and the transport. Only the first call has an effect.
     pub fn connect(&self, host: Host<MetaMachine>, transport: Transport) {
         let _ = self.transport.set(transport);
@@ -281,12 +269,10 @@ impl Metadata {
 
     /// Makes replies [wait for the other nodes](visibility), for at most `wait` if that is set. Only the first call has
     /// an effect.
-    pub fn show_to_others(&self, transport: Transport, wait: Option<Duration>, flags: &Arc<FeatureFlags>) {
+    pub fn show_to_others(&self, transport: Transport, wait: Option<Duration>) {
         if wait != Some(Duration::ZERO) {
-            let flags = Arc::downgrade(flags);
-            let may_announce = Box::new(move || flags.upgrade().is_some_and(|flags| flags.has(Release::V0_6)));
             let lag = Arc::clone(&self.shared.lag);
-            let _ = self.shared.visibility.set(Visibility::new(transport, wait, lag, may_announce));
+            let _ = self.shared.visibility.set(Visibility::new(transport, wait, lag));
         }
     }
 
@@ -464,9 +450,7 @@ impl Metadata {
             self.shared.pending.lock().end(seq);
             return (Err(WriteError::Refused(MetaError::TxnTooLarge)), 0);
         }
-        if self.shared.has(Release::V0_8) {
-            command = compression::compress(command, write.ops().len());
-        }
+        command = compression::compress(command, write.ops().len());
 
         let mut copies = 0;
         let mut resends = Resends::default();

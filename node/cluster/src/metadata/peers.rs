@@ -84,7 +84,7 @@ impl Metadata {
             self.write_within(Write::new(Vec::new()), timeout).await?;
         }
         let revision = self.shared.projections.peek().applied();
-        if self.is_legacy() || !self.shared.has(Release::V0_7) {
+        if self.is_legacy()  {
             return self.await_revision(nodes, revision, timeout).await;
         }
 

@@ -121,7 +121,7 @@ impl Shared {
         for change in binding_changes(changes) {
             self.lag.note_routes_changed(&change.of.vhost, revision);
         }
-        if policies && self.has(Release::V0_8) {
+        if policies  {
             self.lag.note_policies_changed(revision);
         }
         self.lag.set_applied(revision);

@@ -11,8 +11,7 @@
 //! | [`ANNOUNCE`] | answers at once, and holds its publishes (`lag`) until it has caught up | while the node is reachable |
 //! | [`APPLIED`] | answers once it has applied the write | for [`DEFAULT_WAIT`] |
 //!
-//! If `metadata_store.visibility_wait` is set, it replaces both limits in the last column. `ANNOUNCE` is only sent once
-//! the feature flag `warren_0.6.0` is enabled.
+//! If `metadata_store.visibility_wait` is set, it replaces both limits in the last column. 
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -60,8 +59,6 @@ pub(super) struct Visibility {
     /// `metadata_store.visibility_wait`, if it is set.
     wait: Option<Duration>,
     lag: Arc<Lag>,
-    /// Whether all nodes know [`ANNOUNCE`].
-    may_announce: Box<dyn Fn() -> bool + Send + Sync>,
     /// This node's applied index.
     applied: AtomicU64,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
@@ -99,14 +96,12 @@ impl Visibility {
         transport: Transport,
         wait: Option<Duration>,
         lag: Arc<Lag>,
-        may_announce: Box<dyn Fn() -> bool + Send + Sync>,
     ) -> Self {
         Visibility {
             transport,
             runtime: Handle::current(),
             wait,
             lag,
-            may_announce,
             applied: Default::default(),
             peers: Default::default(),
             waiting: Default::default(),
@@ -182,7 +177,7 @@ impl Visibility {
     /// unreachable. `timeout` applies unless a wait is configured.
     pub async fn announce(&self, revision: Reference, index: u64, nodes: &[NodeId], timeout: Duration) {
         let behind = self.behind(index, nodes);
-        if behind.is_empty() || !(self.may_announce)() {
+        if behind.is_empty()  {
             return;
         }
         for (_, peer) in &behind {

@@ -62,7 +62,7 @@ impl EffectiveSettings {
         let values = SETTINGS.iter().filter_map(|setting| {
             let argument = setting.argument.map(|argument| argument.name);
             let key = setting.key.map(|key| key.name);
-            let takes_argument = matches!(setting.support(queue.kind), Support::Yes | Support::Flagged);
+            let takes_argument = setting.support(queue.kind) == Support::Yes;
             let declared = argument.filter(|_| takes_argument).and_then(|name| arguments.get(name));
             let set = key.filter(|_| setting.key_acts_on(Target::of(queue.kind))).and_then(|name| policies.get(name));
             let value = match setting.precedence_in(queue.kind) {

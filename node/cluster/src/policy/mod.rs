@@ -33,7 +33,7 @@ pub use leader_locator::LeaderLocator;
 pub use merge::merged;
 pub use mirroring::{Mirrors, has_mirroring_keys, mirroring_notes};
 pub use options::{
-    ATOMIC_COMMIT_KEY, MAX_OPTION, QuorumSettings, dead_letters_rejected, has_schedule_ids, predates_options,
+    ATOMIC_COMMIT_KEY, MAX_OPTION, QuorumSettings, has_schedule_ids,
     quorum_options,
 };
 pub use priority_mode::priority_mode;

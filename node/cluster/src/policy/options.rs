@@ -1,14 +1,12 @@
 //! Fair groups, the delivery rate, schedule ids, atomic commits and `reject-publish-dlx` of quorum queues, from
 //! arguments and policies.
 
-use std::sync::Arc;
-
 use serde_json::Value;
 use warren_metastore::projections::Applied;
 use warren_metastore::records::{Definition, Hold, Queue, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::PauseEpoch;
-use warren_queues::quorum::{ClassicRules, Config, DeliveryRate, Features, MV6, Options};
+use warren_queues::quorum::{ClassicRules, Config, DeliveryRate, Features, Options};
 
 use super::sources::Sources;
 
@@ -24,21 +22,14 @@ const REJECT_PUBLISH_DLX: &str = "reject-publish-dlx";
 /// The settings that a replicated queue's leader must write to its Raft log, all read from one metadata revision.
 #[derive(Debug, Clone, Default)]
 pub struct QuorumSettings {
-    /// The queue's virtual host, for warnings.
-    pub vhost: Arc<str>,
-    /// The queue's name, for warnings.
-    pub name: Arc<str>,
-    /// The settings of machine version 1.
+    /// Limits, expiry, dead-lettering and retries.
     pub config: Config,
-    /// The settings of machine version 4.
+    /// Deduplication, forwarding and the pause.
     pub features: Features,
     /// The rules of a mirrored queue. A quorum queue has none.
     pub classic_rules: Option<ClassicRules>,
-    /// The settings of machine version 6.
+    /// Fair groups, the delivery rate, schedule ids, atomic commits and `reject-publish-dlx`.
     pub options: Options,
-    /// Whether the queue's overflow was set to `reject-publish-dlx` before Warren supported that on quorum queues. Such
-    /// a queue keeps behaving as with `drop-head`.
-    pub has_outdated_overflow: bool,
 }
 
 impl QuorumSettings {
@@ -48,8 +39,6 @@ impl QuorumSettings {
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = super::merged(applied);
         let pause = PauseEpoch(queue.pause().epoch);
-        let named =
-            QuorumSettings { vhost: Arc::clone(&queue.vhost), name: Arc::clone(&queue.name), ..Self::default() };
 
         if queue.kind == QueueKind::Classic {
             let classic = super::classic_config(&arguments, &policies);
@@ -58,34 +47,14 @@ impl QuorumSettings {
                 config: Config::mirrored(&classic),
                 features: Features { pause, deduplication, ..Features::default() },
                 classic_rules: Some(ClassicRules::new(&classic, queue.auto_delete)),
-                ..named
+                options: Options::default(),
             };
         }
 
         let config = super::quorum_config(&arguments, &policies, default);
         let features = Features { pause, ..super::quorum_features(&arguments, &policies) };
-        let mut options = quorum_options(&arguments, &policies);
-
-        // An older queue ignores `reject-publish-dlx` until a policy sets it anew. Its publishers have never been
-        // refused, and an upgrade alone must not change that.
-        let mut both = applied.policy.iter().chain(&applied.operator_policy);
-        let has_outdated_overflow = options.dead_letters_rejected
-            && predates_options(queue)
-            && !both.any(|policy| policy.rejects_in_older_queues());
-        options.dead_letters_rejected &= !has_outdated_overflow;
-
-        QuorumSettings { config, features, options, has_outdated_overflow, ..named }
+        QuorumSettings { config, features, classic_rules: None, options: quorum_options(&arguments, &policies) }
     }
-}
-
-/// Whether it is a quorum queue that was created below machine version 6.
-pub fn predates_options(queue: &Queue) -> bool {
-    queue.kind == QueueKind::Quorum && queue.machine_version < MV6.0
-}
-
-/// Whether a policy sets the overflow `reject-publish-dlx`.
-pub fn dead_letters_rejected(definition: &Definition) -> bool {
-    definition.get("overflow").is_some_and(|overflow| overflow == REJECT_PUBLISH_DLX)
 }
 
 /// Whether a quorum queue or a delayed exchange has opted in to schedule ids.
@@ -122,6 +91,8 @@ fn rate(messages: Option<u64>, period_ms: Option<u64>) -> Option<DeliveryRate> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use bytes::BytesMut;
     use serde_json::json;
     use warren_metastore::records::{Policy, Stored};
@@ -172,19 +143,11 @@ mod tests {
     }
 
     #[test]
-    fn an_older_queue_rejects_only_once_its_policy_is_set_again() {
+    fn reject_publish_dlx_holds_in_a_queue_of_any_age() {
         let declared = FieldTable::new().with("x-overflow", REJECT_PUBLISH_DLX);
-        let old = policy(json!({"overflow": REJECT_PUBLISH_DLX}));
-        let renewed = old.clone().rejecting_in_older_queues();
-        for (version, arguments, policy, rejects) in [
-            (5, &declared, None, false),
-            (6, &declared, None, true),
-            (5, &FieldTable::new(), Some(old.clone()), false),
-            (6, &FieldTable::new(), Some(old), true),
-            (5, &FieldTable::new(), Some(renewed), true),
-        ] {
-            let found = settings(version, arguments, [policy, None]);
-            assert_eq!((found.options.dead_letters_rejected, found.has_outdated_overflow), (rejects, !rejects));
+        let by_policy = Some(policy(json!({"overflow": REJECT_PUBLISH_DLX})));
+        for (arguments, policy) in [(declared, None), (FieldTable::new(), by_policy)] {
+            assert!(settings(1, &arguments, [policy, None]).options.dead_letters_rejected);
         }
     }
 }

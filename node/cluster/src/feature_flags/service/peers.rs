@@ -5,16 +5,20 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use warren_proto::ids::NodeId;
+use warren_queues::quorum::OLDEST_SERVED;
 use warren_raft::transport::{CallError, CallTarget, Incompatibility, Introduction, Transport};
 
-use super::FeatureFlags;
+use super::{FeatureFlags, FlagsError};
+use crate::feature_flags::Release;
 use crate::feature_flags::advertised::AdvertisedFlags;
+use crate::feature_flags::catalogue::WARREN_0_9;
 use crate::feature_flags::controller::Nodes;
-use crate::feature_flags::inventory::{Incompatible, Inventory, check_compatible};
+use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION, Incompatible, Inventory, check_compatible};
 use crate::feature_flags::member::{Ask, AskError, AskReply, Member};
+use crate::membership::formation::Peer;
 use crate::metadata::Metadata;
 use crate::peer_calls::{Method, PeerCalls, Refusal, ReplySender, ReplyStream, UNREADABLE};
 
@@ -28,6 +32,8 @@ pub const JOIN_TURN: Method<Inventory, BTreeSet<String>> =
 const JOIN_TIME: Duration = Duration::from_secs(300);
 /// How long a joining node may keep the flags locked.
 const JOIN_HOLD: Duration = Duration::from_secs(120);
+/// How long a starting node waits for a peer to say whether it is ready for this release.
+const READINESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a pending call checks whether its node is down.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -38,6 +44,42 @@ impl FeatureFlags {
         JOIN_TURN.serve_stream(calls, self, |flags, guest, replies| async move {
             flags.reply_to_join(&guest, &replies).await
         });
+    }
+
+    /// Fails if one of `peers` runs an earlier release, and could not work beside this node. Call it before any data
+    /// is changed, so that the earlier release can start again.
+    ///
+    /// Peers that do not reply are not waited for, since the whole cluster may have been stopped for the upgrade.
+    #[warren_env::boxed]
+    pub async fn check_peers_are_ready(&self, transport: &Transport, peers: &[Peer]) -> Result<(), FlagsError> {
+        if self.has(Release::V0_10) {
+            return Ok(());
+        }
+        let problems = join_all(peers.iter().map(|peer| self.why_not_ready(transport, peer))).await;
+        problems.into_iter().flatten().next().map_or(Ok(()), |why| Err(FlagsError::ClusterNotReady(why)))
+    }
+
+    async fn why_not_ready(&self, transport: &Transport, peer: &Peer) -> Option<String> {
+        let address = || CallTarget::Address(peer.address.clone());
+        match ASK.ask(transport, address(), &Ask::Inventory, READINESS_TIMEOUT).await {
+            // Once this node has the flag, a peer without it has been left behind, and must not keep this node down.
+            Err(CallError::Failed { code, message }) if code == INCOMPATIBLE_FLAGS || code == INCOMPATIBLE_VERSION => {
+                return (!self.is_enabled(WARREN_0_9)).then_some(message);
+            }
+            Ok(AskReply::Inventory(theirs)) if theirs.is_of_previous_release() => {}
+            _ => return None,
+        }
+
+        // This node would raise its queues beyond the peer's limit, which would stop the peer's replicas.
+        let version = OLDEST_SERVED.0;
+        match ASK.ask(transport, address(), &Ask::Behind(version), READINESS_TIMEOUT).await {
+            Ok(AskReply::Behind(behind)) if behind.nodes.contains(&peer.name) => Some(format!(
+                "{} does not offer machine version {version}, which this release requires; remove \
+                 quorum_queue.machine_version_limit from all nodes, restart them on 0.9, and then upgrade",
+                peer.name
+            )),
+            _ => None,
+        }
     }
 
     /// Holds the lease for a joining node, until it has joined or gives up.
@@ -87,7 +129,7 @@ impl Introduction for FeatureFlags {
 
     fn verify_handshake(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility> {
         let advertised: AdvertisedFlags = match said {
-            // An empty payload comes from a release that has no feature flags.
+            // An empty payload comes from a transport without an introduction.
             [] => AdvertisedFlags::default(),
             said => serde_json::from_slice(said)
                 .map_err(|error| Incompatibility { code: "incompatible_feature_flags", reason: error.to_string() })?,

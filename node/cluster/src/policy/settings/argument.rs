@@ -13,8 +13,6 @@ pub struct Argument {
     pub is_validated: bool,
     /// An operator may change the argument while its queue runs.
     pub is_changeable: bool,
-    /// Classic queues of Warren 0.1 ignored the argument.
-    pub(super) is_flagged_in_classic: bool,
 }
 
 /// The reason that a declare with a wrong value is given. The forms are RabbitMQ's, which programs may match on.
@@ -35,8 +33,6 @@ pub enum Refusal {
 pub enum Support {
     /// The argument takes effect.
     Yes,
-    /// Like `Yes`, once the feature flag `warren_0.2.0` says that every node acts on it.
-    Flagged,
     /// It is accepted and does nothing, as in RabbitMQ.
     Ignored,
     /// It belongs to other queue types.
@@ -50,7 +46,6 @@ pub(super) const fn argument(name: &'static str) -> Argument {
         is_compared: true,
         is_validated: true,
         is_changeable: false,
-        is_flagged_in_classic: false,
     }
 }
 
@@ -69,9 +64,5 @@ impl Argument {
 
     pub(super) const fn changeable(self) -> Self {
         Argument { is_changeable: true, ..self }
-    }
-
-    pub(super) const fn flagged_in_classic(self) -> Self {
-        Argument { is_flagged_in_classic: true, ..self }
     }
 }

@@ -35,10 +35,6 @@ pub struct Setting {
     precedence: Option<Precedence>,
     /// The setting is accepted and does nothing, as in RabbitMQ.
     is_ignored: bool,
-    /// The release whose feature flag says that every node acts on the setting.
-    pub release: Option<Release>,
-    /// The lowest version of the quorum machine with which the setting may be turned on, or 0 for any version.
-    pub machine_version: u16,
     /// Tells whether the setting is in force in a quorum queue. It is given for the settings that clients would notice
     /// when their classic queue is converted.
     pub is_in_force: Option<fn(&Config, &Options) -> bool>,
@@ -117,14 +113,10 @@ impl Setting {
 
     /// How a queue type takes the setting's argument.
     pub fn support(&self, kind: QueueKind) -> Support {
-        let target = Target::of(kind);
-        let Some(argument) = self.argument.filter(|_| self.targets.contains(&target)) else { return Support::No };
-        match target {
-            _ if self.is_ignored => Support::Ignored,
-            Target::Stream => Support::Flagged,
-            Target::Classic if argument.is_flagged_in_classic => Support::Flagged,
-            Target::Classic | Target::Quorum | Target::Exchange => Support::Yes,
+        if self.argument.is_none() || !self.targets.contains(&Target::of(kind)) {
+            return Support::No;
         }
+        if self.is_ignored { Support::Ignored } else { Support::Yes }
     }
 
     /// Whether the setting's policy key has an effect on this type of object.

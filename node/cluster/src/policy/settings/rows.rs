@@ -1,7 +1,7 @@
 //! The table of settings.
 
 use warren_metastore::records::Hold;
-use warren_queues::quorum::{Config, MV6, MV8, Options};
+use warren_queues::quorum::{Config, Options};
 
 use super::Merge::{DeliveryLimit, Least, Most, Operators};
 use super::Precedence::{ArgumentFirst, Higher, Lower, LowerRate, PolicyFirst, PolicyUnlessClassic, StricterLimit};
@@ -25,19 +25,19 @@ pub static SETTINGS: &[Setting] = &[
     row(ALL_QUEUES, Any).declared(argument("x-queue-type")),
     // Expiry, dead letters and limits.
     row(&[Classic, Quorum], Between(1, MAX_EXPIRY))
-        .declared(argument("x-expires").changeable().flagged_in_classic())
+        .declared(argument("x-expires").changeable())
         .policy(key("expires", "queue expiry").values(AtLeast(1)).operator(Least).selective())
         .precedence(Lower),
     row(&[Classic, Quorum], Between(0, MAX_EXPIRY))
-        .declared(argument("x-message-ttl").changeable().flagged_in_classic())
+        .declared(argument("x-message-ttl").changeable())
         .policy(key("message-ttl", "message TTL").values(AtLeast(0)).operator(Least).selective())
         .precedence(Lower),
     row(&[Classic, Quorum], Text)
-        .declared(argument("x-dead-letter-exchange").changeable().flagged_in_classic())
+        .declared(argument("x-dead-letter-exchange").changeable())
         .policy(key("dead-letter-exchange", "dead letter exchange name").selective())
         .precedence(ArgumentFirst),
     row(&[Classic, Quorum], Text)
-        .declared(argument("x-dead-letter-routing-key").changeable().flagged_in_classic())
+        .declared(argument("x-dead-letter-routing-key").changeable())
         .policy(key("dead-letter-routing-key", "dead letter routing key").selective())
         .precedence(ArgumentFirst),
     row(&[Quorum], OneOf(&["at-most-once", "at-least-once"]))
@@ -46,20 +46,20 @@ pub static SETTINGS: &[Setting] = &[
         .precedence(ArgumentFirst)
         .in_force_if(|config, _| config.at_least_once()),
     row(&[Classic, Quorum], AtLeast(0))
-        .declared(argument("x-max-length").changeable().flagged_in_classic())
+        .declared(argument("x-max-length").changeable())
         .policy(key("max-length", "maximum length").operator(Least).selective())
         .precedence(Lower),
     row(ALL_QUEUES, AtLeast(0))
-        .declared(argument("x-max-length-bytes").changeable().flagged_in_classic())
+        .declared(argument("x-max-length-bytes").changeable())
         .policy(key("max-length-bytes", "maximum length in bytes").operator(Least))
         .precedence(Lower),
     row(&[Classic, Quorum], OneOf(&["drop-head", "reject-publish", "reject-publish-dlx"]))
-        .declared(argument("x-overflow").changeable().refusal(WrongValue("invalid_overflow")).flagged_in_classic())
+        .declared(argument("x-overflow").changeable().refusal(WrongValue("invalid_overflow")))
         .policy(key("overflow", "overflow value").operator(Operators).selective())
         .precedence(PolicyUnlessClassic),
     // Delivery and placement.
-    row(&[Classic], Between(0, 255)).declared(argument("x-max-priority").flagged_in_classic()),
-    row(&[Classic, Quorum], Boolean).declared(argument("x-single-active-consumer").flagged_in_classic()),
+    row(&[Classic], Between(0, 255)).declared(argument("x-max-priority")),
+    row(&[Classic, Quorum], Boolean).declared(argument("x-single-active-consumer")),
     row(ALL_QUEUES, Locator)
         .declared(argument("x-queue-leader-locator").refusal(Always("unknown leader locator")))
         .policy(key("queue-leader-locator", "queue leader locator value"))
@@ -84,8 +84,7 @@ pub static SETTINGS: &[Setting] = &[
             argument("x-member-placement-tag").changeable().refusal(WrongValue("expected the name of a node tag")),
         )
         .policy(key("member-placement-tag", "member placement tag").operator(Operators).also_for(&[Classic]))
-        .precedence(PolicyFirst)
-        .since(Release::V0_3),
+        .precedence(PolicyFirst),
     // Retries and timeouts.
     row(&[Quorum], OneOf(&["disabled", "all", "failed", "returned"]))
         .declared(argument("x-delayed-retry-type").changeable().refusal(WrongValue("invalid_delayed_retry_type")))
@@ -101,7 +100,7 @@ pub static SETTINGS: &[Setting] = &[
         .policy(key("delayed-retry-max", "delayed retry maximum").operator(Least))
         .precedence(Lower),
     row(&[Classic, Quorum], AtLeast(0))
-        .declared(argument("x-consumer-timeout").changeable().uncompared().unvalidated().flagged_in_classic())
+        .declared(argument("x-consumer-timeout").changeable().uncompared().unvalidated())
         .policy(key("consumer-timeout", "consumer timeout").also_for(&[Stream]))
         .precedence(Lower),
     row(&[Quorum], AtLeast(0))
@@ -112,54 +111,41 @@ pub static SETTINGS: &[Setting] = &[
     row(&[Classic, Quorum], Boolean)
         .declared(argument("x-message-deduplication").changeable().uncompared())
         .policy(key("message-deduplication", "message-deduplication value"))
-        .precedence(ArgumentFirst)
-        .since(Release::V0_3),
+        .precedence(ArgumentFirst),
     row(&[Classic, Quorum], Boolean)
-        .policy(key("x-message-deduplication", "x-message-deduplication value"))
-        .since(Release::V0_3),
+        .policy(key("x-message-deduplication", "x-message-deduplication value")),
     row(&[Classic, Quorum, Exchange], Between(1, MAX_DEDUPLICATION_KEYS as i64))
         .declared(argument("x-cache-size").changeable().uncompared())
         .policy(key("cache-size", "cache size").operator(Least))
-        .precedence(Lower)
-        .since(Release::V0_3),
+        .precedence(Lower),
     row(&[Quorum, Exchange], Between(0, MAX_EXPIRY))
         .declared(argument("x-cache-ttl").changeable().uncompared())
         .policy(key("cache-ttl", "cache TTL").values(AtLeast(0)).operator(Least).also_for(&[Classic]))
-        .precedence(Lower)
-        .since(Release::V0_3),
-    row(&[Classic, Quorum, Exchange], AtLeast(1)).policy(key("x-cache-size", "cache size")).since(Release::V0_4),
-    row(&[Classic, Quorum, Exchange], AtLeast(1)).policy(key("x-cache-ttl", "cache TTL")).since(Release::V0_4),
+        .precedence(Lower),
+    row(&[Classic, Quorum, Exchange], AtLeast(1)).policy(key("x-cache-size", "cache size")),
+    row(&[Classic, Quorum, Exchange], AtLeast(1)).policy(key("x-cache-ttl", "cache TTL")),
     row(&[Classic, Quorum, Exchange], OneOf(&["disk", "memory"]))
-        .policy(key("x-cache-persistence", "cache persistence"))
-        .since(Release::V0_4),
+        .policy(key("x-cache-persistence", "cache persistence")),
     // Queues of jobs.
     row(&[Quorum], Boolean).declared(argument("x-message-groups")),
     row(&[Quorum], Between(1, 10_000)).declared(argument("x-group-batch-size").refusal(Always("expected 1 to 10000"))),
     row(&[Quorum], Between(0, MAX_OPTION))
-        .declared(argument("x-group-concurrency"))
-        .since(Release::V0_5)
-        .machine(MV6.0),
+        .declared(argument("x-group-concurrency")),
     row(&[Quorum], Between(1, MAX_OPTION))
         .declared(argument("x-delivery-rate").changeable())
         .policy(key("delivery-rate", "delivery rate").operator(Least))
         .precedence(LowerRate)
-        .since(Release::V0_5)
-        .machine(MV6.0)
         .in_force_if(|_, options| options.delivery_rate.is_some()),
     row(&[Quorum], Between(1, MAX_OPTION))
         .declared(argument("x-delivery-rate-period").changeable())
         .policy(key("delivery-rate-period", "delivery rate period").operator(Most))
-        .precedence(LowerRate)
-        .since(Release::V0_5)
-        .machine(MV6.0),
-    row(&[Quorum], Boolean).declared(argument(Hold::SCHEDULE_IDS)).since(Release::V0_5).machine(MV6.0),
+        .precedence(LowerRate),
+    row(&[Quorum], Boolean).declared(argument(Hold::SCHEDULE_IDS)),
     // The argument comes first, so that no policy takes the guarantee from a program that has asked for it.
     row(&[Quorum], Boolean)
         .declared(argument("x-atomic-commit").changeable())
         .policy(key(ATOMIC_COMMIT_KEY, "atomic-commit value"))
         .precedence(ArgumentFirst)
-        .since(Release::V0_7)
-        .machine(MV8.0)
         .in_force_if(|_, options| options.atomic_commit),
     // Only the broker itself declares holding queues.
     row(&[], Any).declared(argument(Hold::ARGUMENT)),
@@ -184,8 +170,7 @@ pub static SETTINGS: &[Setting] = &[
         .precedence(PolicyFirst),
     // A repeated declare is compared with the offset in the stream's record, and not with its stored argument.
     row(&[Stream], Offset)
-        .declared(argument(INITIAL_OFFSET_ARGUMENT).uncompared().refusal(Always("expected 0 to 4611686018427387903")))
-        .since(Release::V0_9),
+        .declared(argument(INITIAL_OFFSET_ARGUMENT).uncompared().refusal(Always("expected 0 to 4611686018427387903"))),
     // Mirroring.
     row(&[Classic], OneOf(&["all", "exactly", "nodes"]))
         .policy(key("ha-mode", "ha-mode value").operator(Operators).selective()),
@@ -199,8 +184,7 @@ pub static SETTINGS: &[Setting] = &[
         .policy(key("ha-sync-mode", "ha-sync-mode value").operator(Operators).selective()),
     // Other keys that only policies have.
     row(ALL_QUEUES, Boolean)
-        .policy(key(PROTECTION_KEY, "protected-from-deletion value").operator(Operators))
-        .since(Release::V0_3),
+        .policy(key(PROTECTION_KEY, "protected-from-deletion value").operator(Operators)),
     row(&[Exchange], Text).policy(key("alternate-exchange", "alternate exchange name")),
     row(EVERYTHING, Text).policy(key("federation-upstream", "federation upstream name")),
     row(EVERYTHING, Pattern).policy(key("federation-upstream-pattern", "federation upstream pattern")),
@@ -232,8 +216,6 @@ const fn row(targets: &'static [Target], values: Values) -> Setting {
         key: None,
         precedence: None,
         is_ignored: false,
-        release: None,
-        machine_version: 0,
         is_in_force: None,
     }
 }
@@ -253,14 +235,6 @@ impl Setting {
 
     const fn ignored(self) -> Self {
         Setting { is_ignored: true, ..self }
-    }
-
-    const fn since(self, release: Release) -> Self {
-        Setting { release: Some(release), ..self }
-    }
-
-    const fn machine(self, machine_version: u16) -> Self {
-        Setting { machine_version, ..self }
     }
 
     const fn in_force_if(self, is_in_force: fn(&Config, &Options) -> bool) -> Self {
