@@ -33,7 +33,7 @@ const WINDOW_BYTES: usize = 4 << 20;
 /// The size of the window while the peer is suspected. A server's other callers wait once it is full, so it takes
 /// what a burst of replies can be.
 const SUSPECTED_WINDOW_BYTES: usize = 64 << 20;
-/// The requesters' node makes this call to replace its hold on the servers' node. The call needs `warren_0.9.0`.
+/// The requesters' node makes this call to replace its hold on the servers' node. 
 pub(crate) const HOLD: Method<Hold, ()> = Method::json("replies/hold");
 const HOLD_INTERVAL: Duration = Duration::from_millis(250);
 const HOLD_LEASE: Duration = Duration::from_secs(2);
@@ -121,23 +121,16 @@ impl Sessions {
         self.sender_of(session).map_or(Room::Available, |sender| sender.requester().room(&self.budget().direct_replies))
     }
 
-    /// Hands a reply to its requester on this node, or counts it as dropped. If its server cannot be slowed, a full
-    /// requester gets replies only until the whole account and its own allowance are spent.
-    fn deliver_reply(&self, mut to: ToSession, can_slow_server: bool) {
+    /// Hands a reply to its requester on this node, or counts it as dropped. 
+    fn deliver_reply(&self, mut to: ToSession) {
         let sender = self.sender_of(to.session.id).filter(|_| to.session.incarnation == self.incarnation());
         let Some(sender) = sender else { return self.count_dropped_reply() };
         let requester = sender.requester();
         let account = &self.budget().direct_replies;
 
-        let cause = match requester.room(account) {
-            Room::Stopped => Some("the requester has stopped reading"),
-            Room::Full if !can_slow_server && account.is_spent() && !requester.is_within_allowance(account) => {
-                Some("slowing their server needs warren_0.9.0")
-            }
-            Room::Full | Room::Available => None,
-        };
-        if let Some(cause) = cause {
+        if requester.room(account) == Room::Stopped {
             if requester.begin_dropping() {
+                let cause = "the requester has stopped reading";
                 tracing::warn!(connection = sender.connection(), cause, "dropping direct replies");
             }
             return self.count_dropped_reply();
@@ -157,7 +150,7 @@ impl QueueTransport {
     pub(super) fn send_reply(&self, to: ToSession) {
         let node = to.session.node;
         if node == self.me {
-            return self.sessions.deliver_reply(to, true);
+            return self.sessions.deliver_reply(to);
         }
         match self.begin_transit(node, to.event.body_bytes()) {
             Some(transit) => self.forward_reply(to, transit),
@@ -230,9 +223,8 @@ impl QueueTransport {
         containers(&mut to).for_each(|reply| *reply = Bytes::copy_from_slice(reply));
 
         let session = to.session.id;
-        let can_hold = self.has(Release::V0_9);
-        self.sessions.deliver_reply(to, can_hold);
-        if !can_hold || self.sessions.room_of(session) != Room::Full {
+        self.sessions.deliver_reply(to);
+        if  self.sessions.room_of(session) != Room::Full {
             return;
         }
 

@@ -115,11 +115,6 @@ impl Requester {
         room
     }
 
-    /// Whether so little waits for the connection that none of its replies may be dropped.
-    pub fn is_within_allowance(&self, account: &Meter) -> bool {
-        self.0.lock().is_within_allowance(account)
-    }
-
     /// Notes that the client has taken some output, or that output has begun to wait for it.
     pub fn note_progress(&self, has_backlog: bool) {
         let behind = |now| Client::Behind { deadline: now + STOPPED_AFTER, checked_at: now };

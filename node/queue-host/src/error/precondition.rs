@@ -45,8 +45,6 @@ pub enum Precondition {
     InvalidExchangeArgument { argument: &'static str, kind: &'static str, expected: &'static str },
     #[error("invalid arg 'x-schedule-ids' for an exchange of type '{kind}': it needs the type 'x-delayed-message'")]
     ScheduleIdsWithoutDelay { kind: String },
-    #[error("queue '{queue}' needs machine version {needed} on all of its nodes")]
-    MachineVersion { queue: String, needed: u16 },
     #[error("invalid argument {value}, 'x-recent-history-length' must be a positive integer")]
     InvalidHistoryLength { value: String },
     #[error("invalid arg 'rjms_erlang_selector' for a binding of exchange '{exchange}': {cause}")]
@@ -132,8 +130,6 @@ pub enum CommitRefusal {
     NotHeld,
     #[error("the queue was deleted")]
     Deleted,
-    #[error("the queue needs machine version 8 on all of its nodes")]
-    OldVersion,
 }
 
 /// What a queue type does not offer.

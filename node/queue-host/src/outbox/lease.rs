@@ -10,7 +10,6 @@ use std::time::Duration;
 use warren_cluster::clock::now_ms;
 use warren_proto::ids::GroupId;
 use warren_queues::outbox::Step;
-use warren_queues::quorum::MV5;
 
 use super::source::{Call, Page, Query, Source};
 use crate::queue::group::member_source;
@@ -25,9 +24,6 @@ pub enum LeaseError {
     /// The change may have been made all the same. Ask the queue's leader again.
     #[error("this node does not lead the queue")]
     Unavailable,
-    /// The queue has no outbox.
-    #[error("the queue's machine version is below 5")]
-    OldVersion,
 }
 
 impl QueueHosts {
@@ -55,7 +51,6 @@ impl QueueHosts {
         }
         match self.quorum.status(group) {
             None => Err(LeaseError::Unavailable),
-            Some(status) if status.version < MV5 => Err(LeaseError::OldVersion),
             Some(_) => Ok(member_source(&self.groups, group)),
         }
     }

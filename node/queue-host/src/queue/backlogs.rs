@@ -14,24 +14,14 @@ use super::protocol::QueueStats;
 /// How long a member may take to get a read index. The caller asks again, and then finds any new leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Which members of replicated queues answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Members {
-    /// Only the members that believe they are the leader.
-    Leaders,
-    /// Followers too.
-    All,
-}
-
 impl QueueHosts {
-    /// The backlogs of the queues in `groups` that run on this node. With `is_confirmed`, a member first obtains a read
+    /// The backlogs of the queues in `groups` that this node leads. With `is_confirmed`, a member first obtains a read
     /// index, because a leader that was paused does not yet know what its successor has accepted. A read index wakes an
     /// idle group.
     #[warren_env::boxed]
-    pub async fn backlogs(&self, groups: &[GroupId], members: Members, is_confirmed: bool) -> Vec<(GroupId, Backlog)> {
-        let answers = |role| members == Members::All || role == Role::Leader;
+    pub async fn backlogs(&self, groups: &[GroupId],  is_confirmed: bool) -> Vec<(GroupId, Backlog)> {
         let mut replicated: Vec<GroupId> =
-            groups.iter().copied().filter(|group| self.quorum.role(*group).is_some_and(answers)).collect();
+            groups.iter().copied().filter(|group| self.quorum.role(*group) == Some(Role::Leader)).collect();
         if is_confirmed {
             let confirm = |group: GroupId| async move {
                 let index = tokio::time::timeout(READ_TIMEOUT, self.quorum.read_index(group)).await;
@@ -53,7 +43,7 @@ impl QueueHosts {
 
 /// Estimates the worst-case backlog from a queue's stats, which count neither expiry times nor failed deliveries. So
 /// any message may expire, and any message that may have been delivered may have failed any number of times.
-pub fn upper_bound(stats: &QueueStats) -> Backlog {
+fn upper_bound(stats: &QueueStats) -> Backlog {
     let messages = stats.ready + stats.delayed;
     let may_have_failed = stats.unacknowledged + stats.returned + stats.delayed + stats.gates.blocked > 0;
     Backlog {

@@ -12,7 +12,6 @@ mod delivery;
 mod gate_totals;
 mod headers;
 mod leader;
-mod legacy_outbox;
 mod mirror;
 mod outbox;
 mod replica;
@@ -27,7 +26,7 @@ use warren_metastore::records::QueueKind;
 use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::{MachineVersion, NodeId};
 use warren_proto::table::FieldTable;
-use warren_queues::quorum::Queue;
+use warren_queues::quorum::{OLDEST_SERVED, Queue};
 use warren_raft::live_commands::LiveCommands;
 use warren_raft::machine::{
     Applied, Checkpoint, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine,
@@ -130,16 +129,15 @@ impl StateMachine for QuorumMachine {
         self.replica.context.supported.clone()
     }
 
-    fn drain_for_upgrade(&mut self) -> bool {
-        let replica = &mut self.replica;
+    fn oldest_served(&self) -> MachineVersion {
+        OLDEST_SERVED
+    }
+
+    fn may_upgrade(&self) -> bool {
+        let context = &self.replica.context;
         // Upgrade a mirrored queue only once all nodes support the new version, not just its members. A policy may add
         // a mirror on any node at any time, and a machine version cannot be lowered.
-        if replica.kind() == QueueKind::Classic
-            && !replica.context.metadata.all_nodes_support(*replica.context.supported.end())
-        {
-            return false;
-        }
-        replica.legacy.as_mut().is_none_or(|legacy| legacy.drain_for_upgrade(warren_env::time::Instant::now()))
+        self.replica.kind() != QueueKind::Classic || context.metadata.all_nodes_support(*context.supported.end())
     }
 
     fn prepare(&mut self, request: GroupRequest, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
@@ -151,9 +149,6 @@ impl StateMachine for QuorumMachine {
 
     fn proposed(&mut self, outcome: Result<(u64, u64), Refusal>, cx: &GroupCx<'_>) {
         self.replica.step_proposed(outcome);
-        if let Some(legacy) = &mut self.replica.legacy {
-            legacy.proposed(outcome);
-        }
         if let Some(leader) = &mut self.leader {
             leader.proposed(&self.replica, outcome, cx);
         }
@@ -202,7 +197,7 @@ impl StateMachine for QuorumMachine {
     fn role_changed(&mut self, cx: &GroupCx<'_>) {
         let leads = cx.role == Role::Leader;
         if let Some(leader) = self.leader.take_if(|leader| !leads || leader.term() != cx.term) {
-            leader.step_down(&mut self.replica, cx);
+            leader.step_down(&self.replica, cx);
         }
 
         if leads {
@@ -257,11 +252,10 @@ impl StateMachine for QuorumMachine {
         &mut self,
         state: &[u8],
         _index: u64,
-        version: MachineVersion,
+        _version: MachineVersion,
         cx: &GroupCx<'_>,
     ) -> Result<(), RestoreError> {
         let (replica, leader) = self.parts(cx);
-        replica.version = version;
         replica.queue = Queue::decode_state(state).map_err(RestoreError::new)?;
         replica.headers = headers::HeaderBytes::restored(replica.stored_messages());
         replica.charge_keys(cx);
@@ -281,7 +275,6 @@ impl StateMachine for QuorumMachine {
     fn stopped(&mut self, cx: &GroupCx<'_>) {
         self.replica.retire_log();
         self.leader = None;
-        self.replica.legacy = None;
         if self.replica.deleted.is_none() && self.replica.context.metadata.is_deleted(cx.group) {
             self.replica.end_sessions(cx);
         }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
@@ -18,7 +17,7 @@ use super::group::GroupRequest;
 use super::hosts::QueueHosts;
 use crate::key_budget::Eviction;
 
-/// The peer call that asks a leader to evict keys. It needs `warren_0.4.0`.
+/// The peer call that asks a leader to evict keys. 
 const EVICT: Method<Request, ()> = Method::new("deduplication/evict", Codec::PROTOBUF, Codec::EMPTY);
 /// Time for an eviction to be committed. A request that is repeated too early does no harm.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -35,7 +34,7 @@ struct Request {
 }
 
 /// Has keys evicted whenever this node has too many.
-pub async fn run(hosts: Arc<QueueHosts>, transport: Transport, flags: Arc<FeatureFlags>) {
+pub async fn run(hosts: Arc<QueueHosts>, transport: Transport) {
     let budget = &hosts.groups.sessions.budget().deduplication;
     let mut warned_at: Option<Instant> = None;
     // One call at a time to each peer, so that a slow one holds up no other.
@@ -60,7 +59,7 @@ pub async fn run(hosts: Arc<QueueHosts>, transport: Transport, flags: Arc<Featur
         for (leader, requests) in hosts.requests_by_leader(evictions) {
             if leader == hosts.me {
                 requests.iter().for_each(|request| hosts.evict_keys(request));
-            } else if flags.has(Release::V0_4) {
+            } else {
                 calls.entry(leader).or_insert_with(|| tokio::spawn(ask(transport.clone(), leader, requests)));
             }
         }

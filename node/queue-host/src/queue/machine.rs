@@ -113,8 +113,12 @@ impl StateMachine for GroupMachine {
         forward!(self.supported())
     }
 
-    fn drain_for_upgrade(&mut self) -> bool {
-        forward!(self.drain_for_upgrade())
+    fn oldest_served(&self) -> MachineVersion {
+        forward!(self.oldest_served())
+    }
+
+    fn may_upgrade(&self) -> bool {
+        forward!(self.may_upgrade())
     }
 
     fn prepare(&mut self, request: Self::Request, out: &mut BatchBuilder, cx: &GroupCx<'_>) {

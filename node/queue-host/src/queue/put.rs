@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use warren_queues::Put;
 
-/// The first byte of a mark. No message format begins with this byte or with [`MARK_OF_0_3`].
+/// The first byte of a mark. No message format begins with this byte.
 const MARK: u8 = 0xee;
-const MARK_OF_0_3: u8 = 0xf0;
 
 /// Instructions to the queue that accompany a *put*: a publish with its own rules for length limits, such as that of a
 /// restored, imported or moved message.
@@ -13,14 +12,13 @@ const MARK_OF_0_3: u8 = 0xf0;
 pub struct Mark {
     /// The cluster time at which the message is due, whatever delay its headers ask for; 0 for at once.
     pub due_at_ms: u64,
-    /// The kind of put, which needs `warren_0.4.0`. With `None` the message skips deduplication, but length limits
-    /// apply as for an ordinary publish.
-    pub put: Option<Put>,
+    /// The kind of put.
+    pub put: Put,
 }
 
 impl Mark {
-    /// Marks a publish whose sender retries it. Its headers decide its delay. Needs `warren_0.6.0`.
-    pub const RETRIED: Mark = Mark { due_at_ms: 0, put: Some(Put::Retried) };
+    /// Marks a publish whose sender retries it. Its headers decide its delay. 
+    pub const RETRIED: Mark = Mark { due_at_ms: 0, put: Put::Retried };
 
     /// Whether a head has the mark [`RETRIED`](Self::RETRIED), and the head without that mark.
     #[inline]
@@ -33,27 +31,20 @@ impl Mark {
 
     /// Returns `head` with this mark in front of it.
     pub fn prefix(self, head: &[u8]) -> Bytes {
-        let due = self.due_at_ms.to_be_bytes();
-        match self.put {
-            Some(put) => [&[MARK, put as u8][..], &due, head].concat().into(),
-            None => [&[MARK_OF_0_3][..], &due, head].concat().into(),
-        }
+        [&[MARK, self.put as u8][..], &self.due_at_ms.to_be_bytes(), head].concat().into()
     }
 
     /// The mark and the message's own head.
     #[inline]
     pub fn split(head: &[u8]) -> Option<(Mark, &[u8])> {
-        let (put, rest) = match head {
-            [MARK, code, rest @ ..] => (Some(Put::from_code(*code)?), rest),
-            [MARK_OF_0_3, rest @ ..] => (None, rest),
-            _ => return None,
-        };
+        let [MARK, code, rest @ ..] = head else { return None };
+        let put = Put::from_code(*code)?;
         let (time, head) = rest.split_first_chunk()?;
         Some((Mark { due_at_ms: u64::from_be_bytes(*time), put }, head))
     }
 }
 
-/// Whether a head has a mark with a [`Put`]. The queue, not the session, decides whether its length limit applies to
+/// Whether a head has a mark. The queue, not the session, decides whether its length limit applies to
 /// such a message.
 #[inline]
 pub fn is_put(head: &[u8]) -> bool {

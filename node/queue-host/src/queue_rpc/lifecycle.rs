@@ -1,4 +1,4 @@
-//! Renewing, probing and purging a queue, with fallbacks while a node of Warren 0.1 may host it.
+//! Renewing, probing and purging a queue.
 
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 
 use super::router::{QUEUE_TIMEOUT, QueueRouter};
-use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, Failure, not_for_streams};
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats};
 
@@ -20,9 +19,8 @@ impl QueueRouter {
     /// about to be.
     #[warren_env::boxed]
     pub async fn renew(&self, target: &QueueTarget, timeout: Duration) -> Result<Option<QueueStats>, BrokerError> {
-        let renew = self.speaks_0_2(target);
         let reply = self
-            .ask_queue(self.nobody(), target, &[], timeout, |correlation| QueueItem::Stat { correlation, renew })
+            .ask_queue(self.nobody(), target, &[], timeout, |correlation| QueueItem::Stat { correlation, renew: true })
             .await;
         match reply.map(|reply| reply.event) {
             Ok(QueueEvent::Stats { stats, .. }) => Ok(Some(*stats)),
@@ -36,8 +34,7 @@ impl QueueRouter {
     /// Whether a queue is deleted or has irrevocably decided to be.
     #[warren_env::boxed]
     pub async fn is_being_deleted(&self, target: &QueueTarget) -> bool {
-        let decided = self.speaks_0_2(target)
-            && matches!(self.command(target, QueueRequest::Probe, PROBE_TIMEOUT).await, Ok(QueueReply::NotFound));
+        let decided =  matches!(self.command(target, QueueRequest::Probe, PROBE_TIMEOUT).await, Ok(QueueReply::NotFound));
         decided || !self.metadata.has_queue(target.group)
     }
 
@@ -48,17 +45,7 @@ impl QueueRouter {
             return Err(not_for_streams("queue.purge", &target.vhost, &target.name));
         }
 
-        // Prefer `PurgeOnce`, which is safe to repeat. Fall back to `Purge` if the node or machine version is too old
-        // for it.
-        let mut reply = QueueReply::Unsupported;
-        if self.speaks_0_2(target) {
-            reply = self.command(target, QueueRequest::PurgeOnce { id: random::id() }, QUEUE_TIMEOUT).await?;
-        }
-        if matches!(reply, QueueReply::Unsupported) {
-            reply = self.command(target, QueueRequest::Purge, QUEUE_TIMEOUT).await?;
-        }
-
-        match reply {
+        match self.command(target, QueueRequest::PurgeOnce { id: random::id() }, QUEUE_TIMEOUT).await? {
             QueueReply::Purged { count } => Ok(count),
             other => Err(unexpected(&other)),
         }
@@ -75,11 +62,6 @@ impl QueueRouter {
             QueueEvent::Replied { reply, .. } => Ok(reply),
             other => Err(unexpected(&other)),
         }
-    }
-
-    /// Whether every node that may host the queue knows the requests that Warren 0.2 added.
-    fn speaks_0_2(&self, target: &QueueTarget) -> bool {
-        self.flags.has(Release::V0_2) || (!Capabilities::of(target.kind).replicated && target.home == self.me)
     }
 }
 

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use warren_cluster::clock::{ClusterClock, now_ms};
-use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
@@ -54,7 +53,6 @@ pub struct QueueTransport {
     clock: OnceLock<Arc<ClusterClock>>,
     mailboxes: Arc<Mailboxes>,
     pub(crate) sessions: Arc<Sessions>,
-    flags: OnceLock<Arc<FeatureFlags>>,
     pub(crate) entries: OnceLock<Arc<dyn EntryReader>>,
     pub(crate) transport: Transport,
     pub(crate) runtime: tokio::runtime::Handle,
@@ -73,7 +71,6 @@ impl QueueTransport {
             clock: OnceLock::new(),
             mailboxes: Arc::new(Mailboxes::new(sessions.budget().deliveries.clone())),
             sessions,
-            flags: OnceLock::new(),
             entries: OnceLock::new(),
             transport,
             runtime,
@@ -87,17 +84,10 @@ impl QueueTransport {
         self: &Arc<Self>,
         local: Arc<dyn LocalQueues>,
         entries: Arc<dyn EntryReader>,
-        flags: Arc<FeatureFlags>,
     ) {
         let _ = self.entries.set(entries);
         let _ = self.local.set(local);
-        let _ = self.flags.set(flags);
         self.sessions.pacing.connect(self.runtime.clone(), PacingOutlet { transport: Arc::downgrade(self) });
-    }
-
-    /// Whether every node understands the messages of `release`.
-    pub(crate) fn has(&self, release: Release) -> bool {
-        self.flags.get().is_some_and(|flags| flags.has(release))
     }
 
     /// Whether a peer can be reached now. This node always can.
@@ -224,11 +214,11 @@ impl QueueTransport {
         }
     }
 
-    /// [`to_queue`](Self::to_queue) for all that a session has gathered. With `warren_0.5.0`, each peer gets a message
+    /// [`to_queue`](Self::to_queue) for all that a session has gathered. Each peer gets a message
     /// once, even if the message goes to several queues there.
-    pub(crate) fn to_queues(&self, requests: &mut Vec<(NodeId, ToQueue)>, flags: &FeatureFlags) {
+    pub(crate) fn to_queues(&self, requests: &mut Vec<(NodeId, ToQueue)>) {
         let may_share = |(node, to): &(NodeId, ToQueue)| *node != self.me && shared_frame::may_share(to);
-        if requests.len() < 2 || !requests.iter().any(may_share) || !flags.has(Release::V0_5) {
+        if requests.len() < 2 || !requests.iter().any(may_share)  {
             return requests.drain(..).for_each(|(node, to)| self.to_queue(node, to));
         }
 
@@ -403,7 +393,7 @@ impl pacing::Outlet for PacingOutlet {
     }
 
     fn report(&self, node: NodeId, group: GroupId) {
-        if let Some(transport) = self.transport.upgrade().filter(|transport| transport.has(Release::V0_3)) {
+        if let Some(transport) = self.transport.upgrade() {
             transport.to_node(node, peer::broker_message::Kind::ConsumersWait(group.0));
         }
     }

@@ -23,7 +23,7 @@ use warren_proto::ids::NodeId;
 
 use super::router::QueueRouter;
 
-/// The call by which a node announces its restart. It needs `warren_0.7.0`.
+/// The call by which a node announces its restart. 
 pub(super) const RESTARTING: Method<u64, ()> = Method::new("queues/restarting", Codec::JSON, Codec::NULL);
 /// How long the handshake may delay a restart. Publishes that never get their reply are refused, as after a crash.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,9 +66,7 @@ impl QueueRouter {
     /// Tells the peers to expect this node back, and waits until their publishes to its queues have been answered.
     #[warren_env::boxed]
     pub async fn announce_restart(&self) {
-        if self.flags.has(Release::V0_7) {
-            self.tell_peers(RESTARTING, HANDSHAKE_TIMEOUT).await;
-        }
+        self.tell_peers(RESTARTING, HANDSHAKE_TIMEOUT).await;
     }
 
     /// Carries out the peer's part of the handshake for the restart of `node`.

@@ -1,8 +1,7 @@
 //! Frames of broker traffic in which several requests share their messages, so that a fan-out crosses a link once.
 //!
 //! The heads and bodies of a frame's publishes are its *parts*, numbered from 0 in the order in which they stand. A
-//! part that repeats an earlier one travels empty. Sharing needs `warren_0.5.0`, since an older node would enqueue the
-//! empty part.
+//! part that repeats an earlier one travels empty. 
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};

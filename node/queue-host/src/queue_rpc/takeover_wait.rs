@@ -91,7 +91,7 @@ impl QueueRouter {
         if node == self.me {
             return self.is_takeover_writing(claim);
         }
-        if !may_ask || !self.flags.has(Release::V0_9) {
+        if !may_ask  {
             return true;
         }
         IS_WRITING.ask(&self.queue_transport.transport, node, claim, ASK_INTERVAL).await.unwrap_or(false)
@@ -114,10 +114,8 @@ impl QueueRouter {
 
             let left_ms = if node == self.me {
                 self.takeover_time_left(claim)
-            } else if self.flags.has(Release::V0_8) {
-                Box::pin(TIME_LEFT.ask(&self.queue_transport.transport, node, claim, timeout)).await.unwrap_or(0)
             } else {
-                0
+                Box::pin(TIME_LEFT.ask(&self.queue_transport.transport, node, claim, timeout)).await.unwrap_or(0)
             };
             let left = Duration::from_millis(left_ms).min(TAKEOVER_TIMEOUT);
             deadline = (Instant::now() + left).clamp(deadline, began + MAX_WAIT);

@@ -2,7 +2,6 @@
 //! histories to a peer that comes up. Before it replays a history, it fetches the messages that peers have not pushed
 //! yet.
 //!
-//! The exchange type needs `warren_0.3.0`, so no older node gets these calls.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! The calls by which one node reaches the leaders on all nodes of its cluster. They need `warren_0.4.0`.
+//! The calls by which one node reaches the leaders on all nodes of its cluster. 
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,6 @@ pub(super) const LIST_OUTFLOWS: Call<DeletedGroups, Reports> = Call {
     method: Method::protobuf("standby/outflows"),
     handle: |hosts, request| Box::pin(async move { hosts.list_outflows(request).await }),
 };
-/// Needs `warren_0.7.0`.
 pub(super) const LIST_RESULTS: Call<(), ResultReports> = Call {
     method: Method::protobuf("queues/results"),
     handle: |hosts, ()| Box::pin(async move { hosts.list_results().await }),

@@ -9,7 +9,6 @@ use prost::Message;
 use warren_metastore::projections::View;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::{GroupId, NodeId};
-use warren_queues::quorum::MV5;
 use warren_raft::defect::Defect;
 
 use super::calls::LIST_DRAINS;
@@ -82,7 +81,7 @@ struct Drain {
     vhost: Option<String>,
     #[prost(bool, tag = "2")]
     is_finished: bool,
-    /// The queue's name, which is known once the queue is closed. Warren 0.4 does not send it.
+    /// The queue's name, which is known once the queue is closed. 
     #[prost(string, optional, tag = "3")]
     queue: Option<String>,
 }
@@ -274,12 +273,9 @@ impl QueueHosts {
         }
     }
 
-    /// Saves the placements to disk, once all nodes support machine version 5. Deleted queues do not drain before that
-    /// version.
+    /// Saves the placements to disk.
     pub(crate) fn save_placements(&self) {
-        if self.groups.metadata.all_nodes_support(MV5) {
-            self.groups.standby.placements.save_soon();
-        }
+        self.groups.standby.placements.save_soon();
     }
 }
 

@@ -359,8 +359,12 @@ impl<M: Content> StateMachine for Member<M> {
         self.machine.applied_by(node, index);
     }
 
-    fn drain_for_upgrade(&mut self) -> bool {
-        self.is_passive() || self.machine.drain_for_upgrade()
+    fn oldest_served(&self) -> MachineVersion {
+        self.machine.oldest_served()
+    }
+
+    fn may_upgrade(&self) -> bool {
+        self.is_passive() || self.machine.may_upgrade()
     }
 
     fn wake_at(&self) -> Option<u64> {

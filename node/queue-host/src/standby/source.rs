@@ -129,7 +129,7 @@ struct LeaderUpdate {
 
 impl QueueHosts {
     /// Replies to what a standby's [`Copier`](super::Copier) has sent, on any node of the primary. Idle copies rest
-    /// only with `may_rest`, which needs `warren_0.5.0`.
+    /// only with `may_rest`.
     #[warren_env::boxed]
     pub async fn serve_standby(self: &Arc<Self>, request: Bytes, may_rest: bool) -> Result<Bytes, StandbyError> {
         let mut fetch = Fetch::decode(request)?;

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
-use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::Metadata;
 use warren_files as fs;
 use warren_proto::ids::GroupId;
@@ -82,8 +81,6 @@ pub struct Streams {
     pub(super) runtime: Handle,
     /// Holds the streams' records.
     pub metadata: Metadata,
-    /// The feature flags, which tell which formats may be written.
-    pub flags: Arc<FeatureFlags>,
     /// Called when a write to a stream's files fails. It ends the process.
     pub(crate) write_failed: fn(io::Error) -> !,
     /// The clients of the stream protocol.
@@ -95,7 +92,6 @@ impl Streams {
     pub fn new(
         directory: PathBuf,
         metadata: Metadata,
-        flags: Arc<FeatureFlags>,
         transport: Transport,
         budget: Meter,
         write_failed: fn(io::Error) -> !,
@@ -115,7 +111,6 @@ impl Streams {
             transport,
             runtime: Handle::current(),
             metadata,
-            flags,
             write_failed,
             clients: Clients::default(),
         }
@@ -127,9 +122,7 @@ impl Streams {
 
     /// Registers an empty replica.
     pub(crate) fn open(&self, group: GroupId) -> Arc<Replica> {
-        let flags = Arc::downgrade(&self.flags);
-        let has_flag = move || flags.upgrade().is_some_and(|flags| flags.has(Release::V0_8));
-        let store = Store::new(self.directory_of(group)).saving_times_if(has_flag);
+        let store = Store::new(self.directory_of(group));
         let replica = Arc::new(Replica {
             group,
             store,

@@ -98,10 +98,9 @@ impl Worker {
         sent > 0
     }
 
-    /// Whether envelopes carry stamps, by which targets recognise repeats. Stamps need `warren_0.4.0`, because a node
-    /// of 0.3 would store one as part of the message.
+    /// Whether envelopes carry stamps, by which targets recognise repeats. 
     fn uses_stamps(&self) -> bool {
-        self.cx.is_replicated && self.cx.router.flags.has(Release::V0_4) && !Defect::UnstampedCopies.is_injected()
+        self.cx.is_replicated  && !Defect::UnstampedCopies.is_injected()
     }
 
     /// Redirects the envelopes of a deleted target to the queue that now has its name. If there is no such queue, the

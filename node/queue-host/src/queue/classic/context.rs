@@ -5,7 +5,6 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use warren_classic_store::Store;
-use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
 use warren_proto::ids::{GroupId, NodeId};
 
@@ -29,8 +28,6 @@ pub struct Context {
     pub queue_transport: Arc<QueueTransport>,
     /// Holds the queues' records and policies.
     pub metadata: Metadata,
-    /// The feature flags, which tell which formats may be written.
-    pub flags: Arc<FeatureFlags>,
     /// The node's shared state and counters for dead letters.
     pub dead_letters: Arc<DeadLetters>,
     /// Counts the queues' dropped duplicates and evicted deduplication keys.

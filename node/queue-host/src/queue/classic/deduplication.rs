@@ -48,10 +48,6 @@ impl ClassicQueue {
         if !begins {
             return;
         }
-
-        if let Err(reason) = self.cx.flags.require(Release::V0_4, "deduplication in classic queues") {
-            tracing::warn!(queue = &*record.name, vhost = &*record.vhost, "{reason}");
-        }
         if let (1.., end) = state.machine.extent() {
             state.loading_keys_since = Some(Instant::now());
             let queue = Arc::clone(self);

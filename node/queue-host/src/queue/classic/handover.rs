@@ -70,7 +70,7 @@ impl ClassicHost {
         let state = Some(queue.state.lock()).filter(|state| state.phase == Phase::Frozen)?;
         let mirrored =
             quorum::Queue::from_classic(&state.machine, queue.record.auto_delete, state.purges.clone(), copies);
-        let drops = if self.cx.flags.has(Release::V0_4) { state.machine.drops() } else { Drops::default() };
+        let drops = state.machine.drops();
         Some(mirrored.map(|mirrored| mirrored.with_drops(drops)))
     }
 

@@ -105,9 +105,6 @@ impl ClassicHost {
             self.start(group);
             self.retire(group);
         }
-        if let Err(reason) = self.cx.flags.require(Release::V0_2, "keeping classic queue messages across a restart") {
-            tracing::warn!("{reason}");
-        }
     }
 
     /// Starts a queue with its messages from the store. If the queue is already running, applies its current policies

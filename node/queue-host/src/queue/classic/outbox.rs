@@ -125,9 +125,7 @@ impl ClassicQueue {
     pub(super) fn record_deaths(self: &Arc<Self>, state: &mut State) {
         let runs = state.machine.new_dead_letters();
         let has_records = state.outbound.as_ref().is_some_and(|outbound| outbound.journal.header().is_some());
-        // Start no journal before `warren_0.4.0` is enabled. Until then the node may be rolled back to a release that
-        // would treat the records as messages.
-        if !has_records && (runs.is_empty() || !self.cx.flags.has(Release::V0_4)) {
+        if !has_records && runs.is_empty() {
             return;
         }
 

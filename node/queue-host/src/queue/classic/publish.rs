@@ -37,12 +37,8 @@ impl ClassicQueue {
         messages: &[QueuedMessage],
         may_repeat: bool,
     ) {
-        // Store messages durably only once `warren_0.2.0` is enabled. Until then the node may be rolled back to a
-        // release that does not read the store.
-        let durable_queue = self.is_durable() && self.cx.flags.has(Release::V0_2);
-        // Deduplicate only once `warren_0.4.0` is enabled. Older nodes do not mark the messages that they restore, so
-        // those would be dropped as duplicates.
-        let deduplicates = state.machine.deduplication().is_some() && self.cx.flags.has(Release::V0_4);
+        let durable_queue = self.is_durable();
+        let deduplicates = state.machine.deduplication().is_some();
         let counts_before = state.machine.gate_counts();
 
         let mut outcomes = OutcomeRuns::new();
@@ -50,7 +46,7 @@ impl ClassicQueue {
         for (seq, QueuedMessage { head, body, attributes }) in (first.seq..).zip(messages) {
             let (stamp, head) = Stamp::split(head);
             let (mark, head) = Mark::split(head).map_or((None, head), |(mark, head)| (Some(mark), head));
-            let has_key = deduplicates && mark.is_none_or(|mark| mark.put.is_some());
+            let has_key = deduplicates;
             let handling = if has_key { deduplication::handling(head) } else { Default::default() };
 
             let origin = Some(Origin { seq, ..first });

@@ -61,17 +61,14 @@ impl ClassicQueue {
                 }
                 QueueItem::Stat { correlation, renew } => {
                     let evictions = self.cx.queue_transport.evictions();
-                    let mut stats = if renew && self.cx.flags.has(Release::V0_3) {
+                    let mut stats = if renew  {
                         counts(state, evictions)
                     } else {
                         stats(state, evictions)
                     };
-                    // Before `warren_0.2.0`, a declare through another node does not set `renew`, so every stats
-                    // request from another node renews the queue.
-                    if renew || session.node != self.cx.me && !self.cx.flags.has(Release::V0_2) {
+                    if renew {
                         state.machine.renew(now_ms);
-                    }
-                    if !renew {
+                    } else {
                         (stats.in_memory, stats.memory_bytes) = self.cx.store.in_memory(self.record.group);
                         stats.continuity = Some(Continuity::here(
                             state.purges.latest(),

@@ -2,7 +2,7 @@
 
 use warren_proto::batch::Batch;
 use warren_proto::ids::Reference;
-use warren_queues::quorum::{Command, Decoder, Effect, Enqueue, MV4, MV5, MV6, MV8, Meta, Operation, Reply, Via};
+use warren_queues::quorum::{Command, Decoder, Effect, Enqueue, Meta, Operation, Reply, Via};
 use warren_queues::{ConsumerRef, Origin};
 use warren_raft::machine::{Applied, GroupCx};
 
@@ -16,7 +16,6 @@ impl QuorumMachine {
         // Every member applies the entry. Only the leader replies, and not while it replays its log.
         let (replica, leader) = self.parts(cx);
         let mut replies = leader.filter(|_| entry.live).map(|leader| leader.begin_replies(replica, &entry, cx));
-        self.enter_version(&entry);
 
         let mut decoder = Decoder::new(entry.version);
         for (position, bytes) in entry.batch.iter().enumerate() {
@@ -80,21 +79,6 @@ impl QuorumMachine {
             Some((leader, replies)) => leader.applied(replica, &entry, replies, cx),
             None if entry.live => replica.perform(None, Some((entry.index, &entry.batch)), cx),
             None => replica.fx.clear(),
-        }
-    }
-
-    /// Moves to the machine version of the entry that is about to be applied.
-    fn enter_version(&mut self, entry: &Applied) {
-        let previous = std::mem::replace(&mut self.replica.version, entry.version);
-        let reaches = |version| previous < version && entry.version >= version;
-
-        if reaches(MV4) || reaches(MV6) || reaches(MV8) {
-            // Compare the settings again: version 4 adds the command for features, and versions 6 and 8 add options.
-            self.reconfigure();
-        }
-        if reaches(MV5) {
-            // The queue's own outbox takes over the dead letters that the legacy worker held.
-            self.detach_legacy_worker();
         }
     }
 

@@ -46,7 +46,7 @@ pub struct GroupContext {
     pub standby: Arc<StandbyContext>,
 }
 
-/// What a member asks of its node's metadata and feature flags. No method blocks.
+/// What a member asks of its node's metadata. No method blocks.
 ///
 /// Nodes may answer differently. So an answer can decide what a leader appends or replies, but never what an entry does
 /// when it is applied.
@@ -54,8 +54,6 @@ pub trait GroupMetadata: Send + Sync {
     /// Whether every node of the cluster supports a machine version.
     fn all_nodes_support(&self, version: MachineVersion) -> bool;
 
-    /// Whether every node reads the peer messages of Warren 0.3.
-    fn has_warren_0_3(&self) -> bool;
 
     /// Whether the group's queue is gone.
     fn is_deleted(&self, group: GroupId) -> bool;

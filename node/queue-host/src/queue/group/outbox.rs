@@ -6,7 +6,7 @@ use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, Reference};
 use warren_queues::outbox::{Letter, OutboxKind, SourceName};
-use warren_queues::quorum::{DeadReason, Encoder, MV5, Operation};
+use warren_queues::quorum::{DeadReason, Encoder, Operation};
 use warren_raft::machine::GroupCx;
 
 use super::replica::Replica;
@@ -23,16 +23,14 @@ pub enum OutboxRequest {
     Call(Call),
     /// From the worker for the results of atomic commits.
     ResultsCall(Call),
-    /// From the worker for a machine version without an outbox.
-    LegacyCall(Call),
     /// The queue's record is gone: ends its sessions and, on the leader, closes it. Repeatable.
     Delete(SourceName),
 }
 
-pub(super) struct MemberSource {
-    pub node: Arc<DeadLetters>,
-    pub group: GroupId,
-    pub request: fn(Call) -> OutboxRequest,
+struct MemberSource {
+    node: Arc<DeadLetters>,
+    group: GroupId,
+    request: fn(Call) -> OutboxRequest,
 }
 
 impl Source for MemberSource {
@@ -90,19 +88,17 @@ impl QuorumMachine {
                 }
             }
             (OutboxRequest::Call(_) | OutboxRequest::ResultsCall(_), _) => {}
-            (OutboxRequest::LegacyCall(call), out) => self.legacy_call(call, out),
             (OutboxRequest::Delete(name), out) => self.delete(name, out, cx),
         }
     }
 
-    /// Stops the workers after a purge of an at-least-once queue, because the purge removes letters that they may
+    /// Stops the worker after a purge of an at-least-once queue, because the purge removes letters that it may
     /// already have fetched.
     pub(super) fn outbox_purged(&mut self) {
-        if self.replica.queue.config().at_least_once() {
-            if let Some(leader) = &mut self.leader {
-                leader.outbox().stop_worker();
-            }
-            self.detach_legacy_worker();
+        if let Some(leader) = &mut self.leader
+            && self.replica.queue.config().at_least_once()
+        {
+            leader.outbox().stop_worker();
         }
     }
 
@@ -111,14 +107,10 @@ impl QuorumMachine {
         if let (replica, Some(leader)) = self.parts(cx) {
             leader.outboxes().for_each(|outbox| outbox.ensure_worker(replica, cx));
         }
-        self.replica.ensure_legacy_worker(cx);
     }
 
     /// Has the running workers look at their outboxes again.
     pub(super) fn wake_workers(&mut self) {
-        if let Some(legacy) = &self.replica.legacy {
-            legacy.worker.wake();
-        }
         if let Some(leader) = &mut self.leader {
             leader.outboxes().for_each(|outbox| outbox.worker().wake());
         }
@@ -136,8 +128,7 @@ impl QuorumMachine {
             self.wake_workers();
         }
         if let Some(out) = out.filter(|_| self.replica.queue.closed().is_none()) {
-            // Ignore the error: `Close` cannot be encoded below machine version 5. The queue then stays unclosed, and
-            // its leader only forwards the dead letters that it already has.
+            // Ignore the error of a full batch, since this request is repeated until the queue is closed.
             let _ = Encoder::for_group(out.effective()).encode_operation(&Operation::Close(name), out);
         }
         self.ensure_workers(cx);
@@ -151,7 +142,7 @@ impl QuorumMachine {
             || replica.is_deleted()
             || replica.queue.config().dead_letter.is_some()
             || replica.queue.may_have_results();
-        let is_closed = replica.queue.closed().is_some() || replica.version < MV5;
+        let is_closed = replica.queue.closed().is_some() ;
         (may_owe && self.has_custody()).then_some(DrainProgress {
             messages,
             is_closed,
@@ -172,7 +163,7 @@ impl Replica {
     }
 
     fn owed_letters(&self) -> u64 {
-        self.queue.outbox().len() + self.legacy.as_ref().map_or(0, |legacy| legacy.outbox.len())
+        self.queue.outbox().len()
     }
 
     /// Whether expiry should pause because the outbox is crowded. An at-most-once quorum queue would soon drop further
@@ -186,7 +177,13 @@ impl Replica {
     /// Whether dead letters are on their way, for which the queue's expiry and a handover wait. At-least-once ones do
     /// not count, since they may never get a route.
     pub(super) fn has_unanswered_dead_letters(&self) -> bool {
-        !self.queue.config().at_least_once() && (self.owed_letters() > 0 || self.has_unclaimed_dead_letters())
+        !self.queue.config().at_least_once() && (self.owed_letters() > 0 || self.has_letters_outside_outbox())
+    }
+
+    /// Whether the queue still has dead letters where machine versions 1 to 4 kept them. The next command moves them to
+    /// the outbox.
+    pub(super) fn has_letters_outside_outbox(&self) -> bool {
+        self.queue.overview().dead > self.queue.outbox().len()
     }
 
     /// Counts dead messages that are dropped because there is no dead-letter exchange, or no room in the outbox.

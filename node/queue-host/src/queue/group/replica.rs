@@ -4,17 +4,16 @@ use std::sync::Arc;
 
 use warren_cluster::policy;
 use warren_metastore::records::{Definition, Hold};
-use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
+use warren_proto::ids::{NodeId, SessionRef};
 use warren_proto::table::FieldTable;
 use warren_queues::ConsumerKey;
 use warren_queues::outbox::SourceName;
-use warren_queues::quorum::{Config, Effects, Features, MV1, Options, PriorityMode, Queue, TimerKey};
+use warren_queues::quorum::{Config, Effects, Features, Options, PriorityMode, Queue, TimerKey};
 use warren_raft::machine::{GroupCx, Role};
 
 use super::GroupContext;
 use super::checkpoint::Snapshots;
 use super::headers::HeaderBytes;
-use super::legacy_outbox::LegacyOutbox;
 use super::mirror::MirrorState;
 use crate::key_budget::KeyCharge;
 use crate::queue::pins::Pins;
@@ -26,8 +25,6 @@ pub(super) struct Replica {
     pub context: Arc<GroupContext>,
     pub declared: Declared,
     pub queue: Queue,
-    /// The machine version of the last entry applied.
-    pub version: MachineVersion,
     /// A buffer for the queue's effects, which is empty between two calls of the host.
     pub fx: Effects,
     /// The nodes whose members have deliveries to make as soon as they learn the commit index. The Raft host empties
@@ -38,20 +35,15 @@ pub(super) struct Replica {
     pub headers: HeaderBytes,
     pub snapshots: Snapshots,
     pub mirror: Option<Box<MirrorState>>,
-    /// The in-memory outbox for machine versions 1 to 4. It outlasts the leader's term, since no other member has the
-    /// letters that the queue has forgotten.
-    pub legacy: Option<Box<LegacyOutbox>>,
     /// What the queue was called, once this node has seen its deletion.
     pub deleted: Option<Box<SourceName>>,
-    /// Whether this process has warned of a setting that has no effect yet.
-    pub has_warned: bool,
     keys: KeyCharge,
 }
 
 /// The settings that follow from a queue's arguments, without its policies.
 #[derive(Debug, Default)]
 pub(super) struct Declared {
-    /// The leader sets this mode with a log command, since members of older releases ignore the argument.
+    /// The leader sets this mode with a log command, so that members with another default mode agree.
     pub priority_mode: PriorityMode,
     pub hold: Option<Hold>,
     pub has_groups: bool,
@@ -61,17 +53,13 @@ pub(super) struct Declared {
 
 impl Declared {
     fn of_quorum_queue(arguments: &FieldTable, priority_mode: PriorityMode) -> Self {
-        let mut options = policy::quorum_options(arguments, &Definition::new());
-        // Leave `reject-publish-dlx` off here. Only the metadata tells whether the queue was created recently enough to
-        // use it.
-        options.dead_letters_rejected = false;
 
         Declared {
             priority_mode,
             hold: policy::hold(arguments),
             has_groups: policy::has_message_groups(arguments),
             features: policy::quorum_features(arguments, &Definition::new()),
-            options,
+            options: policy::quorum_options(arguments, &Definition::new()),
         }
     }
 }
@@ -91,16 +79,13 @@ impl Replica {
             context,
             declared,
             queue: Queue::new(policy::quorum_config(arguments, &Definition::new(), &Config::default())),
-            version: MV1,
             fx: Effects::new(),
             urgent: Vec::new(),
             pins: Pins::default(),
             headers: HeaderBytes::default(),
             snapshots: Snapshots::default(),
             mirror,
-            legacy: None,
             deleted: None,
-            has_warned: false,
         }
     }
 

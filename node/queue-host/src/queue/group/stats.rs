@@ -106,9 +106,6 @@ impl Replica {
 
     /// The reply to a declare.
     fn counts(&self) -> QueueStats {
-        if !self.context.metadata.has_warren_0_3() {
-            return self.stats();
-        }
         let (ready, consumers) = self.queue.ready_and_consumers();
         let absent = self.queue.suspected_consumers().filter(|(key, session)| self.is_absent(*key, session.node));
         QueueStats::of_declare(ready, consumers.saturating_sub(absent.count() as u64))

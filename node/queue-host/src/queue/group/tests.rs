@@ -22,7 +22,7 @@ use crate::session::registry::{EventReceiver, NoLog, SessionEvent, Sessions};
 
 const GROUP: GroupId = GroupId(7);
 const LEADER: NodeId = NodeId(99);
-const VERSION: MachineVersion = MachineVersion(2);
+const VERSION: MachineVersion = warren_queues::quorum::OLDEST_SERVED;
 
 #[derive(Default)]
 struct FakeMetadata {
@@ -34,10 +34,6 @@ struct FakeMetadata {
 
 impl GroupMetadata for FakeMetadata {
     fn all_nodes_support(&self, _: MachineVersion) -> bool {
-        true
-    }
-
-    fn has_warren_0_3(&self) -> bool {
         true
     }
 

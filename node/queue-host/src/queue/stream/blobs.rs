@@ -38,7 +38,7 @@ impl StreamMachine {
             && bytes >= entry_bytes as u64 / 8 * 7
             && self.stream.config().segment_bytes >= MIN_SEGMENT_BYTES
             && replica.store.can_link()
-            && self.streams.flags.has(Release::V0_3);
+            ;
         cx.entries.want_blobs(cx.group, wanted);
     }
 }

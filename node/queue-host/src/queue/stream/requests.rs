@@ -46,7 +46,7 @@ impl StreamMachine {
                         self.send_event(to.from, cx, QueueEvent::Replied { correlation, reply });
                     }
                 }
-                QueueItem::Stat { correlation, renew: true } if self.streams.flags.has(Release::V0_3) => {
+                QueueItem::Stat { correlation, renew: true } => {
                     let extent = self.stream.extent();
                     let consumers = self.listed_consumers().count() as u64;
                     let stats = Box::new(QueueStats::of_declare(extent.next_offset - extent.first_offset, consumers));
@@ -74,7 +74,7 @@ impl StreamMachine {
         if measured_ms.abs_diff(self.leader.wall_offset_ms) > WALL_TOLERANCE_MS {
             self.leader.wall_offset_ms = measured_ms;
         }
-        if self.leader.wall_offset_ms != 0 && self.streams.flags.has(Release::V0_3) {
+        if self.leader.wall_offset_ms != 0  {
             push(out, |out| encode_wall_offset(self.leader.wall_offset_ms, out));
         }
     }

@@ -59,9 +59,6 @@ impl Session {
         if queues.len() > 1 {
             return Err(self.refuse_commit(&source, CommitRefusal::OtherQueue));
         }
-        if !router.flags.has(Release::V0_7) {
-            return Err(self.refuse_commit(&source, CommitRefusal::OldVersion));
-        }
         Ok(Some(AtomicCommit::new(source, &router.sessions().budget().commits)))
     }
 
@@ -180,7 +177,6 @@ impl Session {
         match reply {
             Some(QueueReply::Done) => {}
             Some(QueueReply::NotFound) => return Err(self.refuse_commit(source, CommitRefusal::NotHeld)),
-            Some(QueueReply::Unsupported) => return Err(self.refuse_commit(source, CommitRefusal::OldVersion)),
             Some(QueueReply::Empty) | None => {
                 let queue = source.name.to_string();
                 return Err(Precondition::DeletedDuringCommit { queue, vhost: source.vhost.to_string() }.into());

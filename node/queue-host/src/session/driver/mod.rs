@@ -1,6 +1,5 @@
 //! Connects a session's [ordered streams](super::ordered) to the transport, the clock and the node's memory budget.
 
-mod legacy;
 pub(super) mod table;
 pub(super) mod transmit;
 mod turns;
@@ -152,7 +151,6 @@ impl Driver {
             if self.options.waits_for_leaders {
                 stream.wait_for_leader();
             }
-            legacy::prepare(&mut stream, &self.router.flags);
             // The events can be discarded, because an empty stream produces none.
             stream.set_home_status(self.router.home_status(target), &mut Events::new());
             stream

@@ -121,7 +121,7 @@ impl Driver {
 
         let marks_retried = self.options.retries_refused
             && matches!(stream.target().kind, QueueKind::Classic | QueueKind::Quorum)
-            && self.router.flags.has(Release::V0_6);
+            ;
 
         let mut events = Events::new();
         while let Some((leader, mut request)) = stream.poll_transmit(now, &*self.router, &mut events) {
@@ -145,7 +145,7 @@ impl Driver {
 
     /// Hands the requests to the transport, which ends the session's turn.
     pub fn send(&mut self) {
-        self.router.queue_transport().to_queues(&mut self.requests.list, &self.router.flags);
+        self.router.queue_transport().to_queues(&mut self.requests.list);
 
         let waits = self.streams.has_deferred();
         self.turns.report(&self.router, self.id(), self.streams.load(), waits);

@@ -22,7 +22,6 @@
 mod buffer;
 mod commands;
 mod leader;
-mod legacy;
 mod limit;
 mod qos0;
 mod recovery;
@@ -45,7 +44,6 @@ use crate::queue_rpc::protocol::{Position, QueueRequest, Settlement, ToQueue};
 use crate::queue_rpc::restarts::{HomeStatus, PublishPermit};
 pub(super) use buffer::{BYTES_SOFT_LIMIT, PendingPublish, SendBuffer};
 use leader::Leader;
-use legacy::Pipelining;
 pub(super) use limit::Limit;
 use recovery::Recovery;
 pub(super) use restart::InDoubt;
@@ -119,7 +117,6 @@ pub(super) struct OrderedStream {
     last_request: u64,
     leader: Leader,
     limit: Limit,
-    pipelining: Pipelining,
     recovery: Recovery,
     /// The process that last received publishes of this sequence. Set only for a classic queue on another node.
     recipient: Option<Recipient>,
@@ -142,7 +139,6 @@ impl OrderedStream {
             last_request: 0,
             leader: Leader::default(),
             limit,
-            pipelining: Pipelining::Always,
             recovery: Recovery::default(),
             recipient: None,
             in_doubt: InDoubt::Refuse,
@@ -276,12 +272,7 @@ impl OrderedStream {
 
     /// Whether [`poll_transmit`](Self::poll_transmit) has work to do.
     pub fn wants_transmit(&self) -> bool {
-        matches!(self.state, State::Ready | State::InFlight { .. }) && self.buffer.has_unsent(self.send_limit())
-    }
-
-    /// The index of the first publish that must wait for a reply. All operations behind it wait too.
-    fn send_limit(&self) -> u64 {
-        self.held_for_first_reply().unwrap_or_else(|| self.limit.held_from())
+        matches!(self.state, State::Ready | State::InFlight { .. }) && self.buffer.has_unsent(self.limit.held_from())
     }
 
     /// The next request, and the node to send it to. Call this until it returns `None`.
@@ -312,7 +303,7 @@ impl OrderedStream {
             }
             return None;
         }
-        let send_limit = self.send_limit().min(self.acquire_permit(cluster));
+        let send_limit = self.limit.held_from().min(self.acquire_permit(cluster));
         if !self.buffer.has_unsent(send_limit) {
             self.hold(now);
             return None;

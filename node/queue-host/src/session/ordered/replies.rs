@@ -25,7 +25,6 @@ impl OrderedStream {
     ) -> Option<ToSession> {
         let to = self.check_term(to, cluster, events)?;
         let oldest = self.buffer.oldest();
-        let awaited_first_reply = self.awaits_first_reply();
         // Ignore sequence numbers that are addressed to an earlier identity of this stream, because they refer to other
         // publishes.
         let is_for_enqueuer = to.session == self.enqueuer;
@@ -68,7 +67,6 @@ impl OrderedStream {
             | QueueEvent::Eol => {}
         }
 
-        self.unblock_after_first_reply(awaited_first_reply, events);
 
         // Restart the timer only if the oldest operation was answered. If any reply restarted it, steady traffic would
         // hide a lost reply forever.

@@ -27,12 +27,8 @@ impl Leader {
             // Ignore these effects. An effect can be lost, so the credit's state is sent in the reply to the command
             // instead.
             Effect::CreditReply(_) | Effect::ConsumerActive { .. } => {}
-            Effect::DeadLetter { reason, messages } => replica.post_forgotten(reason, messages, cx),
-            Effect::DlxDeliver { session, messages } => replica.post_kept(session, messages, cx),
-            Effect::DlxWorker(keeps) => {
-                replica.legacy_keeping_changed(keeps);
-                self.settings.compare_soon();
-            }
+            // Only machine versions 1 to 4 have these effects, and no leader serves in those.
+            Effect::DeadLetter { .. } | Effect::DlxDeliver { .. } | Effect::DlxWorker(_) => {}
             // The outbox worker counts at-most-once dead letters, once it knows whether their exchange exists.
             Effect::Kept { .. } if !replica.queue.config().at_least_once() => {}
             Effect::Kept { reason, count } => {

@@ -1,7 +1,7 @@
 //! Requests the deletion of a queue that has been unused for its `x-expires`.
 
 use warren_proto::batch::BatchBuilder;
-use warren_queues::quorum::{Command, MV3};
+use warren_queues::quorum::Command;
 use warren_raft::machine::GroupCx;
 
 use super::RESTING_RECHECK_MS;
@@ -53,7 +53,7 @@ impl Expiry {
         Some(expires_at.max(report_at))
     }
 
-    /// Has an unused queue deleted. From machine version 3 the log decides first, so that a concurrent declare or
+    /// Has an unused queue deleted. The log decides first, so that a concurrent declare or
     /// consumer either keeps the queue alive or learns that it is gone.
     pub fn expire(
         &mut self,
@@ -79,7 +79,7 @@ impl Expiry {
             return;
         }
 
-        let undecided = out.effective() >= MV3 && !replica.queue.is_expired();
+        let undecided =  !replica.queue.is_expired();
         // A queue that has applied nothing has no time of last activity yet. Any command sets it.
         if undecided || replica.queue.overview().last_active_ms == 0 {
             self.attempted_at = cx.now_ms;

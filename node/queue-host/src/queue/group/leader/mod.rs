@@ -6,7 +6,6 @@
 mod commit;
 mod effects;
 mod expiry;
-mod legacy_put;
 mod outbox;
 mod pending;
 mod publish;
@@ -123,13 +122,8 @@ impl Leader {
     }
 
     /// Ends the term, and refers the sessions that wait for a reply to the next leader.
-    pub fn step_down(self, replica: &mut Replica, cx: &GroupCx<'_>) {
+    pub fn step_down(self, replica: &Replica, cx: &GroupCx<'_>) {
         self.pending.abandon(replica, cx);
-        // Stop forwarding the dead letters that the queue keeps, since the next leader takes them over. A deleted queue
-        // keeps forwarding: it may get no next leader, as followers of older versions do not wait for it to drain.
-        if !replica.is_deleted() {
-            replica.end_legacy_checkout();
-        }
     }
 
     /// Handles the result of proposing a batch: records the requests that wait for its entry, or tells their sessions

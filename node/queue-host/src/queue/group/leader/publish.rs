@@ -4,18 +4,17 @@
 use bytes::Bytes;
 use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::MachineVersion;
 use warren_proto::message::directives::Directives;
 use warren_queues::outbox::Stamp;
 use warren_queues::quorum::{
-    Attributes, EncodeError, Encoder, Enqueue, Handling, MV4, MV5, MV6, MV7, MV9, Operation, Schedule, Scheduled, Via,
+    Attributes, EncodeError, Encoder, Enqueue, Handling, MV9, Operation, Schedule, Scheduled, Via,
 };
 use warren_queues::{Origin, Put, StoredMessage};
 use warren_raft::defect::Defect;
 use warren_raft::machine::GroupCx;
 use warren_raft::runtime::clock::{cluster_offset_ms, local_ms, max_lag_ms};
 
-use super::{Leader, legacy_put};
+use super::Leader;
 use crate::queue::group::replica::Replica;
 use crate::queue::protocol::QueuedMessage;
 use crate::queue::put::{Mark, is_put};
@@ -40,45 +39,33 @@ impl Leader {
             return encoder.encode_operation(&operation, out);
         }
         if replica.declared.options.schedule_ids
-            && out.effective() >= MV6
-            && let Some(operation) = self.scheduled(replica, origin, message, out.effective(), cx)
+            && let Some(operation) = self.scheduled(replica, origin, message, cx)
         {
             return encoder.encode_operation(&operation, out);
         }
 
         // A stamped message comes from another queue's outbox.
         let (stamp, head) = Stamp::split(head);
-        if let Some(stamp) = stamp.filter(|_| out.effective() >= MV5) {
+        if let Some(stamp) = stamp {
             let handling = Directives::of(head).and_then(|directives| self.handling(replica, &directives, cx));
             return encoder.encode_stamped(origin, stamp, attributes, handling.as_ref(), [head, &body[..]], out);
         }
 
-        // A message marked as retried comes from a shovel or a federation link. Before machine version 7 it is appended
-        // as an ordinary publish.
+        // A message marked as retried comes from a shovel or a federation link. 
         let (is_retried, head) = Mark::split_retried(head);
-        if is_retried && out.effective() >= MV7 {
+        if is_retried  {
             let asked = Directives::of(head).and_then(|directives| self.handling(replica, &directives, cx));
             return encoder.encode_put(origin, attributes, (&asked.unwrap_or_default(), Put::Retried), head, body, out);
         }
 
         // Any other marked message comes from a restore, an import or a move, and its mark gives its due time.
         if let Some((Mark { due_at_ms, put }, head)) = Mark::split(head) {
-            let Some(put) = put.filter(|_| out.effective() >= MV5) else {
-                return legacy_put::append(
-                    origin,
-                    message,
-                    head,
-                    || self.put_handling(replica, head, due_at_ms, cx),
-                    out,
-                );
-            };
             let handling = self.put_handling(replica, head, due_at_ms, cx);
             return encoder.encode_put(origin, attributes, (&handling, put), head, body, out);
         }
 
         // All other messages are ordinary publishes.
-        if out.effective() >= MV4
-            && let Some(directives) = &Directives::of(head)
+        if  let Some(directives) = &Directives::of(head)
             && let Some(handling) = self.handling(replica, directives, cx)
         {
             return encoder.encode_handled(origin, attributes, &handling, head, body, out);
@@ -131,7 +118,7 @@ impl Leader {
         let schedule = Schedule::Deferred(Directives::of(head)?.deferral_token()?);
         let handling = self.put_handling(replica, head, due_at_ms, cx);
         let enqueue = enqueue(origin, message.attributes, stored(head, &message.body)?);
-        Some(Operation::Scheduled(Box::new(Scheduled { schedule, via: Via::Put(put?), enqueue, handling })))
+        Some(Operation::Scheduled(Box::new(Scheduled { schedule, via: Via::Put(put), enqueue, handling })))
     }
 
     /// The operation for a publish that names a schedule id, in a queue that has opted in. `None` for any other.
@@ -140,7 +127,6 @@ impl Leader {
         replica: &Replica,
         origin: Origin,
         message: &QueuedMessage,
-        version: MachineVersion,
         cx: &GroupCx<'_>,
     ) -> Option<Operation> {
         let (stamp, head) = Stamp::split(&message.head);
@@ -152,9 +138,9 @@ impl Leader {
             (Some(stamp), _) => Via::Outbox(stamp),
             (None, Some(Mark { due_at_ms, put })) => {
                 handling.not_before_ms = (due_at_ms > 0).then(|| in_group_time(due_at_ms, cx));
-                Via::Put(put?)
+                Via::Put(put)
             }
-            (None, None) if is_retried && version >= MV7 => Via::Put(Put::Retried),
+            (None, None) if is_retried  => Via::Put(Put::Retried),
             (None, None) => Via::Client,
         };
 

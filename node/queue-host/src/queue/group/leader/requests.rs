@@ -2,7 +2,7 @@
 
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::SessionRef;
-use warren_queues::quorum::{Claim, Command, EncodeError, Encoder, MV3, MV9, Mirroring, Operation};
+use warren_queues::quorum::{Claim, Command, EncodeError, Encoder, MV9, Mirroring, Operation};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerRef, Origin, SessionLoss};
 use warren_raft::defect::Defect;
 use warren_raft::machine::{GroupCx, Refusal};
@@ -182,7 +182,7 @@ impl Leader {
                     (command, _) => self.append_awaited(replica, &command, (from, correlation), awaits, out, cx),
                 }
             }
-            QueueItem::Stat { correlation, renew: true } if out.effective() >= MV3 && self.may_expire(replica) => {
+            QueueItem::Stat { correlation, renew: true } if  self.may_expire(replica) => {
                 self.append_awaited(replica, &Command::Renew, (from, correlation), Awaits::Stats, out, cx);
             }
             QueueItem::Stat { correlation, renew } => replica.send_stats(from, correlation, renew, cx),

@@ -6,9 +6,9 @@ use warren_cluster::metadata::Authority;
 use warren_cluster::policy::{self, QuorumSettings};
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::{GroupId, MachineVersion, Reference};
+use warren_proto::ids::{GroupId, Reference};
 use warren_queues::quorum::{
-    ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, MV1, MV3, MV4, MV5, MV6, MV8,
+    ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, 
     Mirroring, Operation, Options, PriorityMode,
 };
 use warren_raft::defect::Defect;
@@ -17,6 +17,7 @@ use warren_raft::machine::GroupCx;
 use super::{CONFIGURE_MS, RECHECK_MS};
 use crate::queue::group::QuorumMachine;
 use crate::queue::group::replica::Replica;
+use crate::queue::group::requests::append;
 use crate::queue::metadata_wait::MetadataWait;
 
 /// A part of a queue's settings that has a log command of its own.
@@ -31,14 +32,13 @@ enum Setting {
 }
 
 impl Setting {
-    /// The operation that sets it, and the first machine version that has that operation.
-    fn operation(&self) -> (Operation, MachineVersion) {
+    fn operation(&self) -> Operation {
         match self {
-            Setting::Config(config) => (Operation::Command(Command::UpdateConfig(config.clone())), MV1),
-            Setting::PriorityMode(mode) => (Operation::Command(Command::SetPriorityMode(*mode)), MV3),
-            Setting::Rules(rules) => (Operation::Mirroring(Mirroring::SetRules(*rules)), MV4),
-            Setting::Features(features) => (Operation::SetFeatures(*features), MV4),
-            Setting::Options(options) => (Operation::SetOptions(*options), MV6),
+            Setting::Config(config) => Operation::Command(Command::UpdateConfig(config.clone())),
+            Setting::PriorityMode(mode) => Operation::Command(Command::SetPriorityMode(*mode)),
+            Setting::Rules(rules) => Operation::Mirroring(Mirroring::SetRules(*rules)),
+            Setting::Features(features) => Operation::SetFeatures(*features),
+            Setting::Options(options) => Operation::SetOptions(*options),
         }
     }
 }
@@ -107,18 +107,14 @@ impl SettingsSync {
     }
 
     /// Appends each setting that the queue should have and lacks.
-    pub fn sync(&mut self, replica: &mut Replica, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+    pub fn sync(&mut self, replica: &Replica, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         let authority = self.metadata_wait.check(&replica.context, cx);
         // A new log has no settings to undo, and its first message must meet the policies.
         let is_current = authority == Authority::Decide || is_new(replica);
         let known = if is_current { replica.context.metadata.settings(cx.group) } else { None };
         self.is_unknown = known.is_none();
         self.due_at = cx.now_ms + if self.is_unknown { RECHECK_MS } else { CONFIGURE_MS };
-        if let Some(known) = &known {
-            self.warn_of_unused_options(replica, known, out);
-        }
-
-        for setting in self.wanted(replica, known, out.effective()) {
+        for setting in self.wanted(replica, known) {
             self.propose(replica, setting, out, cx);
         }
         if matches!(authority, Authority::Relax | Authority::Route)
@@ -128,15 +124,9 @@ impl SettingsSync {
             self.propose(replica, Setting::Config(policy::relaxed_quorum_config(latest, &own.config)), out, cx);
         }
 
-        // Before machine version 5, the legacy worker passes on the dead letters that the queue keeps. From version 5
-        // on, the queue's own outbox does.
-        if out.effective() < MV5 {
-            replica.attach_legacy_worker(self.appended_config(), out);
-        } else {
-            if replica.end_legacy_checkout() {
-                self.compare_soon();
-            }
-            replica.leave_kept_to_outbox(out);
+        // An idle queue would otherwise get no command that moves these letters.
+        if replica.has_letters_outside_outbox() {
+            append(&Command::Continue, out);
         }
     }
 
@@ -146,8 +136,7 @@ impl SettingsSync {
         self.propose(replica, Setting::Features(features), out, cx);
     }
 
-    /// Evicts all but `keep` keys, by lowering the queue's limit and raising it again. That needs no new command, so it
-    /// works with members of every release that has deduplication.
+    /// Evicts all but `keep` keys, by lowering the queue's limit and raising it again. That needs no command of its own.
     pub fn evict_keys(&mut self, replica: &Replica, keep: u64, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         let latest = self.features(replica);
         if let Some(deduplication) = latest.deduplication
@@ -163,7 +152,7 @@ impl SettingsSync {
     ///
     /// `known` is `None` while this node is starting and lacks the policies. The leader then gives a new queue the
     /// settings from its arguments, and must not undo what policies have set.
-    fn wanted(&self, replica: &Replica, known: Option<QuorumSettings>, version: MachineVersion) -> Vec<Setting> {
+    fn wanted(&self, replica: &Replica, known: Option<QuorumSettings>) -> Vec<Setting> {
         let mut wanted = Vec::new();
 
         // Only a quorum queue gets a priority mode. A mirrored queue's priorities are part of its classic rules.
@@ -182,9 +171,7 @@ impl SettingsSync {
         // The overflow `reject-publish-dlx` is stored as the option `dead_letters_rejected` together with `drop-head`
         // in the configuration. Without the option, that configuration would drop messages. So switch the option on
         // before changing the configuration, and off after.
-        let mut options = self.wanted_options(replica, known.as_ref());
-        // The other options must not wait for the version that this one needs.
-        options.atomic_commit &= version >= MV8;
+        let options = self.wanted_options(replica, known.as_ref());
         let config = known.map(|known| Setting::Config(known.config));
         if options.dead_letters_rejected {
             wanted.push(Setting::Options(options));
@@ -231,14 +218,9 @@ impl SettingsSync {
         }
     }
 
-    /// Appends a setting, if the group's machine version has it.
     fn append(&mut self, setting: Setting, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        let (operation, since) = setting.operation();
-        if out.effective() < since {
-            return;
-        }
 
-        match Encoder::for_group(out.effective()).encode_operation(&operation, out) {
+        match Encoder::for_group(out.effective()).encode_operation(&setting.operation(), out) {
             Ok(_) => tracing::debug!(group = %cx.group, ?setting, "appended queue setting"),
             Err(EncodeError::BatchFull) => return self.compare_soon(),
             Err(error) => {
@@ -256,33 +238,17 @@ impl SettingsSync {
             Setting::PriorityMode(_) | Setting::Rules(_) => {}
         }
     }
-
-    /// Warns once of a setting that the queue has and does not act on.
-    fn warn_of_unused_options(&self, replica: &mut Replica, settings: &QuorumSettings, out: &BatchBuilder) {
-        let problem = if settings.has_outdated_overflow {
-            "queue is older than its overflow reject-publish-dlx and keeps dropping its head: \
-             set a policy with that overflow once warren_0.5.0 is enabled, or create the queue anew"
-        } else if out.effective() < MV6 && self.wanted_options(replica, Some(settings)) != Options::default() {
-            "queue has settings that wait for machine version 6"
-        } else {
-            replica.has_warned = false;
-            return;
-        };
-        if !std::mem::replace(&mut replica.has_warned, true) {
-            tracing::warn!(queue = %settings.name, vhost = %settings.vhost, "{problem}");
-        }
-    }
 }
 
 impl QuorumMachine {
-    /// Whether the queue has applied all settings in this node's metadata that its machine version knows.
-    pub(in crate::queue) fn is_configured(&self, group: GroupId, version: MachineVersion) -> bool {
+    /// Whether the queue has applied all settings in this node's metadata.
+    pub(in crate::queue) fn is_configured(&self, group: GroupId) -> bool {
         let Some(known) = self.replica.context.metadata.settings(group) else { return false };
 
         // With nothing appended, settings are compared with the applied state.
         let applied = SettingsSync::default();
-        let wanted = applied.wanted(&self.replica, Some(known), version);
-        wanted.iter().all(|setting| version < setting.operation().1 || applied.is_set(&self.replica, setting))
+        let wanted = applied.wanted(&self.replica, Some(known));
+        wanted.iter().all(|setting|  applied.is_set(&self.replica, setting))
     }
 }
 

@@ -14,10 +14,6 @@ impl Leader {
             self.rechecked_at = cx.now_ms;
             return;
         }
-        if let Some(legacy) = &mut replica.legacy {
-            legacy.append_commands(out);
-        }
-
         // Expiry would only add to a crowded outbox, so it waits. Expired messages are not delivered meanwhile.
         let crowded = replica.is_outbox_crowded();
         let waits = crowded && !replica.queue.deliveries_owed();
@@ -47,7 +43,6 @@ impl Leader {
             }
             self.outbox.ensure_worker(replica, cx);
             self.results.ensure_worker(replica, cx);
-            replica.ensure_legacy_worker(cx);
             reclaim_unpinned(replica, out);
         }
 
@@ -65,14 +60,13 @@ impl Leader {
         }
         if !self.follow_ups.is_empty()
             || self.settings.is_urgent()
-            || replica.legacy.as_ref().is_some_and(|legacy| legacy.has_commands())
         {
             return Some(0);
         }
 
         let lost_worker = self.outbox.worker().has_failed()
             || self.results.worker().has_failed()
-            || replica.legacy.as_ref().is_some_and(|legacy| legacy.worker.has_failed());
+            ;
         let at_work = replica.queue.sessions().next().is_some() || lost_worker || replica.snapshots.has_kept_pinned();
         let recheck = at_work.then_some(self.rechecked_at + RESTING_RECHECK_MS);
         let unused = self.expiry.due_at(replica, &self.settings);

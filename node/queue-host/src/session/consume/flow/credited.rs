@@ -1,4 +1,4 @@
-//! Consumers that grant credit. They need the feature flag `warren_0.2.0`.
+//! Consumers that grant credit. 
 
 use std::sync::Arc;
 

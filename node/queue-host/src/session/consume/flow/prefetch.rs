@@ -3,9 +3,6 @@
 //! Each queue may assign a consumer up to the whole limit, so the session can be sent more than it may deliver. While
 //! the [window](super::window) is full, the consumers are therefore *withheld*: their queues take back what the client
 //! has not seen, and serve other consumers. Once there is room, they attach again, in turn.
-//!
-//! Queues accept the `Withhold` command only once the feature flag `warren_0.5.0` is enabled. Until then, deliveries
-//! beyond the limit stay assigned to their consumer until the window has room.
 
 use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
@@ -96,7 +93,7 @@ impl Consuming {
     pub(in crate::session::consume) fn withhold(&mut self, driver: &mut Driver, number: u32) -> bool {
         let consumer = &mut self.consumers[number as usize];
         let Some(stream) = driver.streams.get_mut(&consumer.group) else { return false };
-        let is_supported = stream.target().kind == QueueKind::Classic && driver.router.flags.has(Release::V0_5);
+        let is_supported = stream.target().kind == QueueKind::Classic ;
         // Skip a consumer with an unanswered attach, because the reply may change the key that `Withhold` names.
         if !is_supported || !consumer.shares_window || consumer.is_withheld || consumer.attaching.is_some() {
             return false;

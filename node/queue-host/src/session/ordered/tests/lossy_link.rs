@@ -115,7 +115,7 @@ struct World {
     expected: Vec<Result<(), Cause>>,
     leader: usize,
     term: u64,
-    /// `None` on a node of 0.3.0.
+    /// `None` in the negative control.
     sequencer: Option<Sequencer>,
     uncommitted: VecDeque<ToQueue>,
     replies: [VecDeque<ToSession>; 2],
@@ -125,9 +125,6 @@ impl World {
     fn new(max_length: Option<u64>, overflow: Overflow, sequencer: Option<Sequencer>) -> Self {
         let mut client = Client::quorum();
         client.stream.wait_for_leader();
-        if sequencer.is_none() {
-            client.stream.allow_for_old_leaders();
-        }
         World {
             client,
             subject: Subject::new(max_length, overflow),
@@ -280,28 +277,6 @@ proptest! {
         let overflow = if rejects { Overflow::RejectPublish } else { Overflow::DropHead };
         World::new(Some(1), overflow, Some(Sequencer::default())).check(&steps)?;
     }
-
-    #[test]
-    fn a_node_of_0_3_gets_each_publish_once_and_in_order(steps in steps()) {
-        let mut steps = steps;
-        steps.retain(|step| !matches!(step, Step::Settle(Settlement::Requeue { .. })));
-        World::new(None, Overflow::DropHead, None).check(&steps)?;
-    }
-}
-
-#[test]
-fn a_late_reply_from_a_former_leader_of_0_3_repeats_no_publish() {
-    use Step::{Commit, Elect, Flush, LoseReply, LoseRequest, Publish, Reply, Request, Suspect};
-    let lose_the_first = [Publish, Flush, LoseRequest(0), Publish, Flush, Request(0), Commit];
-    let confirm_the_first = [Elect { node: 1, kept: 0 }, Reply(1), Request(1), Commit, Reply(1), LoseReply(1)];
-    let hear_the_former = [Suspect(1), Reply(0)];
-    let steps = [&lose_the_first[..], &confirm_the_first[..], &hear_the_former[..]].concat();
-
-    World::new(None, Overflow::DropHead, None).check(&steps).unwrap();
-
-    let mut unguarded = World::new(None, Overflow::DropHead, None);
-    unguarded.client.stream.pipelining = Pipelining::Always;
-    assert!(unguarded.check(&steps).is_err());
 }
 
 #[test]
