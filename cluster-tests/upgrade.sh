@@ -1,5 +1,5 @@
 #!/bin/bash
-# Upgrades a loaded cluster and its standby by rolling_restart, with a rollback on the way: upgrade.sh OLD_BINARY NEW_BINARY
+# Upgrades unprepared clusters, then a loaded one and its standby, with a rollback on the way: upgrade.sh OLD_BINARY NEW_BINARY
 set -euo pipefail
 [[ $# = 2 && -x $1 && -x $2 ]] || { sed -n 2p "$0" >&2; exit 64; }
 here=$(cd "$(dirname "$0")" && pwd)

@@ -129,7 +129,7 @@ impl Plan {
         let first = Workload::ALL[(seed % Workload::ALL.len() as u64) as usize];
         let mut plan = if rng.u8(..5) == 0 { Plan::draw_pauses(rng, first) } else { Plan::draw_mixed(rng, first) };
 
-        // The broker refuses `atomic-commit` and claims of deferred messages until their feature flags are enabled.
+        // A seed with an upgrade keeps the workloads that it drew.
         let is_due = |first: u64, interval: u64| seed.checked_sub(first).is_some_and(|n| n.is_multiple_of(interval));
         if is_due(FIRST_COMMITS_SEED, COMMITS_SEED_INTERVAL) && plan.upgrade.is_none() {
             plan.workloads[0] = Workload::AtomicCommits;

@@ -3,24 +3,21 @@
 use std::sync::LazyLock;
 
 use fastrand::Rng;
-use warren_broker::feature_flags::catalogue::{self, KHEPRI_DB, WARREN_0_4};
+use warren_broker::feature_flags::catalogue::{self, KHEPRI_DB};
 
-/// The guarantees apply in full once these are enabled.
-pub const BASELINE: [&str; 2] = [KHEPRI_DB, WARREN_0_4];
+/// The flags of this release and of all earlier ones are required, so no cluster starts without them.
+const LAST_REQUIRED_RELEASE: &str = "0.9.0";
 
-/// The flags of Warren's releases from the baseline on, oldest first. They come from the broker's catalogue, so a new
-/// release takes part by itself.
-static RELEASES: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let names = catalogue::core().into_iter().map(|entry| entry.properties.name);
-    names.filter(|name| name.starts_with("warren_")).skip_while(|name| name != WARREN_0_4).collect()
-});
+/// The flags of the later releases, oldest first. They come from the broker's catalogue, so a new release takes part
+/// by itself.
+static RELEASES: LazyLock<Vec<&str>> = LazyLock::new(|| catalogue::releases_after(LAST_REQUIRED_RELEASE).collect());
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Upgrade {
     /// The cluster starts on the legacy metadata store, and migrates.
     Khepri,
     /// The flags of some release and of all later ones.
-    Releases(&'static [String]),
+    Releases(&'static [&'static str]),
 }
 
 impl Upgrade {
@@ -39,7 +36,7 @@ impl Upgrade {
     pub fn flags(self) -> Vec<&'static str> {
         match self {
             Upgrade::Khepri => vec![KHEPRI_DB],
-            Upgrade::Releases(flags) => flags.iter().map(String::as_str).collect(),
+            Upgrade::Releases(flags) => flags.to_vec(),
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::placements::Placements;
 use crate::plan::{self, Plan};
 use crate::system::now;
 use crate::trace::{note, violation};
-use crate::upgrade::{BASELINE, Upgrade};
+use crate::upgrade::Upgrade;
 
 pub const CLIENTS_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 100));
 /// A client that has what it needs makes progress within this time after the last fault began or ended.
@@ -145,14 +145,10 @@ impl World {
         tokio::time::sleep(Duration::from_millis(self.number(ms))).await;
     }
 
-    pub fn has_flag(&self, flag: &str) -> bool {
-        self.late_flags.borrow().get(flag) != Some(&NEVER)
-    }
-
-    /// Since when the flags of the [`BASELINE`] are enabled. The lack of a later flag excuses nothing.
+    /// Since when `khepri_db` is enabled, with which the guarantees apply in full. The lack of another flag excuses
+    /// nothing.
     pub fn baseline_at(&self) -> u64 {
-        let late_flags = self.late_flags.borrow();
-        BASELINE.iter().filter_map(|flag| late_flags.get(flag).copied()).max().unwrap_or(0)
+        self.late_flags.borrow().get(KHEPRI_DB).copied().unwrap_or(0)
     }
 
     pub fn has_baseline(&self) -> bool {
@@ -176,7 +172,7 @@ impl World {
     /// Since when a client of `node` has had what it needs.
     pub fn stable_since(&self, node: usize, needs: Needs) -> Option<u64> {
         // The legacy store holds writes back for some seconds while a node is silent.
-        let is_legacy = !self.has_flag(KHEPRI_DB);
+        let is_legacy = !self.has_baseline();
         self.health.borrow().stable_since(node, if is_legacy { Needs::AllNodes } else { needs })
     }
 

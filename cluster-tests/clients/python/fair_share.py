@@ -1,4 +1,4 @@
-"""Priorities of a quorum queue in fair mode, or at machine version 1."""
+"""Priorities of a quorum queue in fair mode."""
 
 import scenario
 from quorum_queue import Queues
@@ -6,7 +6,7 @@ from quorum_queue import Queues
 
 def body(run):
     q = Queues(run)
-    queue = q.new("share", run.options.mode and {"x-priority-mode": run.options.mode})
+    queue = q.new("share", {"x-priority-mode": "fair"})
     for n in range(6):
         q.publish(queue, f"n{n}", priority=4 if n % 2 else None)
     for n in range(6):
@@ -21,4 +21,4 @@ def body(run):
 
 
 if __name__ == "__main__":
-    scenario.run("fair_share", body, lambda parser: parser.add_argument("--mode"))
+    scenario.run("fair_share", body)

@@ -94,18 +94,3 @@ fn replicas_are_spread_when_declared_grown_and_rebalanced() {
         assert_eq!(amqp::ready(&channel, "crowded-stream").await.unwrap(), 1);
     });
 }
-
-#[test]
-fn the_argument_and_the_policy_wait_for_the_feature_flag() {
-    let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.3.0").start(1);
-    let set_policy = || cluster[0].ctl(&["set_policy", "spread", "", r#"{"member-placement-tag": "az"}"#]);
-    let arguments = json!({"x-queue-type": "quorum", "x-member-placement-tag": "az"});
-    assert!(String::from_utf8_lossy(&set_policy().stderr).contains("warren_0.3.0"));
-    declare(&cluster, 0, "q", arguments.clone());
-    assert_eq!(cluster[0].ctl_ok(&["-s", "list_queues", "name"]), "");
-
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
-    assert!(set_policy().status.success());
-    declare(&cluster, 0, "q", arguments);
-    assert_eq!(cluster[0].ctl_ok(&["-s", "list_queues", "name"]), "q\n");
-}

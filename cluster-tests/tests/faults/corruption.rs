@@ -219,20 +219,6 @@ fn a_bit_in_a_message_is_repaired_when_the_leader_or_a_scrub_reads_it() {
     assert!(!cluster.iter().any(|node| node.log().contains("panicked")));
 }
 
-#[test]
-fn a_scrub_waits_for_the_feature_flag() {
-    let mut cluster = Setup::new().lay_out(1);
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.5.0");
-    cluster.start_all();
-
-    let refused = cluster[0].ctl(&["scrub"]);
-    assert!(!refused.status.success());
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("warren_0.5.0"));
-
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.5.0"]);
-    cluster[0].ctl_ok(&["scrub"]);
-}
-
 /// Starts a node whose metadata is corrupted, in one of these files at least, and does what it says.
 fn repair_metadata(node: &mut Node, files: &[PathBuf]) {
     let said = start(node).expect("a node with damaged metadata is refused");

@@ -41,10 +41,8 @@ fn a_history_is_shared_bounded_and_outlasts_a_rolling_restart() {
 }
 
 #[test]
-fn selectors_route_once_every_node_knows_their_exchange_type() {
-    let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.3.0").start(1);
-    history(cluster.ports(), "gated");
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
+fn messages_are_routed_by_selectors() {
+    let cluster = Setup::new().start(1);
     Program::python("routing/jms_topic.py").arg("--ports", cluster.ports()).pass();
 }
 

@@ -120,18 +120,10 @@ fn users_with_pbkdf2_hashes_log_in() {
 }
 
 #[test]
-fn pbkdf2_hashes_wait_for_their_feature_flag() {
-    let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.9.0").start(1);
+fn a_user_logs_in_with_a_pbkdf2_hash_that_was_made_beforehand() {
+    let cluster = Setup::new().start(1);
     let node = &cluster[0];
     let hash = node.ctl_ok(&["-s", "hash_password", "secret", "--hashing-algorithm", "pbkdf2-sha256"]);
-    let file = cluster.directory().join("definitions.json");
-    let document = serde_json::json!({"users": [{"name": "shop", "password_hash": hash.trim()}]});
-    std::fs::write(&file, document.to_string()).unwrap();
-    let add = ["add_user", "shop", hash.trim(), "--pre-hashed-password"];
-    assert_exit(&node.ctl(&add), 65, "warren_0.9.0");
-    assert_exit(&node.ctl(&["import_definitions", file.to_str().unwrap()]), 69, "warren_0.9.0");
-
-    node.ctl_ok(&["enable_feature_flag", "warren_0.9.0"]);
-    node.ctl_ok(&add);
+    node.ctl_ok(&["add_user", "shop", hash.trim(), "--pre-hashed-password"]);
     node.ctl_ok(&["authenticate_user", "shop", "secret"]);
 }

@@ -161,13 +161,13 @@ fn loaded_nodes_take_a_new_setting_binary_and_secret() {
 #[test]
 fn a_lone_node_restarts_with_consent_and_names_the_flags_to_enable() {
     let mut cluster = Setup::new().lay_out(1);
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.7.0");
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-rabbitmq_4.4.0,-warren_0.10.0");
     cluster.start_all();
     amqp::with_channel(&cluster[0], async |channel| amqp::try_declare(&channel, "lone", &[]).await.unwrap());
 
     assert_fails(&cluster[0], &["--dry-run"], 69, "--accept-pause");
     let done: Value = cluster[0].ctl_ok(&["rolling_restart", "--accept-pause", "--formatter", "json"]).parse().unwrap();
-    assert_eq!(done["feature_flags"], json!(["rabbitmq_4.4.0", "warren_0.7.0", "warren_0.8.0", "warren_0.9.0"]));
+    assert_eq!(done["feature_flags"], json!(["rabbitmq_4.4.0", "warren_0.10.0"]));
     assert!(done["warnings"].to_string().contains("queue 'lone'"), "{done}");
     assert_eq!(boots(&cluster), [2]);
 
@@ -320,21 +320,21 @@ fn install_version(version: &str, link: &Path) {
 
 #[test]
 fn a_release_that_cannot_take_over_restarts_no_node() {
-    const LIMIT: &str = "quorum_queue.machine_version_limit = 7";
+    const LIMIT: &str = "quorum_queue.machine_version_limit = 8";
     let mut cluster = Setup::new().lay_out(3);
     let installed = cluster.directory().join("warren");
     install(&warren_binary(), &installed);
     cluster[1].set_binary(&installed);
     for index in 0..3 {
-        cluster[index].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.9.0");
+        cluster[index].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.10.0");
     }
     cluster.start_all();
 
-    for version in ["0.7.0", "0.99.0"] {
+    for version in ["0.8.0", "0.99.0"] {
         install_version(version, &installed);
         assert_fails(&cluster[0], &[], 69, "only adjacent minor versions");
     }
-    install_version("0.8.0", &installed);
+    install_version("0.9.0", &installed);
 
     // The installed binary offers the same machine version, so only the flag rules the downgrade out.
     runtime().block_on(async {
@@ -346,13 +346,13 @@ fn a_release_that_cannot_take_over_restarts_no_node() {
         (replicas.iter().filter(|replica| replica["effective"] == 9).count() == 3).then_some(())
     });
     cluster[0].ctl_ok(&["rolling_restart", "--dry-run"]);
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.9.0"]);
-    assert_fails(&cluster[0], &[], 69, "release 0.8.0 cannot start, because warren_0.9.0 is enabled");
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.10.0"]);
+    assert_fails(&cluster[0], &[], 69, "release 0.9.0 cannot start, because warren_0.10.0 is enabled");
 
     // A limit that is set too late has the effect of an old release.
     install(&warren_binary(), &installed);
     add_line(&cluster[1], LIMIT);
-    assert_fails(&cluster[0], &[], 69, "machine version 9, and it would offer only 7");
+    assert_fails(&cluster[0], &[], 69, "machine version 9, and it would offer only 8");
     assert_eq!(boots(&cluster), [1, 1, 1]);
 
     // A supervisor makes no check, so the next plan has to name the node.
@@ -398,26 +398,12 @@ fn a_node_that_is_removed_during_its_restart_is_reported() {
 }
 
 #[test]
-fn the_warnings_say_whether_messages_wait_for_a_restarting_node() {
-    let mut cluster = Setup::new().line("net_ticktime = 77").lay_out(2);
-    for index in 0..2 {
-        cluster[index].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.7.0");
-    }
-    cluster.start_all();
+fn a_warning_says_how_long_messages_wait_for_a_restarting_node() {
+    let cluster = Setup::new().line("net_ticktime = 77").start(2);
     let node = &cluster[0];
     amqp::with_channel(node, async |channel| amqp::try_declare(&channel, "lone", &[]).await.unwrap());
-    let warnings = |words: &[&str]| {
-        let output = node.ctl(words);
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stderr).unwrap()
-    };
 
-    let plan = ["rolling_restart", "--accept-pause", "--dry-run"];
-    assert!(warnings(&plan).contains("are dropped, since warren_0.7.0 is disabled"));
-    assert!(warnings(&["drain", "--restarting"]).contains("no effect"));
-    node.ctl_ok(&["revive"]);
-
-    node.ctl_ok(&["enable_feature_flag", "warren_0.7.0"]);
-    assert!(warnings(&plan).contains("wait for up to 77 seconds"));
-    assert!(!warnings(&["drain", "--restarting"]).contains("no effect"));
+    let plan = node.ctl(&["rolling_restart", "--accept-pause", "--dry-run"]);
+    assert!(plan.status.success(), "{plan:?}");
+    assert!(String::from_utf8_lossy(&plan.stderr).contains("wait for up to 77 seconds"), "{plan:?}");
 }

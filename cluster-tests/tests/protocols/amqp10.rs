@@ -37,10 +37,8 @@ fn connections_links_and_messages_follow_the_standard() {
 }
 
 #[test]
-fn claims_are_refused_below_their_feature_flag_or_machine_version() {
-    for line in ["feature_flags.forced_on_init = -warren_0.9.0", "quorum_queue.machine_version_limit = 8"] {
-        suite(Setup::new().line(line), 1, "deferral_too_early");
-    }
+fn claims_are_refused_below_their_machine_version() {
+    suite(Setup::new().line("quorum_queue.machine_version_limit = 8"), 1, "deferral_too_early");
 }
 
 #[test]
@@ -109,17 +107,6 @@ fn perf_accounts_for_every_message() {
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert!(["published", "confirmed", "consumed"].iter().all(|name| report[name] == count), "{report}");
     }
-}
-
-#[test]
-fn clients_are_refused_until_the_feature_flag_is_enabled() {
-    let mut cluster = Setup::new().lay_out(1);
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.2.0");
-    cluster.start_all();
-    let refused = perf(&cluster[0], "amqp10 --duration 1 --warmup 0");
-    assert!(String::from_utf8_lossy(&refused.stdout).contains("warren_0.2.0"), "{refused:?}");
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.2.0"]);
-    assert!(perf(&cluster[0], "amqp10 --messages 10").status.success());
 }
 
 #[test]

@@ -160,12 +160,7 @@ fn the_history_checker_finds_each_kind_of_fault() {
 }
 
 #[test]
-fn message_content_may_be_any_bytes_once_every_node_reads_them() {
-    let mut cluster = Setup::new().lay_out(1);
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.3.0");
-    cluster.start_all();
-    let program = || Program::python("amqp091/binary_content.py").arg("--ports", cluster.ports());
-    program().arg("--refused", 1).pass();
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
-    program().pass();
+fn message_content_may_be_any_bytes() {
+    let cluster = Setup::new().start(1);
+    Program::python("amqp091/binary_content.py").arg("--ports", cluster.ports()).pass();
 }

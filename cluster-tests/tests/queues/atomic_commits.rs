@@ -17,14 +17,6 @@ fn commits_are_atomic_or_refused_and_operators_see_what_waits() {
 }
 
 #[test]
-fn atomic_commits_are_refused_until_every_node_has_them() {
-    let mut cluster = Setup::new().http().line("quorum_queue.machine_version_limit = 7").lay_out(1);
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.7.0");
-    cluster.start_all();
-    pass_package(&cluster, &PortBlock::new(), &[0], "atomic", "too_old");
-}
-
-#[test]
 fn each_result_arrives_once_while_nodes_and_workers_are_killed() {
     run_two_stages("pika", 600, 3);
 }

@@ -59,9 +59,3 @@ fn a_holding_queue_routes_by_current_bindings_after_a_pause() {
     let (cluster, claim) = start(3, "quorum_queue.initial_cluster_size = 1");
     pass(&cluster, &claim, &[0, 1, 2], "stale_leader");
 }
-
-#[test]
-fn what_an_older_machine_version_would_ignore_is_refused() {
-    let (cluster, claim) = start(1, "quorum_queue.machine_version_limit = 3");
-    pass(&cluster, &claim, &[0], "old_version");
-}

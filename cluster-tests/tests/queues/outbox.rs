@@ -19,38 +19,6 @@ fn letters_outlast_a_deletion_and_a_cycle_and_overflow_once() {
     Program::python("queues/outbox.py").arg("--ports", cluster.ports()).pass();
 }
 
-#[test]
-fn a_machine_version_without_an_outbox_dead_letters_and_its_upgrade_repeats_nothing() {
-    const LIMIT: &str = "quorum_queue.machine_version_limit = 4";
-    let mut cluster = Setup::new().line(LIMIT).start(3);
-    let runtime = runtime();
-    for program in ["dead_letters.py", "queues/unroutable_dead_letters.py"] {
-        Program::python(program).arg("--ports", cluster.ports()).pass();
-    }
-
-    runtime.block_on(async {
-        declare_source(&cluster[0], &[("x-message-ttl", AMQPValue::LongInt(1))]).await;
-        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        amqp::publish_confirmed(&channel, "source", b"kept").await;
-    });
-    wait_dead(&cluster[0], 1);
-
-    for node in 0..3 {
-        cluster[node].stop(Stop::Kill);
-        cluster[node].configure(|text| text.replace(LIMIT, ""));
-        cluster.restart(node);
-    }
-    wait_for("the newest version", SOON, || {
-        let rows = cluster[0].ctl_rows(&["versions", "--queue-pattern", "^source$"])?;
-        (rows.first()?["effective"] == 9).then_some(())
-    });
-
-    let (_connection, channel) = runtime.block_on(amqp::confirm_channel(&cluster[0])).unwrap();
-    runtime.block_on(declare_target(&channel, "quorum"));
-    wait_dead(&cluster[0], 0);
-    assert_eq!(runtime.block_on(amqp::drain(&channel, "quorum")).unwrap(), vec![b"kept".to_vec()]);
-}
-
 /// The leader hears no confirm, so its successor sends all again that the targets already have.
 #[test]
 fn each_type_of_target_gets_each_letter_once_after_a_deletion_and_a_failover() {

@@ -62,14 +62,6 @@ fn a_killed_node_ends_no_pause_and_its_job_loses_nothing() {
 }
 
 #[test]
-fn what_an_older_node_would_ignore_waits_for_the_feature_flag() {
-    let mut cluster = Setup::new().http().lay_out(1);
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.3.0");
-    cluster.start_all();
-    pass(&cluster, &PortBlock::new(), &[0], "old_version");
-}
-
-#[test]
 fn arguments_do_not_change_in_the_legacy_store() {
     let mut cluster = Setup::new().http().lay_out(1);
     cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-khepri_db");

@@ -52,23 +52,9 @@ fn a_celery_worker_retries_acknowledges_late_and_heeds_priorities() {
 }
 
 #[test]
-fn an_older_machine_version_gives_high_priorities_two_turns_of_three() {
-    let cluster = Setup::new().line("quorum_queue.machine_version_limit = 1").start(3);
-    Program::python("fair_share.py").arg("--ports", cluster.ports()).pass();
-    runtime().block_on(async {
-        let (_connection, channel) = channel(&cluster[0]).await;
-        let mut fair = FieldTable::default();
-        fair.insert("x-queue-type".into(), text("quorum"));
-        fair.insert("x-priority-mode".into(), text("fair"));
-        let refused = channel.queue_declare("fair".into(), QueueDeclareOptions::durable(), fair).await.unwrap_err();
-        assert!(refused.to_string().contains("machine version 3"), "{refused}");
-    });
-}
-
-#[test]
 fn fair_mode_gives_high_priorities_two_turns_of_three() {
     let cluster = Cluster::shared(1);
-    Program::python("fair_share.py").arg("--ports", cluster.ports()).arg("--mode", "fair").pass();
+    Program::python("fair_share.py").arg("--ports", cluster.ports()).pass();
 }
 
 async fn channel(node: &Node) -> (Connection, Channel) {

@@ -37,12 +37,8 @@ async fn outcome(confirm: PublisherConfirm) -> Confirmation {
 
 #[test]
 fn a_publish_for_a_deleted_queue_is_routed_again() {
-    // With this flag a reachable node hears of the deletion, and catches up before it routes.
-    let mut cluster = Setup::new().tested().lay_out(3);
-    for node in cluster.iter_mut() {
-        node.set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.6.0");
-    }
-    cluster.start_all();
+    // Otherwise a reachable node hears of the deletion, and catches up before it routes.
+    let cluster = Setup::new().tested().line("metadata_store.visibility_wait = 0").start(3);
     runtime().block_on(async {
         let (current, lagging) = leader_and_follower(&cluster).await;
         let (_admin, admin) = amqp::confirm_channel(current).await.unwrap();

@@ -178,31 +178,9 @@ fn messages_that_are_written_once_survive_crashes_and_corruption() {
 }
 
 #[test]
-fn blob_files_wait_for_the_feature_flag() {
-    let mut cluster = Setup::new().lay_out(1);
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.3.0");
-    cluster.start_all();
-    large_log(&cluster[0], 0, 22).pass();
-    assert!(blob_links(&cluster[0]).is_empty());
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
-    large_log(&cluster[0], 22, 44).pass();
-    assert!(!blob_links(&cluster[0]).is_empty());
-}
-
-#[test]
-fn an_initial_offset_waits_for_the_feature_flag_and_outlasts_changes_of_an_empty_stream() {
+fn an_initial_offset_outlasts_changes_of_an_empty_stream() {
     let numbered = |node: &Node, from, to| log(node, from, to).arg("--initial-offset", 1000);
-    let mut cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.9.0").start(2);
-
-    // Until then, a stream is created with any value and begins at 0, as in release 0.8.
-    for offset in [-1, 1000] {
-        log(&cluster[0], 0, 0).arg("--initial-offset", offset).pass();
-        log(&cluster[0], 0, 2).pass();
-        cluster[0].ctl_ok(&["delete_queue", "log"]);
-    }
-    wait_for("a warning", LIMIT, || cluster[0].log().contains("initial offset has no effect: ").then_some(()));
-
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.9.0"]);
+    let mut cluster = Cluster::start(2);
     numbered(&cluster[0], 0, 0).pass();
 
     // The stream has no files yet, so only its snapshot can tell a new replica and a restarted one where it begins.
@@ -213,16 +191,6 @@ fn an_initial_offset_waits_for_the_feature_flag_and_outlasts_changes_of_an_empty
     cluster.start_all();
     numbered(&cluster[1], 0, 3).pass();
     numbered(&cluster[0], 3, 5).pass();
-}
-
-#[test]
-fn streams_wait_for_the_feature_flag() {
-    let mut cluster = Setup::new().lay_out(1);
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.2.0");
-    cluster.start_all();
-    log(&cluster[0], 0, 1).arg("--refusal", "warren_0.2.0").pass();
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.2.0"]);
-    log(&cluster[0], 0, 1).pass();
 }
 
 #[test]

@@ -59,8 +59,8 @@ fn bindings_and_filters_grow_within_bounds() {
 }
 
 #[test]
-fn bindings_of_one_key_outgrow_their_old_record_after_an_upgrade() {
-    let mut cluster = Setup::new().http().line("feature_flags.forced_on_init = -warren_0.3.0").start(1);
+fn large_bindings_of_one_key_outlast_a_restart() {
+    let mut cluster = Setup::new().http().start(1);
     let pid = cluster[0].pid();
     let amqp = cluster[0].amqp_port();
     let http = cluster.http_port(0);
@@ -72,9 +72,7 @@ fn bindings_of_one_key_outgrow_their_old_record_after_an_upgrade() {
             .arg("--step", step)
             .pass();
     };
-    pass("old");
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
-    pass("upgraded");
+    pass("bound");
     cluster[0].stop(Stop::Kill);
     cluster.restart(0);
     pass("restarted");

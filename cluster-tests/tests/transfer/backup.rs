@@ -147,11 +147,3 @@ fn messages_are_exported_imported_and_salvaged() {
     site.cluster.restart(0);
     site.pass(&files, "salvage:quarantine");
 }
-
-#[test]
-fn backups_wait_for_the_feature_flag() {
-    let mut site = Site::lay_out(Setup::new(), 1);
-    site.cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.3.0");
-    site.cluster.start_all();
-    site.pass(&TempDir::new().unwrap(), "partial:flag");
-}

@@ -87,9 +87,8 @@ fn begin_interval(site: &mut Site) {
 fn the_commands_and_the_schedule_keep_backups_in_a_bucket() {
     let store = Store::start();
     let mut site = store.site(1, "backup.keep = 1");
-    site.cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.8.0");
     begin_interval(&mut site);
-    store.pass(&site, "schedule:waits_for_the_flag,addresses:created,addresses:commands,addresses:results_are_saved");
+    store.pass(&site, "schedule:cause_of_a_failure,addresses:created,addresses:commands,addresses:results_are_saved");
     begin_interval(&mut site);
     store.pass(&site, "schedule:reported");
     begin_interval(&mut site);

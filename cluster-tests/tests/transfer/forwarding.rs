@@ -84,10 +84,6 @@ fn await_status(node: &Node, column: &str, expected: &str) {
     wait_for(expected, TIMEOUT, || node.ctl_ok(&["shovel_status", column]).contains(expected).then_some(()));
 }
 
-fn stored_metadata(node: &Node) -> String {
-    node.ctl_ok(&["metadata", "export"])
-}
-
 #[test]
 fn shovels_and_links_forward_messages() {
     let home = start("home", 3);
@@ -337,36 +333,18 @@ assert (properties.app_id, body) == ('tap', b'hello')",
     ));
 }
 
-fn federate_from_a_broker_without_federation(upstream: &Node) {
-    let cluster = Setup::new().shovels().start(1);
-    let value = json!({"uri": format!("amqp://guest:guest@127.0.0.1:{}", upstream.amqp_port())});
-    cluster[0].ctl_ok(&["set_parameter", "federation-upstream", "up", &value.to_string()]);
-    cluster[0].ctl_ok(&["set_policy", "p", "^amq.topic$", r#"{"federation-upstream":"up"}"#]);
-    wait_for("the link", TIMEOUT, || cluster[0].ctl_ok(&["federation_status"]).contains("running").then_some(()));
-    assert!(upstream.ctl_ok(&["list_exchanges", "name", "type"]).contains(" A\tfanout"));
-}
-
 #[test]
-fn stored_shovels_wait_for_the_feature_flag() {
-    let mut cluster = Setup::new().shovels().lay_out(1);
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.2.0");
-    cluster.start_all();
+fn an_imported_shovel_is_stored_encrypted_and_runs() {
+    let cluster = Setup::new().shovels().start(1);
     let node = &cluster[0];
     let file = cluster.directory().join("definitions.json");
     let value = json!({"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"});
-    assert!(!node.ctl(&["set_parameter", "shovel", "s", &value.to_string()]).status.success());
-    let parameter =
-        |name: &str, value: Value| json!({"vhost": "/", "component": "shovel", "name": name, "value": value});
-    std::fs::write(&file, json!({"parameters": [parameter("s", value), parameter("bad", json!({}))]}).to_string())
-        .unwrap();
+    let parameter = json!({"vhost": "/", "component": "shovel", "name": "s", "value": value});
+    std::fs::write(&file, json!({"parameters": [parameter]}).to_string()).unwrap();
+
     node.ctl_ok(&["import_definitions", file.to_str().unwrap()]);
-    await_status(node, "termination_reason", "warren_0.2.0");
-    federate_from_a_broker_without_federation(node);
-    assert!(stored_metadata(node).contains("amqp://"), "release 0.1 can read it");
-    node.ctl_ok(&["enable_feature_flag", "warren_0.2.0"]);
     await_status(node, "state", "running");
-    wait_for("the URIs to be encrypted", TIMEOUT, || (!stored_metadata(node).contains("amqp://")).then_some(()));
-    await_status(node, "termination_reason", "invalid definition");
+    assert!(!node.ctl_ok(&["metadata", "export"]).contains("amqp://"));
 }
 
 #[test]

@@ -12,6 +12,10 @@ use warren_cluster_tests::{Cluster, Load, Node, Setup, Stop, amqp, runtime, wait
 
 const SOON: Duration = Duration::from_secs(60);
 const READY: Duration = Duration::from_secs(60);
+/// Makes a node act as one whose release lacks the newest machine version.
+const OLD: &str = "quorum_queue.machine_version_limit = 8\n";
+/// A flag that needs the newest machine version.
+const FLAG: &str = "needs_version_9";
 
 fn states(node: &Node) -> Option<BTreeMap<String, String>> {
     let rows = node.ctl_rows(&["list_feature_flags"])?;
@@ -147,9 +151,6 @@ fn a_list_decides_what_a_new_cluster_begins_with_and_nothing_later() {
     cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "+quorum_queue,khepri_db");
     let (code, log) = cluster[0].refused_start(READY);
     assert!(code == Some(78) && log.contains("cannot be mixed"), "{code:?}: {log}");
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-khepri_db,-warren_0.2.0");
-    let (code, log) = cluster[0].refused_start(READY);
-    assert!(code == Some(78) && log.contains("khepri_db"), "{code:?}: {log}");
     cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-no_such_flag");
     let (code, log) = cluster[0].refused_start(READY);
     assert!(code == Some(78) && log.contains("no_such_flag"), "{code:?}: {log}");
@@ -174,6 +175,21 @@ fn a_list_decides_what_a_new_cluster_begins_with_and_nothing_later() {
 }
 
 #[test]
+fn a_list_that_names_a_required_flag_is_accepted_and_turns_off_only_the_others() {
+    let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.9.0,-khepri_db").start(3);
+    for node in cluster.iter() {
+        assert_eq!(state(node, "khepri_db"), "disabled");
+        assert!(node.database("legacy").is_dir());
+        for flag in ["warren_0.9.0", "warren_0.10.0", "rabbitmq_4.4.0"] {
+            assert_eq!(state(node, flag), "enabled", "{flag}");
+        }
+    }
+    let is_warning = |line: &str| line.contains("[warning]") && line.contains("warren_0.9.0");
+    assert!(cluster.iter().any(|node| node.log().lines().any(is_warning)));
+    amqp::declare_and_publish(&cluster[0], "served");
+}
+
+#[test]
 fn the_reported_version_follows_its_flag_unless_the_compatibility_is_set() {
     let assert_reports = |node: &Node, version: &str| {
         assert_eq!(node.ctl_ok(&["server_version", "-q"]).trim(), version);
@@ -182,10 +198,9 @@ fn the_reported_version_follows_its_flag_unless_the_compatibility_is_set() {
         }
     };
 
-    let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.9.0").start(1);
+    let cluster = Setup::new().line("feature_flags.forced_on_init = -rabbitmq_4.4.0").start(1);
     assert_reports(&cluster[0], "4.3.0");
     cluster[0].ctl_ok(&["enable_feature_flag", "rabbitmq_4.4.0"]);
-    assert_eq!(state(&cluster[0], "warren_0.9.0"), "enabled");
     assert_reports(&cluster[0], "4.4.0");
 
     let setup = Setup::new().line("feature_flags.forced_on_init = rabbitmq_4.4.0").line("rabbitmq_compatibility = 4.2");
@@ -544,18 +559,23 @@ fn a_node_without_its_file_takes_the_flags_of_the_others() {
     assert_eq!(stored(&cluster[2]), stored(&cluster[0]));
 }
 
-#[test]
-fn a_flag_that_promises_queue_behaviour_waits_for_the_last_old_member() {
-    const OLD: &str = "quorum_queue.machine_version_limit = 1\n";
-    const FLAG: &str = "rabbitmq_4.3.0";
+/// Three nodes that know [`FLAG`], of which the last lacks the machine version that it needs.
+fn with_an_old_member() -> Cluster {
     let mut cluster = Setup::new().lay_out(3);
+    (0..3).for_each(|index| define(&cluster, index, &json!({"flags": [{"name": FLAG, "machine_version": 9}]})));
     cluster[2].configure(|text| text + OLD);
     cluster.start_all();
+    cluster
+}
+
+#[test]
+fn a_flag_that_promises_queue_behaviour_waits_for_the_last_old_member() {
+    let mut cluster = with_an_old_member();
     amqp::declare_and_publish(&cluster[0], "promised");
     // A cluster of old and new nodes begins without it.
     assert!(cluster.iter().all(|node| state(node, FLAG) == "disabled"));
     let named = ["queue 'promised'", "w3@localhost"];
-    refused(&enable(&cluster[0], FLAG), 69, &[&named[..], &["machine version 2"]].concat());
+    refused(&enable(&cluster[0], FLAG), 69, &[&named[..], &["machine version 9"]].concat());
     cluster[2].stop(Stop::Kill);
     wait_for("the node to be missed", SOON, || {
         let output = enable(&cluster[0], FLAG);
@@ -583,11 +603,7 @@ fn a_flag_that_promises_queue_behaviour_waits_for_the_last_old_member() {
 
 #[test]
 fn a_flag_that_promises_queue_behaviour_works_once_the_old_member_is_removed() {
-    const OLD: &str = "quorum_queue.machine_version_limit = 1\n";
-    const FLAG: &str = "rabbitmq_4.3.0";
-    let mut cluster = Setup::new().lay_out(3);
-    cluster[2].configure(|text| text + OLD);
-    cluster.start_all();
+    let mut cluster = with_an_old_member();
     amqp::declare_and_publish(&cluster[0], "released");
     refused(&enable(&cluster[1], FLAG), 69, &["queue 'released'", "w3@localhost"]);
     cluster[2].stop(Stop::Kill);

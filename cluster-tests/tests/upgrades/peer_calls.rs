@@ -9,7 +9,7 @@ use warren_cluster_tests::Setup;
 
 /// Add a new call here.
 const NAMES: &str = "
-    addresses/reply-address broker/quota broker/reply-address broker/used cluster.hello cluster.join
+    addresses/reply-address broker/quota broker/used cluster.hello cluster.join
     cluster.standing cluster.time deduplication/evict feature_flags.ask feature_flags.join_turn metadata.announce
     metadata.applied metadata.legacy placement/report queues/browse queues/deleters queues/evicted queues/order
     queues/repair queues/restarting queues/stopping recent-history/fetch recent-history/push secret/fingerprints

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use warren_cluster_tests::{Cluster, Program, Pytest, Setup, Stop, isolated, wait_for};
+use warren_cluster_tests::{Cluster, Node, Program, Pytest, Setup, Stop, isolated, wait_for};
 
 /// The peer ports stored in the fixture.
 const PEER_PORTS: [u16; 3] = [25672, 25772, 25872];
@@ -19,6 +19,10 @@ const RELEASE_0_5: &str = "6bc8ec8";
 const RELEASE_0_6: &str = "b83c586";
 const RELEASE_0_7: &str = "7eb3187";
 const RELEASE_0_8: &str = "ec2f264";
+const RELEASE_0_9: &str = "e130b6d";
+const RELEASE_0_9_ON_LEGACY_STORE: &str = "e130b6d-legacy";
+
+const SOON: Duration = Duration::from_secs(60);
 
 fn fixture(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/warren-{release}")).join(file)
@@ -63,24 +67,69 @@ fn check_listings(release: &str, cluster: &Cluster) {
     }
 }
 
+/// The running nodes must enable the flags of 0.1 to 0.9 by themselves, and leave the way back to 0.9 open.
+fn check_flags(cluster: &Cluster) {
+    for node in cluster.iter().filter(|node| node.pid().is_some()) {
+        let flags = wait_for("the required feature flags", SOON, || {
+            let flags = node.ctl_ok(&["-q", "list_feature_flags"]);
+            (1..=9).all(|minor| flags.contains(&format!("warren_0.{minor}.0\tenabled"))).then_some(flags)
+        });
+        assert!(!flags.contains("warren_0.10.0\tenabled"), "{flags}");
+    }
+}
+
+/// Waits until so many replicas of a queue have machine version 8 or a later one.
+fn await_raised_version(node: &Node, queue: &str, replicas: usize) {
+    wait_for(&format!("{replicas} replicas of {queue} at version 8 or later"), SOON, || {
+        let rows = node.ctl_rows(&["versions", "--queue-pattern", &format!("^{queue}$")])?;
+        let raised = rows.iter().filter_map(|row| row["effective"].as_u64()).filter(|version| *version >= 8);
+        (raised.count() == replicas).then_some(())
+    });
+}
+
+/// Reads every message of the oldest fixture, of which so many must be marked as redelivered.
+fn check_first_release(cluster: &Cluster, redelivered: u32) {
+    Program::python("released/first_release.py").arg("--ports", cluster.ports()).arg("--redelivered", redelivered).pass();
+}
+
 #[test]
 fn data_of_0_1_is_whole_before_and_after_all_feature_flags_are_enabled() {
     // There the stored ports collide with nothing.
     isolated(|| {
         let mut cluster = unpack(RELEASE_0_1, Setup::new());
-        let reader = |cluster: &Cluster| Program::python("released/first_release.py").arg("--ports", cluster.ports());
         cluster.start_all();
+        check_flags(&cluster);
         check_listings(RELEASE_0_1, &cluster);
-        reader(&cluster).arg("--redelivered", 1).pass();
+        check_first_release(&cluster, 1);
 
         cluster[0].ctl_ok(&["enable_feature_flag", "all"]);
         cluster.kill_all();
         cluster.start_all();
         for node in cluster.iter() {
-            assert!(node.ctl_ok(&["-q", "list_feature_flags"]).contains("warren_0.2.0\tenabled"));
+            assert!(node.ctl_ok(&["-q", "list_feature_flags"]).contains("warren_0.10.0\tenabled"));
         }
         check_listings(RELEASE_0_1, &cluster);
-        reader(&cluster).arg("--redelivered", 600).pass();
+        check_first_release(&cluster, 600);
+    });
+}
+
+#[test]
+fn data_of_0_1_is_served_by_two_of_its_three_nodes() {
+    isolated(|| {
+        let mut cluster = unpack(RELEASE_0_1, Setup::new());
+        cluster.start_first(2);
+        check_flags(&cluster);
+        check_first_release(&cluster, 1);
+        await_raised_version(&cluster[0], "orders", 2);
+
+        cluster.restart(2);
+        check_flags(&cluster);
+        await_raised_version(&cluster[0], "orders", 3);
+        check_listings(RELEASE_0_1, &cluster);
+
+        // The late node is now part of the majority.
+        cluster[1].stop(Stop::Kill);
+        check_first_release(&cluster, 600);
     });
 }
 
@@ -89,7 +138,7 @@ fn setup() -> Setup {
 }
 
 /// The first node gets each protocol's default port. The shovel's URIs name 5672.
-fn start_on_default_ports(cluster: &mut Cluster) {
+fn use_default_ports(cluster: &Cluster) {
     let listeners = [
         ("listeners.tcp.2", 5672),
         ("mqtt.listeners.tcp.1", 1883),
@@ -100,7 +149,6 @@ fn start_on_default_ports(cluster: &mut Cluster) {
         let lines = listeners.map(|(key, port)| format!("{key} = 127.0.0.1:{}\n", port + 100 * index));
         node.configure(|text| text + &lines.concat());
     }
-    cluster.start_all();
 }
 
 /// This consumes messages, so each check starts from a fresh copy.
@@ -113,8 +161,15 @@ fn check_contents(release: &str, source: &str, cluster: &Cluster) {
         RELEASE_0_5 => "shop,depot,yard,job_queues",
         RELEASE_0_6 => "shop,depot,yard,job_queues,moved",
         RELEASE_0_7 => "shop,depot,yard,job_queues,moved,results",
-        _ => "shop,depot,yard,job_queues,moved,results,changed",
+        RELEASE_0_8 => "shop,depot,yard,job_queues,moved,results,changed",
+        // Only the cases of the parts that this fixture has are named so.
+        RELEASE_0_9_ON_LEGACY_STORE => "shop:keep",
+        _ => "shop,depot,yard,job_queues,moved,results,changed,deferred,position",
     };
+    pass(release, source, cluster, modules);
+}
+
+fn pass(release: &str, source: &str, cluster: &Cluster, modules: &str) {
     Pytest::new("released", modules)
         .arg("--ports", cluster.ports())
         .arg("--nodes", crate::management::http_api::describe(cluster))
@@ -123,11 +178,19 @@ fn check_contents(release: &str, source: &str, cluster: &Cluster) {
         .pass();
 }
 
-fn check_data(release: &str, prepare: fn(&mut Cluster)) {
+/// The fixture's nodes, before their start.
+fn lay_out(release: &str) -> Cluster {
     let mut cluster = unpack(release, setup());
     // The shovel's URIs are encrypted with this secret.
     cluster.iter_mut().for_each(|node| node.set_secret("secret-of-a-test-cluster"));
-    start_on_default_ports(&mut cluster);
+    use_default_ports(&cluster);
+    cluster
+}
+
+fn check_data(release: &str, prepare: fn(&mut Cluster)) {
+    let mut cluster = lay_out(release);
+    cluster.start_all();
+    check_flags(&cluster);
     prepare(&mut cluster);
     check_contents(release, "data", &cluster);
 }
@@ -210,9 +273,56 @@ fn data_of_0_8_is_whole_after_all_feature_flags_are_enabled() {
     isolated(|| check_data(RELEASE_0_8, enable_all_and_restart));
 }
 
+#[test]
+fn data_of_0_9_is_whole() {
+    isolated(|| check_data(RELEASE_0_9, |_| {}));
+}
+
+#[test]
+fn data_of_0_9_is_whole_after_all_feature_flags_are_enabled() {
+    isolated(|| check_data(RELEASE_0_9, enable_all_and_restart));
+}
+
+#[test]
+fn data_of_0_9_on_the_legacy_store_is_whole() {
+    isolated(|| {
+        check_data(RELEASE_0_9_ON_LEGACY_STORE, |cluster| {
+            assert!(cluster[0].ctl_ok(&["-q", "list_feature_flags"]).contains("khepri_db\tdisabled"));
+        });
+    });
+}
+
+#[test]
+fn data_of_0_9_on_the_legacy_store_is_whole_after_its_migration() {
+    isolated(|| {
+        check_data(RELEASE_0_9_ON_LEGACY_STORE, |cluster| {
+            cluster[0].ctl_ok(&["enable_feature_flag", "khepri_db"]);
+            enable_all_and_restart(cluster);
+        });
+    });
+}
+
+#[test]
+fn waiting_dead_letters_of_0_4_are_passed_on_by_two_of_three_nodes() {
+    isolated(|| {
+        let mut cluster = lay_out(RELEASE_0_4);
+        cluster.start_first(2);
+        check_flags(&cluster);
+        pass(RELEASE_0_4, "data", &cluster, "yard:their_obstacle_goes");
+        for queue in ["refused", "unrouted"] {
+            await_raised_version(&cluster[0], queue, 2);
+        }
+
+        cluster.restart(2);
+        check_flags(&cluster);
+        pass(RELEASE_0_4, "data", &cluster, "yard:a_node_that_was_down");
+    });
+}
+
 fn check_backup(release: &str, status: i32, line: &str) {
     let mut cluster = setup().lay_out(3);
-    start_on_default_ports(&mut cluster);
+    use_default_ports(&cluster);
+    cluster.start_all();
     extract(release, "backup.tar.xz", &[], &cluster.directory());
 
     let mut restore = cluster[0].command();
@@ -254,6 +364,11 @@ fn a_backup_of_0_8_is_restored_whole() {
     isolated(|| check_backup(RELEASE_0_8, 1, "13 dead letters had not reached their targets"));
 }
 
+#[test]
+fn a_backup_of_0_9_is_restored_whole() {
+    isolated(|| check_backup(RELEASE_0_9, 1, "13 dead letters had not reached their targets"));
+}
+
 /// Starts one of the standby fixture's two clusters, whose ports are the default ones plus `offset`.
 fn start_site(release: &str, site: &str, offset: u16) -> Cluster {
     let mut cluster = Setup::new().http().line("standby.replication.operating_mode = upstream").lay_out(1);
@@ -270,7 +385,7 @@ fn start_site(release: &str, site: &str, offset: u16) -> Cluster {
 /// Promotes the standby, which must then have the messages up to `last`.
 fn check_promotion(east: &mut Cluster, options: &[&str], last: u32) {
     let standby = |words: &[&str]| east[0].command().args(["standby", "-n", east[0].name()]).args(words).output();
-    wait_for("the standby to start", Duration::from_secs(60), || {
+    wait_for("the standby to start", SOON, || {
         standby(&["status"]).unwrap().status.success().then_some(())
     });
     let output = standby(&[&["promote"], options].concat()).unwrap();
@@ -338,4 +453,14 @@ fn a_standby_of_0_8_is_promoted_alone() {
 #[test]
 fn a_standby_of_0_8_goes_on_following() {
     isolated(|| check_standby_follows(RELEASE_0_8));
+}
+
+#[test]
+fn a_standby_of_0_9_is_promoted_alone() {
+    isolated(|| check_standby_alone(RELEASE_0_9));
+}
+
+#[test]
+fn a_standby_of_0_9_goes_on_following() {
+    isolated(|| check_standby_follows(RELEASE_0_9));
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use warren_cluster_tests::{Cluster, Load, Node, Setup, Stop, amqp, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
-const OLD: &str = "quorum_queue.machine_version_limit = 1\n";
+const OLD: &str = "quorum_queue.machine_version_limit = 8\n";
 
 /// What `versions` says of a queue: node, effective version, supported versions.
 fn versions(node: &Node, queue: &str) -> Vec<(String, u64, String)> {
@@ -38,17 +38,17 @@ fn an_old_member_holds_its_queue_back_until_its_node_is_upgraded() {
     let mut cluster = lay_out();
     cluster.start_all();
     let load = Load::start(&cluster, "upgraded");
-    wait_effective(&cluster[0], "upgraded", &[1, 1, 1]);
+    wait_effective(&cluster[0], "upgraded", &[8, 8, 8]);
     let told = versions(&cluster[0], "upgraded");
     assert_eq!(told.len(), 3, "{told:?}");
     let old = told.iter().find(|(node, ..)| node == "w3@localhost").unwrap();
-    assert_eq!(old.2, "1..1");
+    assert_eq!(old.2, "1..8");
     assert!(told.iter().filter(|(node, ..)| node != "w3@localhost").all(|(.., known)| known == "1..9"), "{told:?}");
 
     // An absent member holds it back as well.
     cluster[2].stop(Stop::Terminate);
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(effective(&cluster[0], "upgraded")[..2], [1, 1]);
+    assert_eq!(effective(&cluster[0], "upgraded")[..2], [8, 8]);
 
     cluster[2].configure(|text| text.replace(OLD, ""));
     cluster.restart(2);
@@ -65,7 +65,7 @@ fn a_queue_is_released_when_the_old_member_is_removed_and_does_not_take_it_again
     let mut cluster = lay_out();
     cluster.start_all();
     amqp::declare_and_publish(&cluster[0], "released");
-    wait_effective(&cluster[0], "released", &[1, 1, 1]);
+    wait_effective(&cluster[0], "released", &[8, 8, 8]);
     cluster[2].stop(Stop::Kill);
     cluster[0].ctl_ok(&["delete_member", "released", "w3@localhost"]);
     wait_effective(&cluster[0], "released", &[9, 9]);
@@ -79,7 +79,7 @@ fn a_queue_is_released_when_the_old_member_is_removed_and_does_not_take_it_again
     assert_eq!(effective(&cluster[1], "released"), [9, 9]);
     // New queues begin with what all of their nodes know.
     amqp::declare_and_publish(&cluster[1], "next");
-    wait_effective(&cluster[1], "next", &[1, 1, 1]);
+    wait_effective(&cluster[1], "next", &[8, 8, 8]);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_node_that_was_downgraded_stops_its_members_alone_and_keeps_their_logs() {
     wait_for("the member to say that it is blocked", SOON, || {
         let rows = cluster[0].ctl_rows(&["quorum_status", "kept"])?;
         let row = rows.into_iter().find(|row| row["Node Name"] == "w3@localhost")?;
-        (row["Raft State"] == "blocked_on_version" && row["supported_machine_version"] == 1).then_some(())
+        (row["Raft State"] == "blocked_on_version" && row["supported_machine_version"] == 8).then_some(())
     });
     amqp::declare_and_publish(&cluster[2], "kept");
     cluster[2].stop(Stop::Terminate);
@@ -102,4 +102,14 @@ fn a_node_that_was_downgraded_stops_its_members_alone_and_keeps_their_logs() {
     wait_effective(&cluster[0], "kept", &[9, 9, 9]);
     cluster[0].stop(Stop::Kill);
     amqp::declare_and_publish(&cluster[1], "kept");
+}
+
+#[test]
+fn a_limit_below_the_oldest_version_that_serves_is_raised_with_a_warning() {
+    let cluster = Setup::new().line("quorum_queue.machine_version_limit = 2").start(1);
+    let log = cluster[0].log();
+    assert!(log.lines().any(|line| line.contains("[warning]") && line.contains("machine_version_limit")), "{log}");
+
+    amqp::declare_and_publish(&cluster[0], "raised");
+    wait_effective(&cluster[0], "raised", &[8]);
 }

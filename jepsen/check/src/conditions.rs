@@ -17,8 +17,8 @@ use crate::spans::number;
 
 /// The record which says that the host kept the harness or a node from running for the last `ms` milliseconds.
 pub const STALL: &str = "stall";
-/// The record which says that the cluster starts with feature flags off. On the legacy store a node may stop itself
-/// while it is in a minority, and without `warren_0.4.0` a dead letter may be dropped or copied.
+/// The record which says that the cluster starts without `khepri_db`. On the legacy store a node may stop itself
+/// while it is in a minority, and a dead letter may be dropped or copied.
 pub const FLAGS_OFF: &str = "flags-off";
 
 /// The length of a tick, in ns.
@@ -68,7 +68,7 @@ pub(crate) fn tick_of(ns: u64) -> usize {
     (ns / TICK_NS) as usize
 }
 
-/// Whether a history says that its cluster started with feature flags off.
+/// Whether a history says that its cluster started without `khepri_db`.
 pub fn has_flags_off(history: &[Record]) -> bool {
     history.iter().any(|record| record.f == FLAGS_OFF && !record.is_client())
 }

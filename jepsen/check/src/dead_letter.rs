@@ -36,7 +36,7 @@ struct MessageTrace {
 /// What a queue promises of its dead letters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strategy {
-    /// Each arrives once. With `warren_0.4.0` both strategies promise this, between replicated queues that have a route
+    /// Each arrives once. With `khepri_db` both strategies promise this, between replicated queues that have a route
     /// and room.
     ExactlyOnce,
     /// Without that flag: it keeps them until they have arrived, and copies are only counted.

@@ -46,7 +46,7 @@ pub(crate) fn analyse(attachment: &Attachment, options: &Options, history: &[Rec
     for workload in &options.workload {
         let records: Vec<&Record> = history.iter().filter(|record| record.workload == *workload).collect();
         if workload == "dead-letter" {
-            skip(&mut results, "copies of dead letters", "RabbitMQ may make them, as may Warren without warren_0.4.0");
+            skip(&mut results, "copies of dead letters", "RabbitMQ may make them");
             let check = || dead_letter::check(&records, Strategy::AtLeastOnce);
             results.add_of_workload(prefix, workload, "dead-letter", if_drained(&records, check));
         } else if matches!(workload.as_str(), "atomic-commit" | "plain-commit") {

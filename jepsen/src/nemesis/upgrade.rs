@@ -5,7 +5,6 @@
 
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
 use serde_json::json;
 use tokio::time::sleep;
@@ -14,22 +13,12 @@ use super::action::{Action, Seen};
 use super::field::{Field, Stop};
 use super::service::{COMMAND_LIMIT, ask, restart};
 use crate::check::upgrade::{self as check, FLAG, Stage, Step};
-use crate::cluster::Node;
 use crate::host::NodeIndex;
 use crate::run::stalls::Limit;
 
 /// How long clients work with each mix of versions.
 const MIXED_VERSIONS_DURATION: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Keeps quorum queues at the newest machine version of the old program.
-const VERSION_LIMIT: &str = "quorum_queue.machine_version_limit = 8\n";
-
-/// Whether a node's configuration lets the old program take over again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Rollback {
-    Possible,
-    RuledOut,
-}
 
 /// Commands of `warren ctl` that ask for what the old program lacks.
 const NEW_FEATURES: [&[&str]; 1] = [&["enable_feature_flag", FLAG]];
@@ -45,19 +34,18 @@ pub(super) async fn upgrade(action: &mut Action, order: &[NodeIndex]) -> Result<
     let (most, last) = nodes.split_at(nodes.len() - 1);
     action.started(&nodes, Seen::well())?;
 
-    replace(&field, minority, &new, Rollback::Possible).await?;
+    replace(&field, minority, &new).await?;
     serve_mixed(&field, minority).await;
-    replace(&field, minority, &old, Rollback::Possible).await?;
+    replace(&field, minority, &old).await?;
 
-    // Only with no old node left is it the limit that holds the queues back. Without it, they would now lose their
-    // quorum.
-    replace(&field, &nodes, &new, Rollback::Possible).await?;
+    // The way back must stay open even with no old node left, until the flag is enabled.
+    replace(&field, &nodes, &new).await?;
     sleep(MIXED_VERSIONS_DURATION).await;
-    replace(&field, majority, &old, Rollback::Possible).await?;
+    replace(&field, majority, &old).await?;
 
-    replace(&field, most, &new, Rollback::RuledOut).await?;
+    replace(&field, most, &new).await?;
     serve_mixed(&field, most).await;
-    replace(&field, last, &new, Rollback::RuledOut).await?;
+    replace(&field, last, &new).await?;
     request(&field, Stage::Upgraded, last, &["enable_feature_flag", "all"]).await;
     for command in NEW_FEATURES {
         request(&field, Stage::Upgraded, &nodes, command).await;
@@ -75,17 +63,7 @@ async fn serve_mixed(field: &Field, upgraded: &[NodeIndex]) {
     sleep(MIXED_VERSIONS_DURATION).await;
 }
 
-/// Adds the limit to a node's configuration, or takes it out. That counts from the next start on.
-fn configure(node: &Node, rollback: Rollback) -> io::Result<()> {
-    let path = node.directory().join("warren.conf");
-    let mut text = fs::read_to_string(&path)?.replace(VERSION_LIMIT, "");
-    if rollback == Rollback::Possible {
-        text.insert_str(0, VERSION_LIMIT);
-    }
-    fs::write(path, text)
-}
-
-async fn replace(field: &Field, nodes: &[NodeIndex], binary: &Path, rollback: Rollback) -> Result<(), Stop> {
+async fn replace(field: &Field, nodes: &[NodeIndex], binary: &Path) -> Result<(), Stop> {
     for &node in nodes {
         let _held = loop {
             match field.take_one(node) {
@@ -95,7 +73,6 @@ async fn replace(field: &Field, nodes: &[NodeIndex], binary: &Path, rollback: Ro
         };
         // Times out with two nodes, or beside another fault.
         let _ = ask(field.node(node), "upgrade", &["await_online_quorum_plus_one"]).await;
-        configure(field.node(node), rollback)?;
         let error = restart(field, node, Some(binary)).await?;
         let step = Step { stage: Stage::Restart, node, what: binary.display().to_string(), error };
         field.context.note(check::WORD, json!(step));

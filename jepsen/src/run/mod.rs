@@ -218,7 +218,7 @@ async fn on_host(
 
     // Later lines win, so a workload gets what it depends on whatever the user's file says.
     lines.extend(workloads.iter().flat_map(|workload| workload.settings()).chain(options.node_setting.clone()));
-    let has_flags_off = nemesis::upgrades(&options) || lines.iter().any(|line| line.contains("forced_on_init"));
+    let has_flags_off = lines.iter().any(|line| line.contains("forced_on_init") && line.contains("-khepri_db"));
     let mut arguments = options.node_option.clone();
     arguments.retain(|argument| !argument.is_empty());
     let mut settings = Settings {

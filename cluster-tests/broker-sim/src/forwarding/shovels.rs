@@ -35,7 +35,7 @@ pub async fn unchanged_import(world: &World) -> Attempt {
     }
     assert_eq!(read().await?.as_ref(), Some(&before), "an equal value has changed the parameter");
 
-    // A node of release 0.8 encrypts the same value anew.
+    // A change of the cluster secret encrypts the same value anew.
     let (broker, _) = world.nodes[0].borrow().broker().ok_or("the node is not running")?;
     let rewritten = Parameter { value: broker.encrypt_uris(shovel)?, ..before.record };
     world.operate(0, |broker| async move { broker.metadata().write(rewritten.set()).await }).await?;

@@ -154,7 +154,7 @@ impl Pipeline {
 
     async fn rename(&self) {
         let world = &self.world;
-        // Without its feature flag, a link does not remember its queue.
+        // Seeds with an upgrade rename nothing, since the draws below would change what they test.
         if world.plan.upgrade.is_some() {
             return;
         }

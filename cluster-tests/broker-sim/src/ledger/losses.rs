@@ -28,7 +28,7 @@ pub enum Loss {
     RejectionLost,
     /// The same, because its rejection had not reached the disk when the unreplicated queue's node lost power.
     RejectionUnsynced,
-    /// Its source was deleted before the feature flags were enabled from which on the guarantees apply.
+    /// Its source was deleted before `khepri_db` was enabled, from which on the guarantees apply.
     BeforeUpgrade,
 }
 

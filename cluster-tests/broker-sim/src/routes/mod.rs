@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
-use warren_broker::feature_flags::catalogue::WARREN_0_7;
 use warren_client::amqp091::{Client, Event};
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{BasicAck, BasicConsume, QueueBind};
@@ -36,7 +35,7 @@ const CUT_OFF_SAMPLES: u32 = 7;
 /// Starts a caller and a server in half of the runs that have a suitable fault.
 pub async fn start(world: &Rc<World>) {
     let is_suitable = FAULTS.iter().any(|fault| world.plan.faults.contains(fault)) && !world.plan.may_lose_a_node();
-    if !is_suitable || !world.has_flag(WARREN_0_7) || !world.has_baseline() || world.one_in(2) {
+    if !is_suitable || !world.has_baseline() || world.one_in(2) {
         return;
     }
     for name in [REQUESTS, REPLIES] {

@@ -20,7 +20,6 @@ mod users;
 
 use std::rc::Rc;
 
-use warren_broker::feature_flags::catalogue::WARREN_0_5;
 use warren_metastore::records::QueueKind;
 use warren_queue_features::Kind;
 
@@ -144,10 +143,8 @@ pub async fn start(world: Rc<World>) {
             Workload::Groups => gates::start_groups(world, name).await,
             Workload::AtomicCommits => commits::start(world, name).await,
             Workload::Deferrals => deferrals::start(world, name),
-            Workload::JobQueues if world.has_baseline() && world.has_flag(WARREN_0_5) => {
-                job_queues::start(world, name).await
-            }
-            // Their arguments need those feature flags.
+            Workload::JobQueues if world.has_baseline() => job_queues::start(world, name).await,
+            // The guarantees of job queues apply only with `khepri_db`.
             Workload::JobQueues => queues::start_features(world, name).await,
         }
     }

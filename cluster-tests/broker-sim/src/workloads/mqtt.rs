@@ -86,7 +86,7 @@ pub fn start_retained(world: &Rc<World>, topic: &str) {
             while world.is_publishing() {
                 world.sleep(20..500).await;
                 let node = world.any_node();
-                // Without the baseline's feature flags, a replaced connection may still write.
+                // Without `khepri_db`, a replaced connection may still write.
                 let _ = match writes && world.has_baseline() {
                     true => world.expect("retaining", node, Some(NEEDS), retained.write(node)).await,
                     false => world.expect("reading what is retained", node, Some(NEEDS), retained.read(node)).await,

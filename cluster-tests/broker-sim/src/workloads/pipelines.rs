@@ -3,9 +3,7 @@
 use std::rc::Rc;
 
 use serde_json::json;
-use warren_broker::feature_flags::catalogue::WARREN_0_6;
 use warren_broker::operations::Actor;
-use warren_queue_features::Overflow;
 
 use crate::clients::publisher;
 use crate::drawn::{Chain, DrawnQueue};
@@ -38,11 +36,6 @@ pub async fn start_dead_letters(world: &Rc<World>, name: &str) {
 pub async fn start_shovel(world: &Rc<World>, name: &str) {
     let mut source = DrawnQueue::draw(world, &format!("{name}-source"), None);
     let mut targets = Chain::draw(world, &format!("{name}-target"), None);
-    // Without the flag, a queue cannot tell a shovel's retries from new publishes.
-    let overflow = &mut targets.head().features.overflow;
-    if *overflow == Overflow::RejectPublishDlx && !world.has_flag(WARREN_0_6) {
-        *overflow = Overflow::RejectPublish;
-    }
 
     let mut stages = vec![Stage::new(&source.set_up(world).await, Arrival::Published)];
     let [source_node, target_node] = [(); 2].map(|()| world.one_in(2).then(|| world.any_node()));

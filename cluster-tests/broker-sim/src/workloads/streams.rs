@@ -27,8 +27,7 @@ pub async fn start(world: &Rc<World>, name: &str) {
     let members = world.pick(&[3, world.plan.nodes]);
     let segment_bytes = world.pick(&[5_000_i64, 500_000_000]);
     let queue = Queue::new(name, QueueKind::Stream, members).with("x-stream-max-segment-size-bytes", segment_bytes);
-    // The broker ignores an initial offset until its feature flags are enabled.
-    let initial_offset: u64 = if members == 3 && world.plan.upgrade.is_none() { 1 << 40 } else { 0 };
+    let initial_offset: u64 = if members == 3 { 1 << 40 } else { 0 };
     let queue = queue.with("x-stream-initial-offset", initial_offset as i64);
     queue.set_up(world).await;
     let needs = Some(super::needs(world, QueueKind::Stream, members));

@@ -1,4 +1,4 @@
-"""Routing keys, consumer tags, properties and header names that are not UTF-8. With --refused, the flag is off."""
+"""Routing keys, consumer tags, properties and header names that are not UTF-8."""
 
 import pika
 from harness.wait import eventually
@@ -83,15 +83,6 @@ def to_amqp10(s, kind):
 
 
 def main(s):
-    if s.options.refused:
-        for act in [
-            lambda channel: channel.basic_publish("amq.direct", RAW, b""),
-            lambda channel: channel.basic_publish("", "q", b"", pika.BasicProperties(message_id=RAW)),
-            lambda channel: channel.basic_publish("", "q", b"", pika.BasicProperties(headers={"a": [{RAW: 1}]})),
-            lambda channel: channel.queue_declare("q", durable=True, arguments={RAW: 1}),
-        ]:
-            s.check("the refusal names the flag", "warren_0.3.0" in refusal(s, act)[1])
-        return
     try:
         confirming(s).basic_publish("amq.direct", RAW, b"", PROPERTIES, mandatory=True)
         s.check("an unroutable message is returned", False)
@@ -108,4 +99,4 @@ def main(s):
         to_amqp10(s, kind)
 
 
-run("binary_content", main, lambda parser: parser.add_argument("--refused", type=int, default=0))
+run("binary_content", main)

@@ -1,4 +1,4 @@
-"""Deferral tokens in a cluster whose feature flags or machine version do not allow them yet."""
+"""Deferral tokens in a cluster whose machine version does not allow them yet."""
 
 from amqp10.case import equal
 from amqp10.deferral import claim, deferred_two, offers_tokens
@@ -11,7 +11,7 @@ def test_a_token_only_delays_and_a_claim_ends_its_link(case):
     raw.flow(handle=link, count=2, credit=0, properties=claim("job"))
     error = raw.expect("detach", handle=link).error
     equal(error.condition, "amqp:precondition-failed")
-    assert "warren_0.9.0" in error.description or "machine version 9" in error.description
+    assert "machine version 9" in error.description
     equal(case.depth(), 2)
 
 

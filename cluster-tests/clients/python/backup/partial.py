@@ -55,31 +55,3 @@ def test_parts_are_restored(site: Site) -> None:
     site.declare("quorum", "quorum", max_length=1, **route)
     site.run("backup", "restore", backup, status=REFUSED, says="length limit")
     assert (site.depth("quorum"), site.depth("classic")) == (0, len(saved))
-
-
-def test_backups_wait_for_the_flag(site: Site) -> None:
-    site.run("backup", "create", site.files / "backup", status=REFUSED, says="warren_0.3.0")
-    site.run("messages", "import", site.declare("q", "quorum"), given='{"payload": ""}', status=REFUSED, says="warren_0.3.0")
-
-
-def test_a_backup_before_the_next_flag_warns_only_if_messages_can_move(site: Site) -> None:
-    site.run("ctl", "enable_feature_flag", "warren_0.3.0")
-    for name in ["first", "second"]:
-        site.declare(name, "classic")
-    site.run("backup", "create", site.files / "still")
-
-    site.declare("retries", "classic", dead_letter_exchange="amq.fanout")
-    for action in ["create", "verify"]:
-        site.run("backup", action, site.files / "moving", status=1, says="warren_0.4.0")
-    site.run("messages", "salvage", site.files / "moving", status=1, says="warren_0.4.0")
-
-
-def test_an_import_is_resumed_before_the_next_flag(site: Site) -> None:
-    words = ["messages", "import", site.declare("resumed", "classic")]
-    site.run(*words, given='{"payload": "a"}\n')
-    site.run(*words, "--resume", given='{"payload": "a"}\n' * 2, says="found 1, arrived 1")
-    site.run(*words, "--skip", 1, given='{"payload": "b"}\n', status=1, says="unverified 1")
-
-    # A node that has restarted knows as little of the first message.
-    site.publish(site.declare("unrecorded", "classic"), ["a"])
-    site.run("messages", "import", "unrecorded", "--skip", 1, given='{"payload": "a"}\n' * 2, says="found 1, arrived 1")

@@ -8,12 +8,9 @@ from backup.bucket import DESTINATION, SECRET, Bucket
 from backup.site import WAIT, Site
 
 
-def test_it_waits_for_the_flag_and_names_the_cause_of_a_failure(site: Site, bucket: Bucket) -> None:
-    assert list(bucket.findings()) == ["backup_waiting"]
-    assert bucket.schedule()["last"] is None
+def test_it_names_the_cause_of_a_failure(site: Site, bucket: Bucket) -> None:
     assert SECRET not in site.run("ctl", "environment")
 
-    site.run("ctl", "enable_feature_flag", "warren_0.8.0")
     bucket.await_run("last")
     assert "NoSuchBucket" in bucket.findings()["backup_failed"]
 

@@ -1,18 +1,17 @@
-"""Header bindings of one queue and key: before the feature flag `warren_0.3.0`, with it, and after a restart."""
+"""Header bindings of one queue and key, before and after a restart."""
 
 import argparse
 import json
-from contextlib import suppress
 
 import scenario
 from pika import spec
 from scenario import Scenario
 
 from growth.amqp import Amqp, message
-from growth.node import Node, Refused
+from growth.node import Node
 
-# One record holds 34 of these bindings.
-COUNT, IN_ONE_RECORD, PADDING = 50, 34, "p" * 30_000
+# Together these bindings are larger than a record of the metadata store may be.
+COUNT, PADDING = 50, "p" * 30_000
 PATH = "bindings/%2F/e/e/q/q0"
 
 
@@ -31,13 +30,9 @@ def check_bound(run: Scenario, node: Node, numbers: range) -> None:
 def main(run: Scenario) -> None:
     with Node(json.loads(run.options.node)) as node:
         client = Amqp(node)
-        if run.options.step == "old":
+        if run.options.step == "bound":
             client.queues(1)
             client.call(spec.Exchange.Declare(exchange="e", type="headers", durable=True, auto_delete=True))
-            with suppress(Refused):
-                change(client, spec.Queue.Bind, range(COUNT))
-            check_bound(run, node, range(IN_ONE_RECORD))
-        elif run.options.step == "upgraded":
             change(client, spec.Queue.Bind, range(COUNT))
             check_bound(run, node, range(COUNT))
             change(client, spec.Queue.Unbind, range(1, COUNT, 2))
@@ -50,7 +45,7 @@ def main(run: Scenario) -> None:
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--node", required=True, help="its process id and its ports, as JSON")
-    parser.add_argument("--step", required=True, choices=["old", "upgraded", "restarted"])
+    parser.add_argument("--step", required=True, choices=["bound", "restarted"])
 
 
 if __name__ == "__main__":

@@ -20,13 +20,6 @@ def main(s):
         s.equal("headers", (properties.headers["n"], properties.headers["t"]), (i, {"ü": [1, "x"]}))
         s.equal("priority", properties.priority == 9, i % 10 == 0)
         s.check(f"body {i}", body == f"{i},".encode() * (20_000 if i % 100 == 0 else 1))
-    try:
-        channel.connection.channel().exchange_declare("new", "x-random")
-        accepted = True
-    except pika.exceptions.ChannelClosedByBroker as refusal:
-        s.check("the refusal names the flag", "warren_0.2.0" in refusal.reply_text)
-        accepted = False
-    s.equal("new exchange types wait for the flag, which the second run has", accepted, s.options.redelivered == COUNT)
 
 
 run("released_data", main, lambda parser: parser.add_argument("--redelivered", type=int, required=True))

@@ -80,9 +80,12 @@ def test_mqtt_keeps_sessions_and_retained_messages(scenario: Scenario) -> None:
     session = sorted(receive("sensor", 20), key=lambda message: message[2])
     numbers = [*range(0, 20, 2), *range(1, 20, 2)]
     scenario.equal("the session", session, [(f"home/{i}/temperature", body_of(i), 1 + i % 2) for i in numbers])
-    scenario.equal("the shared subscription", [m[:2] for m in receive("worker", 10)], [(f"tasks/{i}", body_of(i)) for i in range(10)])
     retained = {topic: body for topic, body, _ in receive("reader", 3, "state/#")}
     scenario.equal("retained messages", retained, {"state/kept": body_of(100), "state/changed": b"new", "state/ü/late": b"late"})
+
+
+def test_the_shared_subscription_has_its_messages(scenario: Scenario) -> None:
+    scenario.equal("the shared subscription", [m[:2] for m in receive("worker", 10)], [(f"tasks/{i}", body_of(i)) for i in range(10)])
 
 
 def test_the_shovel_runs(scenario: Scenario) -> None:

@@ -131,13 +131,7 @@ def withheld(run: Scenario) -> None:
     run.equal("an alarm stops replays", history(Queues(run), "quiet"), [])
 
 
-def gated(run: Scenario) -> None:
-    for kind in (KIND, "x-jms-topic"):
-        text = refused(run, kind, 406, partial(run.connect().channel().exchange_declare, "early", kind))
-        run.check("the refusal names the flag", "warren_0.3.0" in text, text)
-
-
-STEPS = {step.__name__: step for step in (replays, sources, races, fill, flood, kept, crowd, withheld, gated)}
+STEPS = {step.__name__: step for step in (replays, sources, races, fill, flood, kept, crowd, withheld)}
 
 
 def body(run: Scenario) -> None:

@@ -3,7 +3,6 @@ counted from the initial offset."""
 
 import argparse
 
-from pika.exceptions import AMQPError
 from scenario import Scenario, collect, run
 
 
@@ -13,22 +12,16 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--size", type=int, default=1000)
     parser.add_argument("--segment-bytes", type=int, default=200_000)
     parser.add_argument("--initial-offset", type=int, default=0, help="declared with the stream, if it is not 0")
-    parser.add_argument("--refusal", help="part of the error that the declare must fail with")
 
 
 def body(scenario: Scenario) -> None:
     options, got = scenario.options, []
     channel = scenario.connect().channel()
-    try:
-        if options.first == 0:
-            declared = {"x-queue-type": "stream", "x-stream-max-segment-size-bytes": options.segment_bytes}
-            if options.initial_offset:
-                declared["x-stream-initial-offset"] = options.initial_offset
-            channel.queue_declare("log", durable=True, arguments=declared)
-    except AMQPError as error:
-        scenario.check("the declare is refused", options.refusal and options.refusal in str(error), error)
-        return
-    scenario.check("the declare is accepted", not options.refusal)
+    if options.first == 0:
+        declared = {"x-queue-type": "stream", "x-stream-max-segment-size-bytes": options.segment_bytes}
+        if options.initial_offset:
+            declared["x-stream-initial-offset"] = options.initial_offset
+        channel.queue_declare("log", durable=True, arguments=declared)
 
     def take(_channel, _method, properties, content: bytes) -> None:
         got.append((properties.headers["x-stream-offset"] - options.initial_offset, int(content)))

@@ -1,70 +1,27 @@
-"""Follows the manual's upgrade guide with a loaded primary and its standby: up, back, up again, and a promotion."""
+"""Follows the manual's upgrade guide with a loaded primary and its standby: up, back, up again, and a promotion.
+
+First it tries the upgrade on clusters that are not ready for it.
+"""
 
 import argparse
 import copy
-import json
 import shutil
 import signal
 import sys
 import tempfile
 import time
-from datetime import datetime
 from pathlib import Path
 
-from maintenance.cluster import FIRST_PORT, Cluster, Vhost, wait_for
-from maintenance.flow import Run, clock
+from maintenance.cluster import FIRST_PORT, Vhost, wait_for
+from maintenance.flow import Run
 from maintenance.under_load import traffic
 from scenario import HOST
 
+from upgrade import unprepared
 from upgrade.backlog import Backlog, SessionBacklog
+from upgrade.site import NODES, Site, announce
 
-NODES = 3
-FLAG = "warren_0.9.0"
-OLD_MACHINE_VERSION = 8
-NEW_MACHINE_VERSION = 9
-WAY_BACK = f"quorum_queue.machine_version_limit = {OLD_MACHINE_VERSION}\n"
-
-
-class Site(Cluster):
-    """A cluster whose nodes and commands run the binary that was installed last."""
-
-    def __init__(self, release: Path, directory: Path, first_port: int) -> None:
-        super().__init__(directory / "warren", directory, first_port)
-        directory.mkdir()
-        self.install(release)
-
-    def install(self, release: Path) -> None:
-        """Replaces the file as a package manager does."""
-        Path(shutil.copy(release, self.directory / "unpacked")).replace(self.binary)
-
-    def restart(self, release: Path, setting: str) -> None:
-        announce(f"the {self.directory.name} restarts with {release} {setting.strip()}")
-        self.install(release)
-        for node in self.nodes:
-            node.config.write_text(node.config.read_text().replace(WAY_BACK, "") + setting)
-
-        self.nodes[1].run("upgrade", "rolling_restart")
-        assert all(Path(f"/proc/{node.pid()}/exe").samefile(self.binary) for node in self.nodes)
-
-    def await_copy(self) -> None:
-        """Waits until this standby has everything that its primary has now."""
-        # Cluster time may be 50 ms off the wall clock.
-        now = time.time() + 0.1
-
-        def is_complete() -> bool:
-            until = self.nodes[0].api("GET", "standby").get("complete_until")
-            return bool(until) and datetime.fromisoformat(until).timestamp() > now
-
-        wait_for("the standby to catch up", is_complete)
-
-    def machine_version(self) -> int:
-        """The lowest version in effect on a replica of the quorum queues."""
-        rows = json.loads(self.nodes[0].run("queues", "versions", "--queue-pattern", "quorum", "--formatter", "json"))
-        return min(row["effective"] or 0 for row in rows)
-
-
-def announce(step: str) -> None:
-    print(clock(time.time()), step)
+FLAG = "warren_0.10.0"
 
 
 def upgrade(primary: Site, standby: Site, old: Path, new: Path) -> None:
@@ -73,17 +30,17 @@ def upgrade(primary: Site, standby: Site, old: Path, new: Path) -> None:
     back = [(primary, old), (standby, old)]
     with traffic(Vhost(primary), range(NODES), restarts=True):
         for site, release in up + back + up:
-            site.restart(release, WAY_BACK)
+            site.restart(release)
             standby.await_copy()
         for site in standby, primary:
             announce(f"the {site.directory.name} enables {FLAG}")
             site.nodes[0].run("ctl", "enable_feature_flag", FLAG)
             standby.await_copy()
 
-    standby.restart(new, "")
+    # The nodes must also open what they have written with the flag.
+    standby.restart(new)
     with traffic(Vhost(primary), range(NODES), restarts=True):
-        primary.restart(new, "")
-    wait_for("the new machine version", lambda: primary.machine_version() == NEW_MACHINE_VERSION)
+        primary.restart(new)
 
 
 def rehearse(primary: Site, standby: Site, old: Path, new: Path) -> None:
@@ -135,6 +92,10 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("the rehearsal was terminated"))
     directory = Path(tempfile.mkdtemp(prefix="upgrade-"))
     announce(f"a failure leaves the nodes' logs and data in {directory}")
+    for story in unprepared.STORIES:
+        with Site(options.old, directory / story.__name__, FIRST_PORT) as site:
+            announce(story.__name__.replace("_", " "))
+            story(site, options.old, options.new)
     with (
         Site(options.old, directory / "primary", FIRST_PORT) as primary,
         Site(options.old, directory / "standby", FIRST_PORT + 1000) as standby,
