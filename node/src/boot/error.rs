@@ -14,6 +14,7 @@ use crate::boot::first_boot::FirstBootError;
 use crate::data_dir::DataDirError;
 use crate::process::exit::Exit;
 use crate::server::listeners::ListenError;
+use crate::server::readiness::NotReady;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
@@ -47,6 +48,8 @@ pub enum BootError {
     Initialized(io::Error),
     #[error(transparent)]
     Listen(#[from] ListenError),
+    #[error("the cluster is not ready for this release: {0}")]
+    NotReady(#[from] NotReady),
 }
 
 impl BootError {
@@ -66,6 +69,7 @@ impl BootError {
             DataDir(DataDirError::InUse { .. } | DataDirError::SecretExposed(_))
             | StreamsLeftBehind { .. }
             | FirstBoot(_)
+            | NotReady(_)
             | Identity(_)
             | UnreadableDefinitions(_)
             | Import(_) => Exit::Config,
@@ -92,7 +96,7 @@ fn exit_of_start(error: &StartError) -> Exit {
         StartError::Store(_) => Exit::Io,
         StartError::Removed | StartError::PartitionHandling => Exit::Config,
         StartError::Flags(FlagsError::Incompatible(_) | FlagsError::Sync(_)) => Exit::Unavailable,
-        StartError::Flags(_) | StartError::Hashing(_) => Exit::Config,
+        StartError::Flags(_) => Exit::Config,
         StartError::NoLeader { .. } | StartError::NoTables { .. } | StartError::Defaults(_) => Exit::Timeout,
         StartError::Host(_) | StartError::Metadata(_) => Exit::Software,
     }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use warren_broker::definitions::Rehearsal;
 use warren_broker::secret_rotation::Fingerprints;
 
+use super::readiness;
 use super::running_node::RunningNode;
 use crate::boot::definitions::Definitions;
 use crate::boot::error::BootError;
@@ -38,16 +39,11 @@ pub struct NextBoot {
     pub uri_secrets: Option<Fingerprints>,
     /// As [`directories`] gives them.
     pub directories: Vec<String>,
-    /// What could not be checked. Release 0.6 does not have this field.
+    /// What could not be checked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The newest machine version that the node would offer. Release 0.6 does not have this field.
-    #[serde(default = "machine_version_of_0_6")]
+    /// The newest machine version that the node would offer.
     pub machine_version: u16,
-}
-
-fn machine_version_of_0_6() -> u16 {
-    7
 }
 
 /// Why the installed binary would not boot.
@@ -57,8 +53,6 @@ pub enum CheckError {
     Io(#[from] io::Error),
     #[error("would not start ({status}):\n{output}")]
     Failed { status: ExitStatus, output: String },
-    #[error("refuses the node's arguments with --check, as releases before 0.6 do: restart the nodes one by one")]
-    Usage,
     #[error("did not reply as Warren does: {0}")]
     Malformed(#[from] serde_json::Error),
     #[error("did not finish its check within {} seconds", TIMEOUT.as_secs())]
@@ -83,6 +77,13 @@ async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError>
     let Configuration { data_dir: dir, node, settings, .. } = configuration;
     let running = RunningNode::find(configuration);
     let mut warnings = Vec::new();
+    if let Some(running) = &running {
+        match readiness::obstacle(running).await {
+            Ok(None) => {}
+            Ok(Some(obstacle)) => return Err(obstacle.into()),
+            Err(error) => warnings.push(format!("{node} did not say whether it is ready for this release: {error}")),
+        }
+    }
     check_definitions(configuration, running.as_ref(), &mut warnings).await?;
     listeners::check(settings)?;
     // Without a running node, the ports may belong to a broker that this node is going to replace.
@@ -166,9 +167,6 @@ fn collect(mut child: Child) -> Result<NextBoot, CheckError> {
     let errors = read(child.stderr.take());
     let report = read(child.stdout.take());
     let status = child.wait()?;
-    if status.code() == Some(Exit::Usage as i32) {
-        return Err(CheckError::Usage);
-    }
     if !status.success() {
         return Err(CheckError::Failed { status, output: errors? });
     }

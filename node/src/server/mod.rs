@@ -8,6 +8,7 @@ mod http;
 mod leaving;
 pub mod listeners;
 mod notify;
+pub mod readiness;
 mod running_node;
 mod serving;
 mod stop;

@@ -1,5 +1,5 @@
-//! What `warren server --check` asks the node that is about to be restarted. That node may be of release 0.6, so only
-//! commands of that release are used.
+//! What `warren server --check` asks the node that is about to be restarted. That node may be of the previous
+//! release, so only commands of that release are used.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use crate::cli::target::{Failure, NodeReply, Target};
 use crate::config::Configuration;
 use crate::data_dir;
 
-/// Both requests together must fit into the time that a node allows for the check.
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// If the node hangs, three requests time out. They must fit into the time that a node allows for the check.
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Why the running node's state is unknown.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +57,8 @@ impl RunningNode {
         Ok(export::import(lines.iter().map(String::as_str))?)
     }
 
-    async fn ask(&self, command: &str, request: Request) -> Result<NodeReply, QueryError> {
+    /// Runs an admin command on the node.
+    pub async fn ask(&self, command: &str, request: Request) -> Result<NodeReply, QueryError> {
         let mut reply = self.0.call(command, &request, TIMEOUT).await.map_err(|_: Failure| QueryError::NoReply)?;
         reply.refusal.take().map_or(Ok(reply), |refusal| Err(QueryError::Refused(refusal)))
     }

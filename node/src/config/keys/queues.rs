@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use warren_amqp091::TimeoutResponse;
-use warren_broker::{MACHINE_VERSIONS, PriorityMode, QuorumConfig};
+use warren_broker::{MACHINE_VERSIONS, OLDEST_SERVED, PriorityMode, QuorumConfig};
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::MachineVersion;
 
@@ -120,8 +120,9 @@ pub(super) const KEYS: &[Key] = &[
     .parsed(|d, _, v| {
         let oldest = MACHINE_VERSIONS.start().0;
         let newest = MACHINE_VERSIONS.end().0;
-        let limit = value::integer(v, oldest.into()..=newest.into())?;
-        set(&mut d.settings.queues.machine_version, Ok(MachineVersion(limit as u16)))
+        let limit = MachineVersion(value::integer(v, oldest.into()..=newest.into())? as u16);
+        d.caution = (limit < OLDEST_SERVED).then_some("is read as 8, since no queue serves at a lower machine version");
+        set(&mut d.settings.queues.machine_version, Ok(limit.max(OLDEST_SERVED)))
     })
     .unset("the newest")
     .shown(|s| s.queues.machine_version.0.into()),
