@@ -76,12 +76,12 @@ pub(super) fn is_same(root: &Certificate, leaf: &CertificateDer<'_>) -> bool {
 /// keeps only an anchor's name, key and name constraints.
 pub(super) fn check_issuer(root: &Certificate, intermediates: usize, purpose: webpki::KeyUsage) -> Result<(), Error> {
     let malformed = |_| Error::from(CertificateError::BadEncoding);
-    let basic = root.fields.get::<BasicConstraints>().map_err(malformed)?.map(|(_, basic)| basic);
-    let has_key_usage = root.fields.get::<KeyUsage>().map_err(malformed)?.is_some();
-    let purposes = root.fields.get::<ExtendedKeyUsage>().map_err(malformed)?.map(|(_, purposes)| purposes.0);
+    let basic = root.fields.get_extension::<BasicConstraints>().map_err(malformed)?.map(|(_, basic)| basic);
+    let has_key_usage = root.fields.get_extension::<KeyUsage>().map_err(malformed)?.is_some();
+    let purposes = root.fields.get_extension::<ExtendedKeyUsage>().map_err(malformed)?.map(|(_, purposes)| purposes.0);
 
     // As in OpenSSL, an old root may do without basic constraints if it has version 1 or states its key usage.
-    let is_authority = basic.as_ref().map_or(root.fields.version == Version::V1 || has_key_usage, |basic| basic.ca);
+    let is_authority = basic.as_ref().map_or(root.fields.version() == Version::V1 || has_key_usage, |basic| basic.ca);
     if !is_authority {
         return Err(refused(webpki::Error::EndEntityUsedAsCa));
     }
@@ -103,12 +103,16 @@ pub(super) fn check_issuer(root: &Certificate, intermediates: usize, purpose: we
 /// Whether `certificate` names another authority as its issuer. Key identifiers tell authorities of one name apart.
 fn is_below(certificate: &Certificate, issuer: &Certificate) -> bool {
     if !certificate.is_issued_by(issuer)
-        || certificate.fields.subject_public_key_info == issuer.fields.subject_public_key_info
+        || certificate.fields.subject_public_key_info() == issuer.fields.subject_public_key_info()
     {
         return false;
     }
-    let wanted =
-        certificate.fields.get::<AuthorityKeyIdentifier>().ok().flatten().and_then(|(_, id)| id.key_identifier);
-    let found = issuer.fields.get::<SubjectKeyIdentifier>().ok().flatten().map(|(_, id)| id.0);
+    let wanted = certificate
+        .fields
+        .get_extension::<AuthorityKeyIdentifier>()
+        .ok()
+        .flatten()
+        .and_then(|(_, id)| id.key_identifier);
+    let found = issuer.fields.get_extension::<SubjectKeyIdentifier>().ok().flatten().map(|(_, id)| id.0);
     wanted.zip(found).map_or(!certificate.is_issued_by(certificate), |(wanted, found)| wanted == found)
 }

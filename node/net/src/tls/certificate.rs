@@ -46,7 +46,7 @@ pub enum SanType {
 }
 
 /// Takes serial numbers beyond the 20 bytes of RFC 5280, as rustls and RabbitMQ do.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct AnySerialNumber;
 
 impl Profile for AnySerialNumber {
@@ -64,43 +64,43 @@ pub struct Certificate {
 
 impl Certificate {
     pub(crate) fn parse(der: &CertificateDer<'_>) -> der::Result<Self> {
-        let fields = Box::new(CertificateInner::<AnySerialNumber>::from_der(der)?.tbs_certificate);
+        let fields = Box::new(CertificateInner::<AnySerialNumber>::from_der(der)?.tbs_certificate().clone());
         Ok(Certificate { der: der.clone().into_owned(), fields })
     }
 
     /// The subject, in RFC 4514 form.
     pub fn subject(&self) -> String {
-        distinguished_name(&self.fields.subject)
+        distinguished_name(self.fields.subject())
     }
 
     /// The issuer, in RFC 4514 form.
     pub fn issuer(&self) -> String {
-        distinguished_name(&self.fields.issuer)
+        distinguished_name(self.fields.issuer())
     }
 
     /// The serial number, in hexadecimal.
     pub fn serial_number(&self) -> String {
-        HEXUPPER.encode(self.fields.serial_number.as_bytes())
+        HEXUPPER.encode(self.fields.serial_number().as_bytes())
     }
 
     /// The validity period: two RFC 3339 times with ` - ` between them.
     pub fn validity(&self) -> String {
-        format!("{} - {}", self.fields.validity.not_before, self.fields.validity.not_after)
+        format!("{} - {}", self.fields.validity().not_before, self.fields.validity().not_after)
     }
 
     /// The end of the validity period, in RFC 3339 form.
     pub fn expires_on(&self) -> String {
-        self.fields.validity.not_after.to_string()
+        self.fields.validity().not_after.to_string()
     }
 
     /// The start of the validity period.
     pub fn not_before(&self) -> SystemTime {
-        UNIX_EPOCH + self.fields.validity.not_before.to_unix_duration()
+        UNIX_EPOCH + self.fields.validity().not_before.to_unix_duration()
     }
 
     /// The end of the validity period.
     pub fn not_after(&self) -> SystemTime {
-        UNIX_EPOCH + self.fields.validity.not_after.to_unix_duration()
+        UNIX_EPOCH + self.fields.validity().not_after.to_unix_duration()
     }
 
     pub(super) fn is_valid_at(&self, time: SystemTime) -> bool {
@@ -121,9 +121,10 @@ impl Certificate {
     fn read_name(&self, from: LoginFrom) -> Option<String> {
         match from {
             LoginFrom::DistinguishedName => Some(self.subject()),
-            LoginFrom::CommonName => Some(common_names(&self.fields.subject).collect::<Option<Vec<_>>>()?.join(",")),
+            LoginFrom::CommonName => Some(common_names(self.fields.subject()).collect::<Option<Vec<_>>>()?.join(",")),
             LoginFrom::SubjectAltName(kind, index) => {
-                let names = self.fields.get::<SubjectAltName>().ok()?.map(|(_, names)| names.0).unwrap_or_default();
+                let names =
+                    self.fields.get_extension::<SubjectAltName>().ok()?.map(|(_, names)| names.0).unwrap_or_default();
                 match names.iter().filter_map(|name| alternative_name(name, kind)).nth(index) {
                     Some(name) => Some(name).filter(|name| !name.is_empty()),
                     None => Some(String::new()),
@@ -143,23 +144,22 @@ impl Certificate {
 
     /// Compares names only.
     pub(super) fn is_issued_by(&self, other: &Certificate) -> bool {
-        self.fields.issuer == other.fields.subject
+        self.fields.issuer() == other.fields.subject()
     }
 
     /// False if it has a `keyUsage` that lacks `keyCertSign` or cannot be read (RFC 5280, 6.1.4).
     pub(super) fn may_sign_certificates(&self) -> bool {
-        self.fields.get::<KeyUsage>().is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign()))
+        self.fields.get_extension::<KeyUsage>().is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign()))
     }
 
     pub(super) fn has_public_key(&self, spki: &[u8]) -> bool {
-        self.fields.subject_public_key_info.to_der().is_ok_and(|own| own == spki)
+        self.fields.subject_public_key_info().to_der().is_ok_and(|own| own == spki)
     }
 }
 
 /// `None` for one that is not text.
 pub(super) fn common_names(name: &Name) -> impl Iterator<Item = Option<String>> {
-    let attributes = name.0.iter().flat_map(|rdn| rdn.0.iter());
-    attributes.filter(|attribute| label(attribute) == "CN").map(|name| text(&name.value))
+    name.iter().filter(|attribute| label(attribute) == "CN").map(|name| text(&name.value))
 }
 
 pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, rustls::Error> {
@@ -190,8 +190,8 @@ fn distinguished_name(name: &Name) -> String {
             .unwrap_or_else(|| format!("#{}", HEXUPPER.encode(&attribute.value.to_der().unwrap_or_default())));
         format!("{}={value}", label(attribute))
     };
-    let parts = name.0.iter().rev().map(|rdn| rdn.0.iter().map(attribute).collect::<Vec<_>>().join("+"));
-    parts.collect::<Vec<_>>().join(",")
+    let parts: Vec<_> = name.iter_rdn().map(|rdn| rdn.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
+    parts.into_iter().rev().collect::<Vec<_>>().join(",")
 }
 
 fn label(attribute: &AttributeTypeAndValue) -> String {

@@ -57,7 +57,7 @@ pub(super) fn hide(extension: &mut Extension) -> bool {
 
 /// Whether an issuer permits the names of a certificate below it. `None` is one that cannot be parsed.
 pub(super) fn permits(issuer: &Certificate, subject: Option<&Certificate>) -> bool {
-    issuer.fields.extensions.iter().flatten().filter_map(split).all(|(own, _)| {
+    issuer.fields.extensions().into_iter().flatten().filter_map(split).all(|(own, _)| {
         subject.and_then(names).is_some_and(|names| {
             names.len() * (own.permitted.len() + own.excluded.len()) <= MAX_COMPARISONS
                 && names.iter().all(|name| own.permits(name))
@@ -77,12 +77,13 @@ impl Own {
 
 /// The alternative names, the subject, and the mail addresses in the subject.
 fn names(certificate: &Certificate) -> Option<Vec<GeneralName>> {
-    let subject = &certificate.fields.subject;
-    let mut names = certificate.fields.get::<SubjectAltName>().ok()?.map(|(_, names)| names.0).unwrap_or_default();
-    if !subject.0.is_empty() {
+    let subject = certificate.fields.subject();
+    let mut names =
+        certificate.fields.get_extension::<SubjectAltName>().ok()?.map(|(_, names)| names.0).unwrap_or_default();
+    if !subject.is_empty() {
         names.push(GeneralName::DirectoryName(subject.clone()));
     }
-    for address in subject.0.iter().flat_map(|part| part.0.iter()).filter(|attribute| attribute.oid == EMAIL_ADDRESS) {
+    for address in subject.iter().filter(|attribute| attribute.oid == EMAIL_ADDRESS) {
         names.push(GeneralName::Rfc822Name(Ia5String::new(&text(&address.value)?).ok()?));
     }
     Some(names)
@@ -92,7 +93,8 @@ fn names(certificate: &Certificate) -> Option<Vec<GeneralName>> {
 fn is_within(name: &GeneralName, base: &GeneralName) -> Option<bool> {
     match (name, base) {
         (GeneralName::DirectoryName(name), GeneralName::DirectoryName(base)) => Some(
-            base.0.len() <= name.0.len() && base.0.iter().zip(&name.0).all(|(a, b)| comparable(a) == comparable(b)),
+            base.len() <= name.len()
+                && base.iter_rdn().zip(name.iter_rdn()).all(|(a, b)| comparable(a) == comparable(b)),
         ),
         (GeneralName::Rfc822Name(name), GeneralName::Rfc822Name(base)) => {
             let (mailbox, host) = name.as_str().rsplit_once('@')?;
@@ -120,7 +122,7 @@ fn comparable(part: &RelativeDistinguishedName) -> Vec<(ObjectIdentifier, Vec<u8
         Some(text) => text.split_ascii_whitespace().collect::<Vec<_>>().join(" ").to_ascii_lowercase().into_bytes(),
         None => attribute.value.to_der().unwrap_or_default(),
     };
-    let mut attributes: Vec<_> = part.0.iter().map(|attribute| (attribute.oid, value(attribute))).collect();
+    let mut attributes: Vec<_> = part.iter().map(|attribute| (attribute.oid, value(attribute))).collect();
     attributes.sort();
     attributes
 }

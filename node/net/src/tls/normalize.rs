@@ -19,18 +19,43 @@ use rustls::pki_types::{
 };
 use rustls::{CertificateError, Error};
 use x509_cert::Version;
-use x509_cert::certificate::{CertificateInner, TbsCertificateInner};
-use x509_cert::der::asn1::{AnyRef, Ia5String, OctetString};
+use x509_cert::der::asn1::{Any, AnyRef, BitString, Ia5String, OctetString};
 use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
-use x509_cert::der::{Decode, Encode, Reader, SliceReader};
+use x509_cert::der::{Decode, Encode, Reader, Sequence, SliceReader};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{CertificatePolicies, InhibitAnyPolicy, PolicyConstraints, PolicyMappings, SubjectAltName};
+use x509_cert::name::Name;
 
-use super::certificate::{AnySerialNumber, common_names};
+use super::certificate::{Certificate, common_names};
 use super::constraints;
 
-type Fields = TbsCertificateInner<AnySerialNumber>;
+/// A certificate's signed part (RFC 5280, 4.1) that can be changed, which the X.509 library's type cannot.
+#[derive(Sequence)]
+struct Fields {
+    #[asn1(context_specific = "0", default = "Default::default")]
+    version: Version,
+    serial_number: Any,
+    algorithm: Any,
+    issuer: Any,
+    validity: Any,
+    subject: Name,
+    public_key: Any,
+    #[asn1(context_specific = "1", tag_mode = "IMPLICIT", optional = "true")]
+    issuer_id: Option<BitString>,
+    #[asn1(context_specific = "2", tag_mode = "IMPLICIT", optional = "true")]
+    subject_id: Option<BitString>,
+    #[asn1(context_specific = "3", tag_mode = "EXPLICIT", optional = "true")]
+    extensions: Option<Vec<Extension>>,
+}
+
+/// A whole certificate.
+#[derive(Sequence)]
+struct Signed {
+    fields: Fields,
+    algorithm: Any,
+    signature: Any,
+}
 
 /// The extension with the original fields. It is from the experimental arc, and never leaves this process.
 const ORIGINAL: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.3.5672.1");
@@ -49,14 +74,18 @@ pub(super) enum Role {
 /// The certificate that rustls is to verify for one that the other end sent.
 pub(super) fn normalized<'a>(der: &'a CertificateDer<'_>, role: Role) -> Result<CertificateDer<'a>, Error> {
     let unchanged = CertificateDer::from(der.as_ref());
-    let Ok(mut certificate) = CertificateInner::<AnySerialNumber>::from_der(der) else { return Ok(unchanged) };
+    let Ok(mut certificate) = Signed::from_der(der) else { return Ok(unchanged) };
     // Refuse a certificate that already has the extension of a rewritten one. A client could otherwise rewrite its own
     // certificate, and so gain an alternative name to log in with.
-    if extension(&certificate.tbs_certificate, ORIGINAL).is_some() {
+    if extension(&certificate.fields, ORIGINAL).is_some() {
         return Err(CertificateError::BadEncoding.into());
     }
+    // `constraints` can check only a certificate that parses, so any other keeps its constraints for rustls to refuse.
+    if Certificate::parse(der).is_err() {
+        return Ok(unchanged);
+    }
     let Some(fields) = signed_part(der).and_then(|signed| rewrite(signed, role)) else { return Ok(unchanged) };
-    certificate.tbs_certificate = fields;
+    certificate.fields = fields;
     Ok(certificate.to_der().map_or(unchanged, CertificateDer::from))
 }
 
