@@ -155,13 +155,6 @@ impl<'a> TableRef<'a> {
         self.fields().try_for_each(|field| field?.1.check_at(depth))
     }
 
-    /// Whether the names of all fields are UTF-8, at every level of a [checked](Self::check) table.
-    pub fn has_text_names(&self) -> bool {
-        self.fields()
-            .map_while(Result::ok)
-            .all(|(name, value)| std::str::from_utf8(name).is_ok() && value.has_text_names())
-    }
-
     /// Those [`fields`](Self::fields) whose names are UTF-8.
     pub fn iter(&self) -> impl Iterator<Item = Result<(&'a str, ValueRef<'a>), TableError>> + use<'a> {
         let named = |(name, value): (&'a [u8], _)| Some((std::str::from_utf8(name).ok()?, value));
@@ -263,14 +256,6 @@ fn read_value<'a>(bytes: &mut ByteReader<'a>) -> Result<ValueRef<'a>, TableError
 }
 
 impl<'a> ValueRef<'a> {
-    fn has_text_names(self) -> bool {
-        match self {
-            ValueRef::Table(table) => table.has_text_names(),
-            ValueRef::Array(array) => array.iter().map_while(Result::ok).all(ValueRef::has_text_names),
-            _ => true,
-        }
-    }
-
     fn check_at(self, depth: usize) -> Result<(), TableError> {
         match self {
             ValueRef::Table(table) => table.check_at(depth + 1),

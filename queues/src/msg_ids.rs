@@ -13,7 +13,7 @@ pub struct Run {
 
 /// Message ids of one consumer in the order in which the client named them, as runs of consecutive ids.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct MsgIds(SmallVec<[Run; 2]>);
+pub struct MsgIds(SmallVec<Run, 2>);
 
 impl MsgIds {
     /// The most runs that one command can carry. A sender splits a longer list.

@@ -1,7 +1,6 @@
 //! Stories about log entries that cannot be read. Each ends with all messages delivered in order, by the replicas that
 //! the queue began with.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -148,7 +147,7 @@ pub async fn scrub(world: &World) -> Attempt {
     assert!(damaged > 0 && is_asleep());
 
     let group = backlog.group;
-    let scrub = world.operate(FAR, |broker| async move { Ok::<_, Infallible>(broker.scrub(&[group]).await) });
+    let scrub = world.operate(FAR, |broker| async move { Ok::<_, !>(broker.scrub(&[group]).await) });
     let (_, scrubbed) = scrub.await?.pop().ok_or("the replica was left out")?;
     assert_eq!(scrubbed?.damaged, damaged as u64);
 

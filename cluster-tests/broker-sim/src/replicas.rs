@@ -1,7 +1,6 @@
 //! Members of a group that have applied the same entries have the same state, whatever each has been through.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use crate::trace::violation;
 use crate::world::World;
 
 /// Each local member's group and applied index, and the digest of its state.
-pub async fn digests(broker: Arc<Broker>) -> Result<Vec<((GroupId, u64), u64)>, Infallible> {
+pub async fn digests(broker: Arc<Broker>) -> Result<Vec<((GroupId, u64), u64)>, !> {
     let mut all = Vec::new();
     let mut add = |group, state: Option<(u64, u64)>| all.extend(state.map(|(index, digest)| ((group, index), digest)));
     if let Some(host) = broker.metadata().host() {

@@ -2,8 +2,8 @@
 
 use warren_cluster_tests::{PortBlock, Program, Setup};
 
+use super::TIMEOUT;
 use super::pki::Pki;
-use super::{TIMEOUT, assert_exit};
 
 #[test]
 fn tokens_and_an_http_server_decide_who_may_do_what() {

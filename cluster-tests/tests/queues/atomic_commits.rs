@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use warren_cluster_tests::{PortBlock, Program, Setup, Stop};
+use warren_cluster_tests::{Program, Setup, Stop};
 
 use super::gates::{pass_package, start};
 

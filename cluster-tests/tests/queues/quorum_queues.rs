@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lapin::options::{BasicGetOptions, QueueDeclareOptions};
-use lapin::types::{AMQPValue, FieldTable};
+use lapin::options::BasicGetOptions;
+use lapin::types::AMQPValue;
 use lapin::{Channel, Connection};
 use warren_cluster_tests::amqp::{declare, text};
-use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, amqp, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Node, Program, Stop, amqp, runtime, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
 

@@ -89,7 +89,10 @@ fn await_raised_version(node: &Node, queue: &str, replicas: usize) {
 
 /// Reads every message of the oldest fixture, of which so many must be marked as redelivered.
 fn check_first_release(cluster: &Cluster, redelivered: u32) {
-    Program::python("released/first_release.py").arg("--ports", cluster.ports()).arg("--redelivered", redelivered).pass();
+    Program::python("released/first_release.py")
+        .arg("--ports", cluster.ports())
+        .arg("--redelivered", redelivered)
+        .pass();
 }
 
 #[test]
@@ -385,9 +388,7 @@ fn start_site(release: &str, site: &str, offset: u16) -> Cluster {
 /// Promotes the standby, which must then have the messages up to `last`.
 fn check_promotion(east: &mut Cluster, options: &[&str], last: u32) {
     let standby = |words: &[&str]| east[0].command().args(["standby", "-n", east[0].name()]).args(words).output();
-    wait_for("the standby to start", SOON, || {
-        standby(&["status"]).unwrap().status.success().then_some(())
-    });
+    wait_for("the standby to start", SOON, || standby(&["status"]).unwrap().status.success().then_some(()));
     let output = standby(&[&["promote"], options].concat()).unwrap();
     assert!(output.status.success(), "{output:?}");
 

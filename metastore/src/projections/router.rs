@@ -16,7 +16,7 @@ use super::vhost::VhostView;
 use crate::records::{Exchange, Hold, Stored};
 
 /// The queues that a message reaches, each once. Up to four need no allocation.
-pub type Routed = SmallVec<[Arc<QueueTarget>; 4]>;
+pub type Routed = SmallVec<Arc<QueueTarget>, 4>;
 
 /// The `x-recent-history` exchanges that a message passes, each once.
 pub type HistoryExchanges = Vec<Arc<Stored<Exchange>>>;
@@ -213,7 +213,7 @@ impl<'v> Walk<'v, '_> {
         passed: &mut HistoryExchanges,
         observer: &mut impl Observer,
     ) -> bool {
-        let mut open: SmallVec<[&'v ExchangeView; 4]> = SmallVec::new();
+        let mut open: SmallVec<&'v ExchangeView, 4> = SmallVec::new();
         self.exchanges.insert(first);
         open.push(first);
 
@@ -279,7 +279,7 @@ impl<'v> Walk<'v, '_> {
 
 /// A set of addresses that starts as a list.
 struct Seen<T> {
-    list: SmallVec<[*const T; SEARCHED]>,
+    list: SmallVec<*const T, SEARCHED>,
     set: HashSet<*const T, foldhash::fast::RandomState>,
 }
 

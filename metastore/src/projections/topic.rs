@@ -34,7 +34,7 @@ pub fn topic_matches(binding_key: &[u8], routing_key: &[u8]) -> bool {
     matches
 }
 
-type Words<'k> = SmallVec<[&'k [u8]; 16]>;
+type Words<'k> = SmallVec<&'k [u8], 16>;
 
 fn words(key: &[u8]) -> Words<'_> {
     if key.is_empty() { Words::new() } else { key.split(|b| *b == b'.').collect() }
@@ -222,7 +222,7 @@ impl Topic {
     pub(super) fn for_each_match<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a Destination)) {
         let words = words(key);
         // Nodes to visit, each with the words already used and the `#` edges on the way to it.
-        let mut open: SmallVec<[(&Node, usize, usize); 32]> = SmallVec::new();
+        let mut open: SmallVec<(&Node, usize, usize), 32> = SmallVec::new();
         // A `#` behind another `#` is reached at many positions. Each arrival queues all later positions too, so the
         // lowest position so far tells which ones are queued already.
         let mut lowest_queued: HashMap<*const Node, usize, foldhash::fast::RandomState> = HashMap::default();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::binding::{self, BindingNode};
 use super::layout::{Place, SHARED_BINDING_DEPTH};
@@ -98,13 +98,13 @@ pub fn record_changes(changes: &Changes) -> impl Iterator<Item = RecordChange> {
 }
 
 /// The changed nodes of one place, in path order. There is at least one, and only bindings have more.
-type Nodes<'c> = SmallVec<[(&'c Path, &'c Change); 2]>;
+type Nodes<'c> = SmallVec<(&'c Path, &'c Change), 2>;
 
 fn by_place(changes: &Changes) -> impl Iterator<Item = (Place<'_>, Nodes<'_>)> {
     let mut placed = changes.iter().filter_map(|node| Some((Place::of(node.0.components())?, node))).peekable();
     std::iter::from_fn(move || {
         let (place, first) = placed.next()?;
-        let mut nodes: Nodes<'_> = smallvec![first];
+        let mut nodes: Nodes<'_> = SmallVec::from([first]);
         while let Some((_, leaf)) = placed.next_if(|(next, _)| *next == place) {
             nodes.push(leaf);
         }

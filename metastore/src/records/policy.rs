@@ -115,7 +115,6 @@ struct Wire {
     // Tag 7 is reserved: stored policies may have it.
 }
 
-
 impl Policy {
     fn encode_as<R: Record>(&self) -> Payload {
         let wire = Wire {

@@ -1,5 +1,4 @@
-//! The parts of a queue's record that describe pending changes of its members. They need the feature flag
-//! `warren_0.6.0`.
+//! The parts of a queue's record that describe pending changes of its members.
 
 use prost::Message;
 use warren_proto::ids::NodeId;

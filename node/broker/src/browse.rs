@@ -8,14 +8,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Malformed, Method, PeerCalls, Refusal};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::queue::cursor::{Cursor, CursorError};
 
+use crate::Broker;
 use crate::node::QUEUE_TIMEOUT;
-use crate::{Broker, BrokerError};
 
 const BROWSE: Method<Request, Page> =
     Method::new("queues/browse", Codec::JSON, Codec { encode, decode }).with_malformed_code("unavailable");
@@ -60,7 +59,6 @@ impl Broker {
                 return self.browse_here(request).await;
             }
 
-            self.flags.require(Release::V0_4, "browsing a queue of another node").map_err(BrokerError::from)?;
             self.browse_at(node, &request).await.ok_or(CursorError::Stopped)
         };
         Box::pin(async { tokio::time::timeout(QUEUE_TIMEOUT, read).await.unwrap_or(Err(CursorError::Stopped)) })

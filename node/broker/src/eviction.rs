@@ -8,7 +8,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_env::time::Instant;
 use warren_proto::ids::{NodeId, SessionRef};
@@ -70,7 +69,7 @@ impl Broker {
     /// Rewrites the file if it is out of date. After a failure, only the next change tries again.
     async fn save_losses(&self, saved: &mut BTreeMap<NodeId, Losses>) {
         let untold = self.queue_transport.evictions().untold();
-        if untold == *saved || !self.flags.has(Release::V0_4) {
+        if untold == *saved {
             return;
         }
         saved.clone_from(&untold);
@@ -127,7 +126,7 @@ impl Broker {
         let evictions = self.queue_transport.evictions();
         let mut all_told = true;
         for (node, losses) in evictions.take_returned() {
-            if self.flags.has(Release::V0_4) && self.tell_of_losses(node, &losses).await.is_none() {
+            if self.tell_of_losses(node, &losses).await.is_none() {
                 evictions.add_losses(node, losses);
                 all_told = false;
             }

@@ -69,5 +69,5 @@ pub use warren_queue_host::{
     budget, dead_letter, direct_reply, error, intake, outbox, queue, queue_rpc, reservations, session, stats, stream,
     symptoms,
 };
-pub use warren_queues::quorum::{Config as QuorumConfig, PriorityMode, SUPPORTED as MACHINE_VERSIONS};
+pub use warren_queues::quorum::{Config as QuorumConfig, OLDEST_SERVED, PriorityMode, SUPPORTED as MACHINE_VERSIONS};
 pub use warren_raft::{defect, failpoint, meter};

@@ -26,7 +26,7 @@ pub(crate) const USED: Method<Question, Used> = Method::json("broker/used").open
 /// How long to wait for another node's counts.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The peer call that closes a user's connection with a client identifier. It returns whether the identifier is free on
-/// that node. Only nodes with `warren_0.9.0` serve it.
+/// that node.
 const EVICT: Method<Eviction, bool> = Method::json("broker/evict-client");
 /// How often a connection tries to replace others. Two that arrive together can each see the other's claim.
 const REPLACE_ATTEMPTS: usize = 3;

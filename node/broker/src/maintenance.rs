@@ -91,7 +91,7 @@ impl Maintenance {
     }
 
     /// Declares that this node's next orderly stop is a restart, so that its peers keep messages for its durable classic
-    /// queues until it is back. That needs `warren_0.7.0`. Ending maintenance mode withdraws the declaration.
+    /// queues until it is back. Ending maintenance mode withdraws the declaration.
     pub fn expect_back(&self) {
         self.is_expected_back.store(true, Ordering::Relaxed);
     }

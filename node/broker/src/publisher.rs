@@ -12,12 +12,10 @@ mod put;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
-use warren_cluster::feature_flags::Release;
 use warren_env::time::wall_ms;
 use warren_metastore::projections::{HeaderLookup, StampedHeaders};
 use warren_metastore::records::ExchangeKind;
-use warren_proto::amqp091::PropertiesRef;
-use warren_proto::message::{Format, Stamps};
+use warren_proto::message::Stamps;
 use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 use warren_queue_host::route::{Route, Traced};
 
@@ -36,7 +34,7 @@ pub struct Publisher {
     user: Arc<Principal>,
     vhost: Arc<str>,
     /// Exchanges that the user may write to as of `generation`, oldest first.
-    writable: SmallVec<[Arc<str>; 2]>,
+    writable: SmallVec<Arc<str>, 2>,
     generation: u64,
     stamps: Option<Arc<Stamps>>,
     inquiries: Inquiries,
@@ -154,8 +152,7 @@ impl Publisher {
         if vhost.record().is_some_and(|vhost| vhost.tracing) {
             route.traced = Some(Arc::new(Traced { vhost: Arc::clone(&self.vhost), user: Arc::clone(&self.user.name) }));
         }
-        // Skip the interceptors' stamps in the legacy message format, which has no annotations to hold them.
-        route.stamps = self.stamps.clone().filter(|_| self.format() != Format::Legacy);
+        route.stamps = self.stamps.clone();
         let stamped =
             route.stamps.as_deref().map(|stamps| StampedHeaders { stamps, now_ms: wall_ms(), published: headers });
         let headers = stamped.as_ref().map(|stamped| stamped as &dyn HeaderLookup).or(headers);
@@ -190,22 +187,6 @@ impl Publisher {
     #[inline]
     pub fn has_backend(&self) -> bool {
         self.user.has_remote_authority()
-    }
-
-    /// The newest message format that every node reads.
-    #[inline]
-    pub fn format(&self) -> Format {
-        if self.broker.feature_flags().has(Release::V0_2) { Format::Annotated } else { Format::Legacy }
-    }
-
-    /// Refuses a routing key or properties that are not UTF-8 while a node of Warren 0.2, which could not deliver them,
-    /// may be in the cluster.
-    pub fn check_readable(&self, routing_key: &[u8], properties: &PropertiesRef<'_>) -> Result<(), BrokerError> {
-        let flags = self.broker.feature_flags();
-        if flags.has(Release::V0_3) || std::str::from_utf8(routing_key).is_ok() && properties.is_text() {
-            return Ok(());
-        }
-        Ok(flags.require(Release::V0_3, "a routing key, property or header name that is not UTF-8")?)
     }
 
     /// Checks a message's `user_id`. Fails with `PreconditionFailed` unless it names the user or the user is an

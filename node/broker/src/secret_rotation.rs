@@ -11,7 +11,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_metastore::records::{GlobalParameter, Parameter, Standby};
 use warren_proto::ids::NodeId;
@@ -118,9 +117,7 @@ pub(crate) async fn run(broker: Weak<Broker>) {
             // Re-encrypt the stored URIs at once, since a script may remove the previous secret before the next
             // periodic pass. That pass retries if this attempt fails.
             let view = broker.metadata().projections().load();
-            if broker.feature_flags().has(Release::V0_2)
-                && let Ok(parameters @ 1..) = broker.parameters().encrypt_outdated(&view).await
-            {
+            if let Ok(parameters @ 1..) = broker.parameters().encrypt_outdated(&view).await {
                 tracing::info!(parameters, "encrypted stored URIs");
             }
             return;

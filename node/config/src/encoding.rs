@@ -5,20 +5,25 @@ use std::borrow::Cow;
 use std::io;
 use std::path::Path;
 
-use encoding_rs::UTF_8;
+use encoding_rs::{Encoding, UTF_8};
 
-/// A file's content as UTF-8. Invalid bytes are an error.
-pub fn to_utf8(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
-    to_string(&bytes).map(String::into_bytes)
-}
-
-/// Reads a file, and converts it as [`to_utf8`] does.
+/// A file's content. Invalid bytes are an error.
 pub fn read_to_string(path: &Path) -> io::Result<String> {
     to_string(&std::fs::read(path)?)
 }
 
+/// A file's content, beginning with U+FEFF if it has a byte order mark. The stored hash of imported definitions covers
+/// the mark, and with another hash a boot would import an unchanged file again.
+pub fn to_string_with_mark(bytes: &[u8]) -> io::Result<String> {
+    let mut text = to_string(bytes)?;
+    if Encoding::for_bom(bytes).is_some() {
+        text.insert(0, '\u{feff}');
+    }
+    Ok(text)
+}
+
 /// A file's content with U+FFFD for invalid bytes, for formats that allow those in comments.
-pub(crate) fn to_string_lossy(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
+pub fn to_string_lossy(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
     decode(bytes).map(|(text, _)| text)
 }
 
@@ -56,14 +61,15 @@ mod tests {
     fn a_byte_order_mark_names_the_encoding_and_is_dropped() {
         let [little_endian, big_endian] = utf16("\u{feff}größe");
         for bytes in [little_endian, big_endian, Vec::from("\u{feff}größe"), Vec::from("größe")] {
-            assert_eq!(to_utf8(bytes).unwrap(), "größe".as_bytes());
+            assert_eq!(to_string(&bytes).unwrap(), "größe");
+            assert_eq!(to_string_with_mark(&bytes).unwrap() == "\u{feff}größe", bytes[0] != b'g');
         }
     }
 
     #[test]
     fn utf16_without_a_mark_is_refused_with_its_cause() {
         for bytes in utf16("größe") {
-            for error in [to_string_lossy(&bytes).unwrap_err(), to_utf8(bytes.clone()).unwrap_err()] {
+            for error in [to_string_lossy(&bytes).unwrap_err(), to_string(&bytes).unwrap_err()] {
                 assert!(error.to_string().contains("UTF-16 without a byte order mark"), "{error}");
             }
         }
@@ -73,7 +79,7 @@ mod tests {
     fn invalid_bytes_are_replaced_only_on_request() {
         for bytes in [&b"a\xf6"[..], b"\xff\xfea\0b"] {
             assert_eq!(to_string_lossy(bytes).unwrap(), "a\u{fffd}");
-            assert_eq!(to_utf8(bytes.to_vec()).unwrap_err().to_string(), "is not UTF-8 text");
+            assert_eq!(to_string(bytes).unwrap_err().to_string(), "is not UTF-8 text");
         }
     }
 }

@@ -35,7 +35,7 @@ const SYNC_US_PER_WINDOW: u64 = 500;
 /// At this scale a session's window holds two of the largest writes: one under way, and one that waits.
 const MAX_WINDOW_SCALE: u64 = 4;
 
-/// What a node tells its peers of a disk. The default says nothing, as a release before 0.6 does.
+/// What a node tells its peers of a disk. The default says nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DiskReport {
     /// `None` if nothing was written lately.

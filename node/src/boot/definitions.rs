@@ -52,9 +52,9 @@ impl Definitions {
         for path in settings.paths.iter().map(|path| files(path)).collect::<Result<Vec<_>, _>>()?.into_iter().flatten()
         {
             let text = read(&path).map_err(|error| ReadError::Io { path: path.clone(), error })?;
-            hasher.update(&text);
-            let document =
-                Document::parse(&text).map_err(|error| ReadError::InvalidDocument { path: path.clone(), error })?;
+            hasher.update(text.as_bytes());
+            let document = Document::parse(text.as_bytes())
+                .map_err(|error| ReadError::InvalidDocument { path: path.clone(), error })?;
             documents.push((path, document));
         }
         Ok(Some(Definitions { documents, hash: hasher.finish() }))
@@ -157,13 +157,13 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, ReadError> {
 }
 
 /// A file that is not too large.
-pub fn read(path: &Path) -> std::io::Result<Vec<u8>> {
+pub fn read(path: &Path) -> std::io::Result<String> {
     let mut text = Vec::new();
     std::fs::File::open(path)?.take(MAX_FILE + 1).read_to_end(&mut text)?;
     if text.len() as u64 > MAX_FILE {
         return Err(std::io::Error::new(std::io::ErrorKind::FileTooLarge, format!("longer than {MAX_FILE} bytes")));
     }
-    warren_config::encoding::to_utf8(text)
+    warren_config::encoding::to_string_with_mark(&text)
 }
 
 /// The hash of what was imported by hand, to compare with that of boots.

@@ -72,25 +72,17 @@ fn read_input(call: &Call) -> Result<String, Exit> {
             let mut text = Vec::new();
             let read = std::io::stdin().lock().take(MAX_INPUT + 1).read_to_end(&mut text);
             read.and_then(|_| match text.len() as u64 {
-                ..=MAX_INPUT => warren_config::encoding::to_utf8(text),
+                ..=MAX_INPUT => warren_config::encoding::to_string_with_mark(&text),
                 _ => Err(std::io::Error::other(format!("longer than {MAX_INPUT} bytes"))),
             })
         }
         file => read(Path::new(file)),
     };
     let what = if file.is_empty() || file == "-" { "standard input" } else { file };
-    let text = match text {
-        Ok(text) => text,
-        Err(error) => {
-            complain!("Error:\ncannot read `{what}`: {error}");
-            return Err(Exit::Data);
-        }
-    };
-    let Ok(text) = String::from_utf8(text) else {
-        complain!("Error:\n`{what}` is not UTF-8 text");
-        return Err(Exit::Data);
-    };
-    Ok(text)
+    text.map_err(|error| {
+        complain!("Error:\ncannot read `{what}`: {error}");
+        Exit::Data
+    })
 }
 
 /// `import_definitions --dry-run`: imports the document into empty metadata in this process. Only

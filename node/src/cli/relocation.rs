@@ -58,7 +58,7 @@ async fn rehearse(call: &Call) -> Result<(), Exit> {
 
 async fn relocate(call: &Call) -> Result<(), Exit> {
     // The banner has room for one node, and the progress names them all.
-    if !names_several_nodes(call) {
+    if call.args.get("more-members").and_then(|names| names.as_array()).is_none_or(Vec::is_empty) {
         call.banner();
     }
     let started = ask(call, if call.flag("replicas") { REBALANCE } else { call.command.name }).await?;

@@ -171,12 +171,6 @@ impl<'a> PropertiesRef<'a> {
         self.bytes(property).map(String::from_utf8_lossy)
     }
 
-    /// Whether all short strings are UTF-8, the names of headers included.
-    pub fn is_text(&self) -> bool {
-        Property::ALL.into_iter().all(|property| self.text(property).is_some() == self.bytes(property).is_some())
-            && self.headers().is_none_or(|headers| headers.has_text_names())
-    }
-
     fn octet(&self, property: Property) -> Option<u8> {
         self.encoded(property)?.first().copied()
     }

@@ -31,7 +31,7 @@ const OVERHEAD: usize = 3 + 1 + 2 + 4 + 4;
 pub enum Format {
     /// Formats 1 to 3, which every version of Warren reads.
     Legacy,
-    /// Format 4, with flags and annotations. Warren 0.1 cannot read it.
+    /// Format 4, with flags and annotations.
     Annotated,
 }
 

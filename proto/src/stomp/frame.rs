@@ -109,7 +109,7 @@ pub struct InvalidHeader {
 type Header<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
 
 /// A frame's headers, unescaped. Of a repeated one, the first counts.
-pub struct Headers<'a>(SmallVec<[Header<'a>; 8]>);
+pub struct Headers<'a>(SmallVec<Header<'a>, 8>);
 
 impl Headers<'_> {
     /// Names and values as they were sent, also repeated ones.

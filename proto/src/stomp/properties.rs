@@ -22,7 +22,7 @@ const TEXTS: [(&str, Property); 8] = [
 /// The properties of a SEND. Headers without a property of their own become a table of strings, sorted by name.
 pub fn from_headers(headers: &Headers<'_>) -> Result<Properties, InvalidHeader> {
     let text = |name| headers.get(name).map(|value| short(name, value)).transpose();
-    let mut others: SmallVec<[_; 8]> = headers.iter().filter(|(name, _)| !is_standard(name)).collect();
+    let mut others: SmallVec<_, 8> = headers.iter().filter(|(name, _)| !is_standard(name)).collect();
     // Keep only the first header of each name. This relies on the sort being stable.
     others.sort_by_key(|(name, _)| *name);
     others.dedup_by_key(|(name, _)| *name);

@@ -28,7 +28,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// The head under which a session publishes the message. Warren 0.3 would store it as it is.
+    /// The head under which a session publishes the message.
     pub fn prefix(&self, head: &[u8]) -> Bytes {
         let mut out = Vec::with_capacity(MAX_BYTES + head.len());
         out.put_u8(MARK);

@@ -22,7 +22,7 @@ pub(super) const WALL_OFFSET: u8 = 3;
 // The tags of the kinds of publishes. Tags from `FRAME` on are also used as the first byte of a message's head, so they
 // must differ from the first byte of every message format.
 const MESSAGE: u8 = 0;
-/// A message whose filter value follows a [`Stamp`]. Warren 0.3 cannot apply it.
+/// A message whose filter value follows a [`Stamp`].
 const STAMPED: u8 = 1;
 const FRAME: u8 = 0xf1;
 const FILTERED_FRAME: u8 = 0xf2;
@@ -46,7 +46,7 @@ pub fn encode_control(command: &StreamCommand, out: &mut BytesMut) {
 }
 
 /// Writes how far the wall clock is ahead of the entry's time. The entry's chunks get their timestamp by it, so it
-/// precedes all appends. Warren 0.2 would skip it and write other chunks.
+/// precedes all appends.
 pub fn encode_wall_offset(offset_ms: i64, out: &mut BytesMut) {
     out.put_u8(WALL_OFFSET);
     out.put_i64_le(offset_ms);

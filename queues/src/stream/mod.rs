@@ -6,9 +6,6 @@
 //! | machine version | change |
 //! |---|---|
 //! | 1 to 3 | the first; streams share their version numbers with quorum queues |
-//!
-//! A leader writes [wall offsets](encode_wall_offset) and [`Restored`] publishes only with the feature flag
-//! `warren_0.3.0`. A stream [starts at another offset](Stream::starting_at) than 0 only with `warren_0.9.0`.
 
 mod append;
 mod command;

@@ -6,7 +6,7 @@ use warren_proto::stream::Chunk;
 use super::append::Round;
 use super::state::{Effect, Stream};
 
-/// A publish that only a restore makes. Warren 0.2 cannot apply it.
+/// A publish that only a restore makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Restored {

@@ -3,7 +3,6 @@
 mod deadlines;
 pub mod site;
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -147,7 +146,7 @@ pub async fn leader_with_wrong_clock(world: &World) -> Attempt {
             reader.call(BasicConsume { queue: short(STREAM), arguments, ..Default::default() }).await?;
             assert_eq!(timeout(PROGRESS_BOUND, delivery(&mut reader)).await??.body, "wanted");
 
-            let reported_ms = world.operate(node, |_| async { Ok::<_, Infallible>(clock::wall_error_ms()) }).await?;
+            let reported_ms = world.operate(node, |_| async { Ok::<_, !>(clock::wall_error_ms()) }).await?;
             assert!(
                 reported_ms.abs_diff(if node == 0 { error_ms } else { 0 }) < 100,
                 "n{node} is {reported_ms} ms off"

@@ -1,7 +1,6 @@
 //! Fixed stories of clients that leave more for a paused node than their own node has memory and disk for. The memory
 //! has to stay [within its bounds](super::check_bounds).
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,7 +37,7 @@ async fn pause_beside_small_disk(world: &World, jobs: u32) -> Attempt {
         let stats = broker.alarms().stats();
         let free = stats.disk_free.expect("the disk was measured at boot") - stats.disk_reserved;
         broker.alarms().set_disk_limit(DiskLimit::Absolute(free - SPARE_BYTES)).await;
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     });
     shrink_disk.await?;
 

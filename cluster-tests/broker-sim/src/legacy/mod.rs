@@ -7,7 +7,6 @@
 pub mod scripts;
 
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::rc::Rc;
 
 use fastrand::Rng;
@@ -135,7 +134,7 @@ async fn check_replica(world: Rc<World>, node: usize, limits: Rc<Limits>) {
         };
         let read = world.operate(node, move |broker| async move {
             let found = broker.queues().inspect(&[group], |machine| machine.stats().delivery_limit).await;
-            Ok::<_, Infallible>(found.into_iter().find_map(|(_, limit)| limit))
+            Ok::<_, !>(found.into_iter().find_map(|(_, limit)| limit))
         });
         let Some(limit) = read.await.ok().flatten().filter(|limit| *limit >= FIRST_LIMIT) else { continue };
 

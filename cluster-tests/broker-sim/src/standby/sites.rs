@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -231,7 +230,7 @@ impl Sites {
 
     /// A site's cluster time minus the run's.
     fn clock_offset_ms(&mut self, site: usize) -> Option<u64> {
-        self.command(site, |_| async { Ok::<_, Infallible>(clock::now_ms() - now()) })
+        self.command(site, |_| async { Ok::<_, !>(clock::now_ms() - now()) })
     }
 
     /// Waits until the standby says that it has all that the primary has now.

@@ -4,18 +4,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Method, PeerCalls};
 use warren_cluster::policy::Backlog;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_queue_host::queue::backlogs::{Members, upper_bound};
 
 use crate::Broker;
 
-/// Asks a node for the backlogs of the queues that it leads. It needs `warren_0.9.0`.
+/// Asks a node for the backlogs of the queues that it leads.
 const BACKLOGS: Method<Request, Vec<(u64, Backlog)>> = Method::json("queues/backlogs");
 /// How many queues one call names.
 const BATCH: usize = 2_000;
@@ -24,8 +22,6 @@ const BATCH_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long one node has to reply, before all nodes are asked again.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How many queues are asked for their stats at a time.
-const STATS_IN_FLIGHT: usize = 64;
 
 type Backlogs = HashMap<GroupId, Backlog>;
 
@@ -49,11 +45,7 @@ impl Broker {
     async fn read_batch(&self, groups: &[GroupId], is_confirmed: bool, found: &mut Backlogs) {
         let mut missing = groups.to_vec();
         loop {
-            if self.flags.has(Release::V0_9) {
-                self.ask_leaders(&missing, is_confirmed, found).await;
-            } else {
-                self.ask_without_flag(&missing, is_confirmed, found).await;
-            }
+            self.ask_leaders(&missing, is_confirmed, found).await;
 
             missing.retain(|group| !found.contains_key(group) && self.may_answer(*group));
             if missing.is_empty() || !is_confirmed {
@@ -102,32 +94,8 @@ impl Broker {
 
     async fn led_backlogs(&self, Request { groups, is_confirmed }: &Request) -> Vec<(u64, Backlog)> {
         let groups: Vec<GroupId> = groups.iter().copied().map(GroupId).collect();
-        let backlogs = self.hosts.backlogs(&groups, Members::Leaders, *is_confirmed).await;
+        let backlogs = self.hosts.backlogs(&groups, *is_confirmed).await;
         backlogs.into_iter().map(|(group, backlog)| (group.0, backlog)).collect()
-    }
-
-    /// Collects backlogs without the peer call, which nodes of 0.8 lack. The replicas on this node answer even if they
-    /// are followers, and the backlogs of other queues are estimated from their stats.
-    async fn ask_without_flag(&self, groups: &[GroupId], is_confirmed: bool, found: &mut Backlogs) {
-        found.extend(self.hosts.backlogs(groups, Members::All, is_confirmed).await);
-
-        let others: Vec<GroupId> =
-            groups.iter().copied().filter(|group| !found.contains_key(group) && self.may_answer(*group)).collect();
-        let asked = stream::iter(others).map(|group| self.backlog_from_stats(group, is_confirmed));
-        let mut replies = asked.buffer_unordered(STATS_IN_FLIGHT);
-        while let Some(reply) = replies.next().await {
-            found.extend(reply);
-        }
-    }
-
-    async fn backlog_from_stats(&self, group: GroupId, is_confirmed: bool) -> Option<(GroupId, Backlog)> {
-        let queue = Arc::clone(self.metadata.projections().load().queue_of_group(group)?);
-        let stats = if is_confirmed && queue.is_replicated() {
-            self.router.linearizable_stats(&queue, CALL_TIMEOUT).await.ok()??.1
-        } else {
-            self.router.queue_stats(&queue, CALL_TIMEOUT).await.ok()?
-        };
-        Some((group, upper_bound(&stats)))
     }
 
     pub(crate) fn register_backlog_call(self: &Arc<Self>, calls: &PeerCalls) {

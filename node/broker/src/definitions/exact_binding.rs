@@ -1,7 +1,7 @@
 //! Keeps what JSON loses of a binding: the types of its arguments, and a key that is not UTF-8.
 //!
 //! Both are part of a binding's identity, so a client could not remove a binding that came back in another form. Such a
-//! binding has further fields in a document, which RabbitMQ and Warren 0.3 ignore.
+//! binding has further fields in a document, which RabbitMQ ignores.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

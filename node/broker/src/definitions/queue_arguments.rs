@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
-use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::field_json::{self, NotATable};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
@@ -26,9 +25,9 @@ pub fn former_sets(queue: &Queue) -> Vec<Value> {
     queue.former_arguments().iter().map(|set| field_json::encoded(set)).collect()
 }
 
-/// Gives a new queue the sets in its field `warren_former_arguments`, if every node would honour them.
-pub fn with_former_sets(queue: Queue, sets: &Value, flags: &FeatureFlags) -> Result<Queue, InvalidFormerSets> {
-    if sets.is_null() || !flags.has(Release::V0_8) {
+/// Gives a new queue the sets in its field `warren_former_arguments`.
+pub fn with_former_sets(queue: Queue, sets: &Value) -> Result<Queue, InvalidFormerSets> {
+    if sets.is_null() {
         return Ok(queue);
     }
 

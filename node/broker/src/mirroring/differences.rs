@@ -57,7 +57,7 @@ impl Mirroring {
     #[warren_env::boxed]
     pub async fn conversion_differences(&self, group: GroupId) -> Result<Vec<Difference>, ConvertError> {
         let queue = self.metadata.queue_of_group(group).ok_or(ConvertError::NotFound)?;
-        check_convertible(&self.router.flags, &self.metadata)?;
+        check_convertible(&self.metadata)?;
         self.check_obstacles(&queue, self.has_exclusive_consumer(&queue).await.unwrap_or(false))?;
 
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();

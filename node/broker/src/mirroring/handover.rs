@@ -15,13 +15,12 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use tokio::time::sleep;
-use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::records::{Conversion, Handover, Member, Queue, Stored};
-use warren_proto::ids::{GroupId, Incarnation, MachineVersion, MemberUid};
+use warren_proto::ids::{GroupId, Incarnation, MemberUid};
 use warren_queue_host::queue::group::HandoverStep;
 use warren_queue_host::reservations::Reservation;
-use warren_queues::quorum::{MV4, MV5, MV8};
+use warren_queues::quorum::OLDEST_SERVED;
 
 use super::copy::{Copier, blocking, sync_store};
 use super::member::SoleMember;
@@ -65,7 +64,7 @@ impl Mirroring {
             let uid = MemberUid(warren_env::random::id());
             let node_incarnation = Incarnation(self.incarnation);
             queue.members = vec![Member { uid, node: self.me, node_incarnation, joined: false }];
-            queue.machine_version = self.first_machine_version().0;
+            queue.machine_version = OLDEST_SERVED.0;
         }
         self.metadata.write(queue.update(stored.mod_revision)).await?;
 
@@ -86,22 +85,6 @@ impl Mirroring {
         let _memory = in_log.map(|_| memory);
         self.conclude_handover(queue.group, in_log).await?;
         if outcome? == (direction == Handover::ToLog) { Ok(()) } else { Err(StepError::Stopped) }
-    }
-
-    /// The machine version at which the group of a converted queue starts. The group raises its version later, but a
-    /// move does not wait for that.
-    fn first_machine_version(&self) -> MachineVersion {
-        let flags = &self.router.flags;
-        let is_known = |version| self.metadata.nodes().iter().all(|node| self.placer.knows_version(node.id, version));
-        if flags.has(Release::V0_7) && is_known(MV8) {
-            // Below version 8, the move's change of leader would make MQTT subscribers drop their QoS 0 backlog.
-            MV8
-        } else if flags.has(Release::V0_4) && is_known(MV5) {
-            // Version 4 keeps no receipts, so the queue would enqueue a message twice if an outbox sent it again.
-            MV5
-        } else {
-            MV4
-        }
     }
 
     pub(super) fn check_wanted(&self, group: GroupId, direction: Handover) -> Result<(), StepError> {
@@ -178,7 +161,7 @@ impl Mirroring {
         Ok(in_log)
     }
 
-    async fn report_progress(&self, group: GroupId, percent: &AtomicU8) -> std::convert::Infallible {
+    async fn report_progress(&self, group: GroupId, percent: &AtomicU8) -> ! {
         loop {
             sleep(PROGRESS_INTERVAL).await;
             let percent = percent.load(Ordering::Relaxed);

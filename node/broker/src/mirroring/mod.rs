@@ -23,7 +23,8 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use warren_cluster::alarms::Alarms;
-use warren_cluster::feature_flags::{FeatureFlags, Release};
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
 use warren_cluster::metadata::{Metadata, Observer, WriteError};
 use warren_env::time::Instant;
 use warren_metastore::records::{Delta, Queue, QueueKind};
@@ -69,17 +70,15 @@ pub enum Disabled {
     Flag(&'static str),
 }
 
-fn check_convertible(flags: &FeatureFlags, metadata: &Metadata) -> Result<(), Disabled> {
-    use warren_cluster::feature_flags::catalogue::{KHEPRI_DB, WARREN_0_3};
+fn check_convertible(metadata: &Metadata) -> Result<(), Disabled> {
     // Conversions need the Raft metadata store. The legacy store's copies can diverge, and an outdated record would be
     // wrong about whether the classic store or the log has a queue.
-    let missing = [(WARREN_0_3, !flags.has(Release::V0_3)), (KHEPRI_DB, metadata.is_legacy())];
-    missing.into_iter().find(|(_, is_missing)| *is_missing).map_or(Ok(()), |(flag, _)| Err(Disabled::Flag(flag)))
+    if metadata.is_legacy() { Err(Disabled::Flag(KHEPRI_DB)) } else { Ok(()) }
 }
 
 /// Fails unless `ha-mode` policies are honoured.
 pub(crate) fn check_enabled(flags: &FeatureFlags, metadata: &Metadata) -> Result<(), Disabled> {
-    if flags.permits_mirroring() { check_convertible(flags, metadata) } else { Err(Disabled::Denied) }
+    if flags.permits_mirroring() { check_convertible(metadata) } else { Err(Disabled::Denied) }
 }
 
 /// Why a step was not completed. The queue serves as before, and the step is tried again if it is still due.

@@ -3,7 +3,6 @@
 use warren_cluster::policy::Mirrors;
 use warren_metastore::records::{Handover, Member, Queue, QueueKind};
 use warren_proto::ids::{MemberUid, NodeId};
-use warren_queues::quorum::MV4;
 use warren_raft::log_store::{MemberRole, Membership};
 use warren_raft::machine::Role;
 
@@ -41,7 +40,7 @@ impl Mirroring {
         if queue.conversion().handover.is_some() {
             return Some(Step::Recover);
         }
-        self.placer.wanted_mirrors(queue).filter(|_| self.config.queues.machine_version >= MV4)?;
+        self.placer.wanted_mirrors(queue)?;
         // Wait until the supervisor has deleted the member that an earlier conversion left, or it could delete the new
         // member instead.
         Some(if self.queues.has_group(queue.group) { Step::Wait } else { Step::HandOver(Handover::ToLog) })

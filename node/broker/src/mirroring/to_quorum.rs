@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::policy;
 use warren_env::time::Instant;
@@ -10,7 +9,7 @@ use warren_metastore::records::{Conversion, MqttShare, Queue, QueueKind, Stored}
 use warren_proto::ids::GroupId;
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::classic::Overflow;
-use warren_queues::quorum::{Config, MV4};
+use warren_queues::quorum::Config;
 
 use super::{Disabled, Mirroring, StepError, check_convertible};
 
@@ -37,8 +36,6 @@ pub enum Obstacle {
     Setting(&'static str),
     #[error("it has an exclusive consumer, and a quorum queue would let others join that one")]
     ExclusiveConsumer,
-    #[error("a node does not support machine version 4")]
-    OldNode,
     #[error("quorum queues are disabled by the configuration")]
     TypeDisabled,
     #[error("too few nodes are in service for its replicas")]
@@ -76,7 +73,7 @@ impl Mirroring {
 
             // The request goes into the queue's record, where the node that serves the queue finds it.
             if !stored.conversion().to_quorum {
-                check_convertible(&self.router.flags, &self.metadata)?;
+                check_convertible(&self.metadata)?;
                 // Assume no exclusive consumer if the queue does not reply. It is asked again before the last step.
                 self.check_obstacles(&stored, self.has_exclusive_consumer(&stored).await.unwrap_or(false))?;
                 let queue = stored.with_conversion(Conversion { to_quorum: true, ..stored.conversion() });
@@ -119,8 +116,7 @@ impl Mirroring {
         let route = |config: &Config| config.dead_letter.clone().map(|to| (to.exchange, to.routing_key));
         let rejects_to_dlx = classic.overflow == Overflow::RejectPublishDlx;
         let options = policy::quorum_options(&arguments, &policies);
-        let deduplication =
-            policy::classic_deduplication(&arguments, &before).filter(|_| self.router.flags.has(Release::V0_4));
+        let deduplication = policy::classic_deduplication(&arguments, &before);
 
         let checks = [
             (queue.exclusive_owner.is_some(), Property("exclusive")),
@@ -142,7 +138,6 @@ impl Mirroring {
                 serving.max(queue.members.len()) < nodes.len().min(self.config.queues.initial_cluster_size),
                 Obstacle::TooFewNodes,
             ),
-            (nodes.iter().any(|node| !self.placer.knows_version(node.id, MV4)), Obstacle::OldNode),
             (
                 self.config.disabled_queue_types.iter().any(|name| *name == QueueKind::Quorum.name()),
                 Obstacle::TypeDisabled,

@@ -1,6 +1,5 @@
 //! Reads the mark by which a tool finds out whether a queue has lost what it confirmed.
 
-use warren_cluster::feature_flags::Release;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{DropCounts, QueueKind, QueueMark};
 use warren_queues::Drops;
@@ -9,7 +8,7 @@ use super::queue_config;
 use crate::node::QUEUE_TIMEOUT;
 use crate::{Broker, BrokerError};
 
-/// Asks the queue's leader. `None` for an MQTT mailbox, which keeps nothing, and if the leader runs Warren 0.3.
+/// Asks the queue's leader. `None` for an MQTT mailbox, which keeps nothing.
 #[warren_env::boxed]
 pub async fn queue_mark(broker: &Broker, queue: &QueueTarget) -> Result<Option<QueueMark>, BrokerError> {
     let stats = broker.queue_stats(queue, QUEUE_TIMEOUT).await?;
@@ -30,7 +29,7 @@ pub async fn queue_mark(broker: &Broker, queue: &QueueTarget) -> Result<Option<Q
         purge: ids.purge,
         process: ids.process,
         boot: ids.boot,
-        drops: broker.feature_flags().has(Release::V0_4).then(|| drop_counts(ids.drops)),
+        drops: Some(drop_counts(ids.drops)),
         message_ttl_ms: config.message_ttl_ms,
         max_length: config.max_length,
         max_length_bytes: config.max_length_bytes,

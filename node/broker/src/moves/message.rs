@@ -1,7 +1,6 @@
 //! A message on its way from one queue to another.
 
 use warren_cluster::clock;
-use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::amqp091::PropertiesRef;
@@ -10,7 +9,6 @@ use warren_proto::message::{Content, Message, Record};
 use warren_queue_host::queue::put::Mark;
 use warren_queues::Put;
 
-use super::legacy;
 use crate::{Attributes, QueuedMessage};
 
 /// Some 4,000 years from now. A tool may name any time, and the queue must be able to add to it.
@@ -47,7 +45,7 @@ impl Moved {
     }
 
     /// What a session publishes to put it into a queue of this kind.
-    pub fn into_put(self, kind: QueueKind, put: Put, flags: &FeatureFlags, now_ms: u64) -> QueuedMessage {
+    pub fn into_put(self, kind: QueueKind, put: Put, now_ms: u64) -> QueuedMessage {
         let Moved { message, delivery_count, expires_at, due_at } = self;
         // A delayed message's time to live starts when it is due, however late that is noticed.
         let left_ms = |at: u64| at.saturating_sub(due_at.unwrap_or(now_ms));
@@ -57,8 +55,7 @@ impl Moved {
         let due_at_ms = due_at.map_or(0, |at| clock::from_wall(at.min(LATEST_DUE_MS)));
         let (head, body) = message.into_parts();
         let head = match kind {
-            _ if !flags.has(Release::V0_4) => legacy::mark(head, kind, due_at_ms, flags),
-            QueueKind::Classic | QueueKind::Quorum => Mark { due_at_ms, put: Some(put) }.prefix(&head),
+            QueueKind::Classic | QueueKind::Quorum => Mark { due_at_ms, put }.prefix(&head),
             QueueKind::Stream | QueueKind::MqttQos0 => head,
         };
         QueuedMessage { head, body, attributes }

@@ -1,7 +1,6 @@
 //! What all tools that move or restore messages share inside a node.
 
 mod hold;
-mod legacy;
 mod mark;
 mod message;
 mod polls;

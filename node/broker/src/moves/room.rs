@@ -1,7 +1,6 @@
 //! How much a target can take before it reaches a length limit.
 //!
-//! The queue itself accepts or refuses each put. This estimate lets a tool stop or wait beforehand. Until
-//! `warren_0.4.0` is enabled, it is the only check.
+//! The queue itself accepts or refuses each put. This estimate lets a tool stop or wait beforehand.
 
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;

@@ -1,24 +1,18 @@
 //! Checks and compares the arguments of queues, by the rows of [`SETTINGS`].
 //!
-//! An argument that some node would not act on is refused, never ignored: a queue that quietly lacks its limit or
+//! An argument that the queue would not act on is refused, never ignored: a queue that quietly lacks its limit or
 //! its dead letters loses messages later. What RabbitMQ stores without looking at it is accepted with a warning,
 //! because programs and exported definitions contain it.
 
-use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::now_ms;
 use warren_cluster::policy::settings::{Argument, Refusal, SETTINGS, Setting, Support, Values};
-use warren_cluster::policy::{INITIAL_OFFSET_ARGUMENT, has_message_groups, initial_offset, locator, parse_offset};
+use warren_cluster::policy::{INITIAL_OFFSET_ARGUMENT, has_message_groups, locator, parse_offset};
 use warren_metastore::projections::ResourcePattern;
-use warren_metastore::records::{Hold, Queue, QueueKind};
+use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
-use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{BrokerError, Precondition};
-use warren_queues::quorum::{MV3, MV4, PriorityMode};
-
-use crate::placement::ZONE_ARGUMENT;
 
 /// Interval between warnings about repeated declares: frameworks declare a queue with each publish.
 const REDECLARE_WARNING_INTERVAL_MS: u64 = 60_000;
@@ -77,8 +71,8 @@ pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -
             // Do not validate these arguments on a classic queue: programs written for RabbitMQ's deduplication plugin
             // pass values of any type.
             Some(Support::Yes) if kind == QueueKind::Classic && !is_compared => {}
-            Some(Support::Yes | Support::Flagged) if !is_validated => {}
-            Some(Support::Yes | Support::Flagged | Support::Ignored) => check_value(name, value, arguments, queue)?,
+            Some(Support::Yes) if !is_validated => {}
+            Some(Support::Yes | Support::Ignored) => check_value(name, value, arguments, queue)?,
             Some(Support::No) => {
                 return Err(Precondition::ArgumentOfOtherType {
                     argument: name.to_string(),
@@ -95,67 +89,13 @@ pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -
 
 /// Like [`check`], for a queue in a definitions document.
 ///
-/// Release 0.6 stored the arguments of later releases with any value and for any queue type. Its backups and exports
-/// must still import, so such an argument is left for [`unusable`] to report.
+/// Earlier releases stored the two arguments below with any value and for any queue type. Their backups and exports must
+/// still import, so these are left for [`unusable`] to report.
 pub(crate) fn check_imported(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -> Result<(), BrokerError> {
     let mut checked = arguments.clone();
-    let newer = SETTINGS.iter().filter(|setting| setting.release >= Some(Release::V0_7));
-    for argument in newer.filter_map(|setting| setting.argument) {
-        checked.remove(argument.name);
-    }
+    checked.remove("x-atomic-commit");
+    checked.remove(INITIAL_OFFSET_ARGUMENT);
     check(kind, &checked, queue)
-}
-
-/// The arguments that a declare has to [`check`]. Until `warren_0.9.0` is enabled, they lack the initial offset: release
-/// 0.8 accepts any value, and its programs must go on working during an upgrade.
-pub(crate) fn to_check<'a>(arguments: &'a FieldTable, flags: &FeatureFlags) -> Cow<'a, FieldTable> {
-    let mut checked = Cow::Borrowed(arguments);
-    if !flags.has(Release::V0_9) && arguments.get(INITIAL_OFFSET_ARGUMENT).is_some() {
-        checked.to_mut().remove(INITIAL_OFFSET_ARGUMENT);
-    }
-    checked
-}
-
-/// The warning for a new stream whose valid initial offset has no effect, because its feature flag is not enabled.
-pub(crate) fn ignored_offset(kind: QueueKind, arguments: &FieldTable, flags: &FeatureFlags) -> Option<String> {
-    initial_offset(arguments).filter(|offset| kind == QueueKind::Stream && *offset > 0)?;
-    let error = flags.require(Release::V0_9, INITIAL_OFFSET_ARGUMENT).err()?;
-    Some(format!("its initial offset has no effect: {error}"))
-}
-
-/// Refuses arguments that the queue's node might ignore because it is not upgraded yet.
-pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &FeatureFlags) -> Result<(), BrokerError> {
-    if arguments.get("x-delivery-limit").is_some_and(|limit| limit.as_int().is_none()) {
-        flags.require(Release::V0_3, "an 'x-delivery-limit' that is not an integer")?;
-    }
-    if arguments.get(ZONE_ARGUMENT).is_some() && Capabilities::of(kind).replicated {
-        flags.require(Release::V0_3, &format!("arg '{}'", ZONE_ARGUMENT))?;
-    }
-    for (name, setting) in options_turned_on(arguments) {
-        if let Some(release) = setting.release.filter(|_| kind == QueueKind::Quorum) {
-            flags.require(release, &format!("arg '{name}'"))?;
-        }
-    }
-
-    let mut flagged = arguments.iter().filter(|(name, _)| support(kind, name) == Some(Support::Flagged));
-    Ok(flagged
-        .try_for_each(|(name, _)| flags.require(Release::V0_2, &format!("arg '{name}' of {} queues", kind.name())))?)
-}
-
-/// The arguments that turn on an option of the quorum machine. One that only states the default needs no upgrade.
-fn options_turned_on(arguments: &FieldTable) -> Vec<(&'static str, &'static Setting)> {
-    let options = warren_cluster::policy::quorum_options(arguments, &Default::default());
-    let asked = [
-        ("x-atomic-commit", options.atomic_commit),
-        ("x-group-concurrency", options.is_fair()),
-        ("x-delivery-rate", options.delivery_rate.is_some()),
-        (Hold::SCHEDULE_IDS, options.schedule_ids),
-    ];
-    asked
-        .into_iter()
-        .filter(|(_, is_on)| *is_on)
-        .filter_map(|(name, _)| Some((name, Setting::of_argument(name)?)))
-        .collect()
 }
 
 fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Named<'_>) -> Result<(), BrokerError> {
@@ -237,9 +177,9 @@ pub(crate) fn unusable(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>
 }
 
 /// What an operator should know about the arguments of a new queue, though they are accepted.
-pub(super) fn warn(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>, flags: &FeatureFlags) {
+pub(super) fn warn(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) {
     let Named { vhost, name } = queue;
-    for reason in unusable(kind, arguments, queue).into_iter().chain(ignored_offset(kind, arguments, flags)) {
+    for reason in unusable(kind, arguments, queue) {
         tracing::warn!(queue = name, vhost, reason, "unusable queue argument");
     }
 }
@@ -251,33 +191,6 @@ pub(crate) fn initial_group_size(arguments: &FieldTable) -> Option<usize> {
 
 fn size(arguments: &FieldTable, name: &str) -> Option<usize> {
     arguments.get(name)?.as_int().and_then(|n| usize::try_from(n).ok())
-}
-
-/// Refuses a new queue whose members are too old for its arguments.
-pub(crate) fn check_version(arguments: &FieldTable, machine_version: u16, queue: Named<'_>) -> Result<(), BrokerError> {
-    if warren_cluster::policy::priority_mode(arguments) == Some(PriorityMode::Fair) && machine_version < MV3.0 {
-        return Err(invalid("x-priority-mode", queue, "'fair' needs machine version 3 on all of the queue's nodes"));
-    }
-
-    for (name, setting) in options_turned_on(arguments) {
-        let needed = setting.machine_version;
-        if machine_version < needed {
-            return Err(invalid(
-                name,
-                queue,
-                &format!("it needs machine version {needed} on all of the queue's nodes"),
-            ));
-        }
-    }
-
-    let is_old_quorum = machine_version < MV4.0 && matches!(queue_kind(arguments, queue), Ok(Some(QueueKind::Quorum)));
-    let is_on = |name: &&str| arguments.get(name).and_then(FieldValue::as_bool) == Some(true);
-    match ["x-message-deduplication", "x-message-groups"].into_iter().find(is_on) {
-        Some(name) if is_old_quorum => {
-            Err(invalid(name, queue, "it needs machine version 4 on all of the queue's nodes"))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Compares the arguments that the queue's type knows with those that it was declared with.
@@ -308,7 +221,7 @@ pub(super) fn equivalent(
     // Ignored arguments are not compared, but still have to be valid.
     wanted.iter().try_for_each(|(name, value)| match support(kind, name) {
         Some(Support::Ignored) => check_value(name, value, wanted, queue),
-        Some(Support::Yes | Support::Flagged | Support::No) | None => Ok(()),
+        Some(Support::Yes | Support::No) | None => Ok(()),
     })
 }
 
@@ -377,7 +290,7 @@ pub(super) fn equivalent_across_types(
 /// The name of the setting's argument, if a repeated declare of such a queue must have the same value for it.
 fn compared_argument(kind: QueueKind, setting: &Setting) -> Option<&'static str> {
     let argument = setting.argument.filter(|argument| argument.is_compared)?;
-    matches!(setting.support(kind), Support::Yes | Support::Flagged).then_some(argument.name)
+    (setting.support(kind) == Support::Yes).then_some(argument.name)
 }
 
 fn is_compared(kind: QueueKind, name: &str) -> bool {
@@ -446,7 +359,7 @@ mod tests {
 
     #[test]
     fn only_replicated_queues_take_a_placement_tag() {
-        let tag = |name: &str| FieldTable::new().with(ZONE_ARGUMENT, FieldValue::text(name));
+        let tag = |name: &str| FieldTable::new().with("x-member-placement-tag", FieldValue::text(name));
         for kind in [QueueKind::Quorum, QueueKind::Stream] {
             assert_eq!(check(kind, &tag("az"), QUEUE), Ok(()));
             assert!(error(kind, &tag("")).ends_with("expected the name of a node tag"));
@@ -599,20 +512,11 @@ mod tests {
             none().with("x-delivery-rate", 5_i64).with("x-delivery-rate-period", 60_000_i64),
             none().with("x-schedule-ids", true),
         ] {
-            assert_eq!((check(QueueKind::Quorum, &table, QUEUE), check_version(&table, 6, QUEUE)), (Ok(()), Ok(())));
-            assert!(check_version(&table, 5, QUEUE).unwrap_err().to_string().contains("machine version 6"));
+            assert_eq!(check(QueueKind::Quorum, &table, QUEUE), Ok(()));
             for kind in [QueueKind::Classic, QueueKind::Stream] {
                 assert!(error(kind, &table).contains("of queue type"));
             }
         }
-    }
-
-    #[test]
-    fn atomic_commits_need_machine_version_8_only_if_they_are_turned_on() {
-        let atomic = |is_on: bool| FieldTable::new().with("x-atomic-commit", is_on);
-        assert!(check_version(&atomic(true), 7, QUEUE).unwrap_err().to_string().contains("machine version 8"));
-        assert_eq!(check_version(&atomic(true), 8, QUEUE), Ok(()));
-        assert_eq!(check_version(&atomic(false), 7, QUEUE), Ok(()));
     }
 
     #[test]

@@ -74,11 +74,10 @@ impl Topology {
 
         let kind = ExchangeKind::from_name(&spec.kind);
         check_type(&kind, &spec.arguments)?;
-        self.rules().check_all_nodes_route(&kind)?;
         self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name)).await?;
         let alternate = alternate_of(cx, &name, &spec.arguments)?;
         if self.metadata.exchange(&cx.vhost, &name).is_none() {
-            self.check_arguments(&spec.arguments)?;
+            warren_cluster::field_json::check_depth(&spec.arguments)?;
         }
 
         let wanted = Exchange {

@@ -1,11 +1,9 @@
 //! The holding queues of exchanges that delay or deduplicate. One is created with its exchange and deleted with it.
 
-use warren_cluster::feature_flags::Release;
 use warren_cluster::policy::MAX_DEDUPLICATION_KEYS;
 use warren_metastore::records::{Exchange, ExchangeKind, Hold, Queue, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::error::{BrokerError, Precondition, Refusal};
-use warren_queues::quorum::{MV4, MV6};
 
 use super::exchange::check_routing_type;
 use super::topology_rules::TopologyRules;
@@ -83,10 +81,6 @@ impl TopologyRules<'_> {
     ) -> Result<Queue, BrokerError> {
         let name = hold.queue_name(&exchange.name);
         let arguments = queue_arguments(exchange, hold);
-        self.flags.require(Release::V0_3, &format!("queue '{name}'"))?;
-        if exchange.has_schedule_ids() {
-            self.flags.require(Release::V0_5, &format!("arg '{}'", Hold::SCHEDULE_IDS))?;
-        }
         self.check_queue_limit(&exchange.vhost, &name)?;
         if arguments.get(CACHE_SIZE).and_then(positive) > Some(MAX_DEDUPLICATION_KEYS as i64) {
             tracing::warn!(exchange = %exchange.name, vhost = %exchange.vhost, limit = MAX_DEDUPLICATION_KEYS, "x-cache-size is above its limit");
@@ -101,12 +95,7 @@ impl TopologyRules<'_> {
             nowait: true,
             arguments,
         };
-        let queue = place(&spec);
-        let needed = if exchange.has_schedule_ids() { MV6.0 } else { MV4.0 };
-        if queue.machine_version < needed {
-            return Err(Precondition::MachineVersion { queue: spec.name, needed }.into());
-        }
-        Ok(queue)
+        Ok(place(&spec))
     }
 }
 

@@ -29,11 +29,10 @@ use std::sync::Arc;
 
 use warren_cluster::alarms::Alarms;
 use warren_cluster::events::{Attributed, Requester};
-use warren_cluster::feature_flags::{FeatureFlags, Release};
+use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::{Metadata, WriteError, in_line_of};
 use warren_metastore::tree::MetaError;
 use warren_proto::ids::NodeId;
-use warren_proto::table::{FieldTable, TableRef};
 use warren_queue_host::error::{BrokerError, Failure, Restriction, Unavailable};
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::exclusive::OwnQueues;
@@ -126,16 +125,6 @@ impl Topology {
     fn requester(&self, cx: &Context) -> Option<Requester> {
         let Some(connection) = self.connections.get(cx.connection) else { return Requester::current() };
         Some(Requester { peer: connection.info.peer, connection_name: connection.info.given_name().map(str::to_owned) })
-    }
-
-    /// Refuses the arguments of a new queue, exchange or binding if they could not be listed, or not be read by every
-    /// node.
-    fn check_arguments(&self, arguments: &FieldTable) -> Result<(), BrokerError> {
-        warren_cluster::field_json::check_depth(arguments)?;
-        if self.flags.has(Release::V0_3) || TableRef::new(&arguments.to_bytes()).has_text_names() {
-            return Ok(());
-        }
-        Ok(self.flags.require(Release::V0_3, "an argument name that is not UTF-8")?)
     }
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use serde_json::Value;
-use warren_cluster::feature_flags::Release;
 use warren_metastore::records::Parameter;
 
 use super::Actor;
@@ -68,7 +67,6 @@ impl Parameters {
             .problems_for(actor, vhost, component, &value)
             .await
             .unwrap_or_else(|| vec!["the node has not finished booting".to_owned()]);
-        problems.extend(self.flags.require(Release::V0_2, component).err().map(|error| error.to_string()));
         problems.extend(name_fault(name).into_iter().chain(value_fault("value", &value)));
         if !problems.is_empty() {
             return Err(SetError::Invalid(problems));

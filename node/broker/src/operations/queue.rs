@@ -175,9 +175,8 @@ impl Topology {
         home: Option<NodeId>,
     ) -> Result<Option<QueueDeclared>, BrokerError> {
         let named = Named { vhost: &cx.vhost, name: &spec.name };
-        self.check_arguments(&spec.arguments)?;
-        arguments::check(kind, &arguments::to_check(&spec.arguments, &self.flags), named)?;
-        arguments::check_flags(kind, &spec.arguments, &self.flags)?;
+        warren_cluster::field_json::check_depth(&spec.arguments)?;
+        arguments::check(kind, &spec.arguments, named)?;
         if !Capabilities::of(kind).temporary {
             check_quorum_flags(spec, named)?;
         }
@@ -186,7 +185,7 @@ impl Topology {
         self.check_queue_limit(&cx.vhost, &spec.name)?;
         self.check_dead_letter(cx, spec).await?;
 
-        arguments::warn(kind, &spec.arguments, named, &self.flags);
+        arguments::warn(kind, &spec.arguments, named);
         if Capabilities::of(kind).quorum_arguments {
             let policies = policy::merged(&self.metadata.queue_policies(&cx.vhost, &spec.name, kind));
             let config = policy::quorum_config(&spec.arguments, &policies, &Config::default());
@@ -202,7 +201,6 @@ impl Topology {
             Some(home) => self.new_queue_on(home, &cx.vhost, &cx.user.name, kind, spec, owner),
             None => self.new_queue(&cx.vhost, &cx.user.name, kind, spec, owner),
         };
-        arguments::check_version(&spec.arguments, queue.machine_version, named)?;
 
         let create = self.within_queue_limit(&queue, queue.create_or_get());
         let reply = match cx.on_behalf(self.metadata.write(create)).await {

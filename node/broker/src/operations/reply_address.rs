@@ -1,13 +1,10 @@
 //! Resolves direct reply-to addresses, and finds out whether their requester is still there. Only the requester's node
 //! knows that.
 
-mod legacy;
-
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_proto::ids::SessionRef;
 use warren_queue_host::direct_reply::{IssuedAddress, ReplyAddress};
@@ -21,7 +18,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks the addresses of direct replies.
 pub struct ReplyAddresses {
-    pub(crate) flags: Arc<FeatureFlags>,
     pub(crate) transport: Transport,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) router: Arc<QueueRouter>,
@@ -35,7 +31,7 @@ impl ReplyAddresses {
 
     /// Decodes a direct reply-to address. `None` if the name is no address, or belongs to another virtual host.
     pub fn reply_address(&self, vhost: &str, name: &[u8]) -> Option<ReplyAddress> {
-        ReplyAddress::decode(name).filter(|address| address.is_in(vhost) || self.may_lack_vhost(address))
+        ReplyAddress::decode(name).filter(|address| address.is_in(vhost))
     }
 
     /// Whether the consumer of an address exists. Assumes so if its node does not reply and is not gone.
@@ -46,22 +42,14 @@ impl ReplyAddresses {
 
     async fn ask_for_requester(&self, address: &ReplyAddress) -> Option<bool> {
         let node = address.session.node;
-        if !self.transport.is_up(node) || !self.flags.has(Release::V0_2) {
+        if !self.transport.is_up(node) {
             return None;
         }
-        match self.call(IS_ALIVE, address).await {
-            None => self.ask_by_old_name(address).await,
-            answer => answer,
-        }
-    }
-
-    async fn call(&self, method: Method<Bytes, bool>, address: &ReplyAddress) -> Option<bool> {
-        method.ask(&self.transport, address.session.node, &address.encode().into(), CALL_TIMEOUT).await.ok()
+        IS_ALIVE.ask(&self.transport, node, &address.encode().into(), CALL_TIMEOUT).await.ok()
     }
 
     pub(crate) fn register_reply_calls(self: &Arc<Self>, calls: &PeerCalls) {
         IS_ALIVE.serve(calls, self, Self::serve);
-        legacy::IS_ALIVE.serve(calls, self, Self::serve);
     }
 
     async fn serve(self: Arc<Self>, name: Bytes) -> Result<bool, Refusal> {

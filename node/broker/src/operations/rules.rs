@@ -1,6 +1,5 @@
 //! Validation shared by administrative operations and the import of definitions.
 
-use warren_cluster::feature_flags::FlagRequired;
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::QueueKind;
 
@@ -34,9 +33,6 @@ pub enum Invalid {
     /// A password hash is not base64, or fits no algorithm.
     #[error("invalid password hash: expected the output of hash_password")]
     PasswordHash,
-    /// Some node could not verify a password of this algorithm.
-    #[error(transparent)]
-    HashingAlgorithm(#[from] FlagRequired),
     /// No queue type has this name.
     #[error("unsupported default queue type: {0}")]
     QueueType(String),

@@ -12,7 +12,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::WriteError;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Queue, QueueKind, Stored};
@@ -52,9 +51,8 @@ impl Topology {
         timeout: Duration,
         check: &(dyn Fn(&QueueStats) -> Result<(), E> + Sync),
     ) -> Result<(), E> {
-        // Delete without a seal while older nodes would ignore it. An MQTT QoS 0 queue needs no seal, since it may lose
-        // messages anyway.
-        if !self.flags.has(Release::V0_4) || target.kind == QueueKind::MqttQos0 {
+        // An MQTT QoS 0 queue needs no seal, since it may lose messages anyway.
+        if target.kind == QueueKind::MqttQos0 {
             return self.delete_queue(&target.record()).await.map_err(E::from);
         }
 

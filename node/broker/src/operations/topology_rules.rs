@@ -1,9 +1,9 @@
 //! The rules for new queues, exchanges and bindings that need no running node.
 
-use warren_cluster::feature_flags::{Feature, FeatureFlags, Release};
+use warren_cluster::feature_flags::{Feature, FeatureFlags};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::machine::Write;
-use warren_metastore::records::{Binding, ExchangeKind, Hold, QueueKind};
+use warren_metastore::records::{Binding, QueueKind};
 use warren_queue_host::error::{BrokerError, Precondition};
 
 use super::{QueueSpec, Topology};
@@ -29,17 +29,6 @@ impl Topology {
 }
 
 impl TopologyRules<'_> {
-    /// Fails while the cluster may have a node that does not know the type, and so would drop its messages.
-    pub(crate) fn check_all_nodes_route(&self, kind: &ExchangeKind) -> Result<(), BrokerError> {
-        let feature = || format!("exchange type '{}'", kind.name());
-        if kind.balancing().is_some() || kind.is_federation_upstream() {
-            self.flags.require(Release::V0_2, &feature())?;
-        } else if kind.is_jms_topic() || Hold::of_type(kind.name()).is_some() || kind.is_recent_history() {
-            self.flags.require(Release::V0_3, &feature())?;
-        }
-        Ok(())
-    }
-
     /// The type of a queue that is declared without one.
     pub(crate) fn default_kind(&self, vhost: &str, spec: &QueueSpec) -> QueueKind {
         let of_vhost = self.metadata.vhost(vhost).and_then(|v| {
@@ -100,13 +89,9 @@ impl TopologyRules<'_> {
         of_vhost.into_iter().chain(of_cluster).min_by_key(|(limit, _)| *limit)
     }
 
-    /// The write that adds a binding, in the newest format that every node reads.
+    /// The write that adds a binding.
     pub(crate) fn put_binding(&self, binding: &Binding) -> Write {
         // An existing binding keeps its storage format: moving it to a leaf would copy the set that holds it.
-        if self.flags.has(Release::V0_3) && binding.exists(&self.metadata.tree()) == Ok(false) {
-            binding.put_in_leaf()
-        } else {
-            binding.put()
-        }
+        if binding.exists(&self.metadata.tree()) == Ok(false) { binding.put_in_leaf() } else { binding.put() }
     }
 }

@@ -5,7 +5,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use serde_json::Value;
-use warren_cluster::feature_flags::Release;
 use warren_metastore::projections::View;
 use warren_metastore::records::{GlobalParameter, Parameter, UpstreamQueue};
 
@@ -46,12 +45,12 @@ impl Parameters {
         self.encrypt_like(stored.map(|stored| stored.record.value), value)
     }
 
-    /// Encrypts a value, unless a node of release 0.1 may have to read it.
+    /// Encrypts the value that replaces `stored`.
     fn encrypt_like(&self, stored: Option<Value>, value: Value) -> Result<Value, EncryptError> {
         // If the value is unchanged, keep its stored bytes. With a new nonce the write would count as a change, which
-        // emits an event and restarts a shovel that runs on a node of release 0.8.
+        // emits an event.
         let value = stored.filter(|stored| self.uri_cipher.decrypt(stored.clone()) == value).unwrap_or(value);
-        if self.flags.has(Release::V0_2) { self.uri_cipher.encrypt(value) } else { Ok(self.uri_cipher.decrypt(value)) }
+        self.uri_cipher.encrypt(value)
     }
 
     /// Returns the number of outdated parameters. The writes are conditional, so nodes and operators may race.
@@ -88,13 +87,13 @@ impl Parameters {
     }
 }
 
-/// Encrypts what was stored before the feature flag was enabled, or under the previous cluster secret.
+/// Encrypts what was stored in clear text, or under the previous cluster secret.
 pub(crate) async fn run(parameters: Weak<Parameters>) {
     let mut searched = None;
     while let Some(parameters) = parameters.upgrade() {
         let view = parameters.metadata.projections().load();
         let state = Some((view.applied(), parameters.uri_cipher.uses_previous()));
-        if searched != state && parameters.flags.has(Release::V0_2) && parameters.metadata.has_majority() {
+        if searched != state && parameters.metadata.has_majority() {
             match parameters.encrypt_outdated(&view).await {
                 Ok(0) => searched = state,
                 Ok(parameters) => tracing::info!(parameters, "encrypted stored URIs"),

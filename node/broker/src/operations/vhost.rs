@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 use warren_auth::PasswordHash;
-use warren_cluster::feature_flags::FlagRequired;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{OperatorPolicy, Parameter, Permission, Policy, Unknown, User, Vhost};
@@ -103,7 +102,7 @@ impl DefaultUser {
 impl Accounts {
     /// Creates a virtual host; see [`VhostDefaults::create`]. As in an import, `ha-*` keys that would not be honoured
     /// are left out with a warning.
-    pub(crate) async fn new_vhost(&self, vhost: Vhost) -> Result<Write, FlagRequired> {
+    pub(crate) async fn new_vhost(&self, vhost: Vhost) -> Write {
         let mut defaults = self.config.defaults.new_vhosts.clone();
         let nodes: Vec<_> = self.metadata.nodes().iter().map(|node| node.id).collect();
         for default in &mut defaults.operator_policies {
@@ -127,10 +126,10 @@ impl Accounts {
             if let Some(password) = &default.password
                 && matches(&default.vhosts, &vhost)
             {
-                hashes.insert(default.name.clone(), self.hash_to_store(password).await?);
+                hashes.insert(default.name.clone(), self.hash_password(password).await);
             }
         }
-        Ok(defaults.create(vhost, &hashes))
+        defaults.create(vhost, &hashes)
     }
 }
 

@@ -24,7 +24,6 @@ use warren_raft::runtime::Host;
 use crate::config::NodeConfig;
 
 pub(crate) use mirrors::is_moving;
-pub(crate) use model::ZONE_ARGUMENT;
 pub use weakness::Weakness;
 
 /// The fewest voters that survive the loss of one.

@@ -14,7 +14,7 @@ use super::{Placer, REDUNDANT};
 use crate::operations::arguments;
 
 /// The queue argument that names the tag of the zones.
-pub(crate) const ZONE_ARGUMENT: &str = "x-member-placement-tag";
+const ZONE_ARGUMENT: &str = "x-member-placement-tag";
 /// The policy key that names it.
 const ZONE_POLICY_KEY: &str = "member-placement-tag";
 /// The size that a queue asks for if it wants a replica on every node.

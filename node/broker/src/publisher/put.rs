@@ -1,6 +1,5 @@
 //! Puts a message that another broker held into one queue, as it was: no routing, and no check of its `user_id`.
 
-use warren_cluster::feature_flags::Release;
 use warren_metastore::records::Hold;
 use warren_proto::amqp091::MalformedArguments;
 use warren_proto::message::{Format, Message, annotations};
@@ -59,12 +58,7 @@ impl Publisher {
         if Hold::of_queue(&target.name, target.kind).is_some() {
             moved = moved.with_asked_delay(target, now_ms);
         }
-        moved.into_put(target.kind, put, self.broker.feature_flags(), now_ms)
-    }
-
-    /// Fails unless every node can store a message with the state that it had elsewhere.
-    pub fn check_exact_puts(&self) -> Result<(), BrokerError> {
-        Ok(self.broker.feature_flags().require(Release::V0_4, "putting a message with its state")?)
+        moved.into_put(target.kind, put, now_ms)
     }
 }
 

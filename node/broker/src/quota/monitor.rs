@@ -14,7 +14,7 @@ use super::ledger::Shares;
 use super::{Quotas, setting, streams};
 use crate::node::Broker;
 
-/// The peer call that carries a [`Report`]. A quota needs `warren_0.5.0`, so older nodes never get it.
+/// The peer call that carries a [`Report`].
 const REPORT: Method<Report, ()> = Method::new("broker/quota", Codec::JSON, Codec::NULL);
 /// Bounds the calls that wait for a node that does not reply.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,8 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use warren_cluster::feature_flags::Release;
-use warren_cluster::feature_flags::catalogue::{KHEPRI_DB, WARREN_0_6, WARREN_0_7};
+use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
 use warren_cluster::metadata::WriteError;
 use warren_env::time::Instant;
 use warren_metastore::records::{MoveStage, Relocation, RelocationState, Stored};
@@ -27,8 +26,6 @@ const MAX_NAMED: usize = 100;
 pub enum RelocationError {
     #[error("moving replicas needs the feature flag '{0}'")]
     Flag(&'static str),
-    #[error("decommissioning several nodes at once needs the feature flag '{}'", WARREN_0_7)]
-    SeveralNodes,
     #[error("not_a_cluster_node: node {0} is not in the cluster")]
     NotMember(String),
     #[error("another rebalance or decommission is running: see list_moves, and cancel_moves to end it")]
@@ -189,12 +186,6 @@ impl Relocations {
 
     /// Returns the latest relocation, provided that it has ended or is the same as `wish`.
     async fn await_turn(&self, wish: &Relocation) -> Result<Option<Stored<Relocation>>, RelocationError> {
-        if !self.router.flags.has(Release::V0_6) {
-            return Err(RelocationError::Flag(WARREN_0_6));
-        }
-        if !wish.further_nodes.is_empty() && !self.router.flags.has(Release::V0_7) {
-            return Err(RelocationError::SeveralNodes);
-        }
         if self.metadata.is_legacy() {
             return Err(RelocationError::Flag(KHEPRI_DB));
         }

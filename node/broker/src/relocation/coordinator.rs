@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::records::{Relocation, RelocationState, ReplicaMove, Stored};
 use warren_proto::ids::{GroupId, NodeId};
@@ -329,10 +328,10 @@ fn held_by_dead_letters(relocations: &Relocations, moves: &Moves, survey: &Surve
 
 /// Why one of the moves under way does not get on, if that is known.
 fn hindrance(relocations: &Relocations, moves: &Moves) -> Option<String> {
-    // A leaving node ignores its alarms, unless it may run a release before 0.7.
+    // A leaving node ignores its alarms.
     let leaving = relocations.placer.leaving_nodes();
     let mut alarms = relocations.alarms.all();
-    alarms.retain(|(node, _)| !leaving.contains(node) || !relocations.router.flags.has(Release::V0_7));
+    alarms.retain(|(node, _)| !leaving.contains(node));
 
     moves.running.iter().find_map(|(group, change)| {
         let queue = relocations.metadata.queue_of_group(*group)?;

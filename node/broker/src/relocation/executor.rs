@@ -9,7 +9,6 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::WriteError;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
@@ -184,8 +183,7 @@ impl Relocations {
         let uid = member.uid.0;
         self.replicas.order(target, Order::Add { uid, node: to.0, part }, ADD_TIME).await?;
 
-        let question = if self.router.flags.has(Release::V0_6) { Order::CaughtUp { uid } } else { Order::Settled };
-        match self.replicas.order(target, question, TRANSFER_TIME).await {
+        match self.replicas.order(target, Order::CaughtUp { uid }, TRANSFER_TIME).await {
             Ok(()) => self.replicas.has_history(target, to).await,
             Err(MemberError::NonVoters) => Ok(false),
             Err(error) => Err(error),

@@ -7,7 +7,6 @@ use warren_cluster::policy::Mirrors;
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{MoveStage, Queue, QueueKind, Relocation, ReplicaMove, Standby, Stored};
 use warren_proto::ids::{GroupId, NodeId};
-use warren_queues::quorum::MV4;
 
 use super::Relocations;
 use super::survey::Survey;
@@ -277,15 +276,12 @@ impl Relocations {
             return None;
         }
 
-        if self.metadata.nodes().iter().any(|node| !self.placer.knows_version(node.id, MV4)) {
-            return Some(Obstacle::NoDestination);
-        }
         let home = survey.0.get(&queue.home)?;
         if home.lacks_memory {
             return Some(Obstacle::NoMemoryToCopy);
         }
         let bytes = survey.bytes(queue.group);
-        home.room_to_leave.map_or(home.room <= bytes, |room| room < bytes).then_some(Obstacle::NoRoomToCopy)
+        (home.room_to_leave < bytes).then_some(Obstacle::NoRoomToCopy)
     }
 }
 

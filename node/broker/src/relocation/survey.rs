@@ -14,7 +14,7 @@ use warren_raft::machine::Role;
 use super::Relocations;
 use crate::placement::model::hosts;
 
-/// The peer call that is answered with the pages of a [`Report`]. Needs `warren_0.6.0`.
+/// The peer call that is answered with the pages of a [`Report`].
 const REPORT: Method<(), Report> = Method::new("placement/report", Codec::EMPTY, Codec::JSON);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Replicas in one reply, which keeps it below the transport's limit.
@@ -26,10 +26,9 @@ const MARGIN: u64 = 64 << 20;
 pub(super) struct Report {
     /// Bytes that the node can take.
     pub room: u64,
-    /// Bytes that it may write in order to leave. Releases before 0.7 do not report them, and keep to `room`.
-    pub room_to_leave: Option<u64>,
+    /// Bytes that it may write in order to leave.
+    pub room_to_leave: u64,
     /// Its memory is nearly exhausted.
-    #[serde(default)]
     pub lacks_memory: bool,
     /// The number of the node's client connections, plus the backlogs of closed channels that it is sending. The node's
     /// removal waits for both.
@@ -47,7 +46,7 @@ pub(super) struct Replica {
     /// The nodes of the group's members that never vote.
     pub non_voters: Vec<u64>,
     /// The nodes that the queue's record lists and its group lacks, as after a forced recovery. Only a leader reports
-    /// them, from release 0.7 on.
+    /// them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outsiders: Vec<u64>,
 }
@@ -151,7 +150,7 @@ impl Relocations {
         let room = disk.disk_free.map_or(u64::MAX, |free| free.saturating_sub(disk.disk_limit).saturating_sub(MARGIN));
         Report {
             room,
-            room_to_leave: Some(self.mirroring.room_to_leave()),
+            room_to_leave: self.mirroring.room_to_leave(),
             lacks_memory: self.mirroring.lacks_memory(),
             connections: self.router.sessions().connection_count() + self.router.backlogs_being_sent(),
             replicas,

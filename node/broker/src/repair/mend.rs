@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use serde_json::json;
-use warren_cluster::feature_flags::Release;
 use warren_proto::ids::GroupId;
 use warren_raft::driver::{AdoptError, GroupStatus};
 use warren_raft::log_store::{Member, StoreError};
@@ -38,7 +37,7 @@ pub(super) async fn replica(repairs: &Repairs, cx: &Context, group: GroupId) {
     let mut peers: Vec<Member> = status.membership.members.iter().filter(|m| m.uid != status.me).copied().collect();
     // Ask the leader last, to spare it the extra reads.
     peers.sort_by_key(|peer| Some(peer.node) == status.leader);
-    if peers.is_empty() || !cx.flags.has(Release::V0_5) {
+    if peers.is_empty() {
         let cause = repairs.suspects.remove(group).map(|case| case.cause);
         return repairs.rebuild(group, &cause.unwrap_or_default());
     }

@@ -18,7 +18,6 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-use warren_cluster::feature_flags::FeatureFlags;
 use warren_proto::ids::GroupId;
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::quarantine::Quarantine;
@@ -42,16 +41,11 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 pub(crate) struct Context {
     hosts: Arc<QueueHosts>,
     transport: Transport,
-    flags: Arc<FeatureFlags>,
 }
 
 impl Context {
     pub fn of(broker: &Broker) -> Self {
-        Context {
-            hosts: Arc::clone(&broker.hosts),
-            transport: broker.transport.clone(),
-            flags: Arc::clone(&broker.flags),
-        }
+        Context { hosts: Arc::clone(&broker.hosts), transport: broker.transport.clone() }
     }
 }
 

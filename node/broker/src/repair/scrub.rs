@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use warren_cluster::feature_flags::Release;
 use warren_env::random;
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
@@ -59,11 +58,6 @@ impl Repairs {
     #[warren_env::boxed]
     pub(crate) async fn keep_scrubbing(self: Arc<Self>, cx: Context, rate: NonZeroU64) {
         tokio::time::sleep(FIRST_DELAY).await;
-        // Do not scrub before `warren_0.5.0` is enabled. Without that flag, finding damage stops the replica, which may
-        // be worse than leaving the damage unread.
-        while !cx.flags.has(Release::V0_5) {
-            tokio::time::sleep(FIRST_DELAY).await;
-        }
 
         loop {
             let began = Instant::now();

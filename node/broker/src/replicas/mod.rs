@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{self, Queue, Stored};
@@ -458,9 +457,6 @@ impl Replicas {
         node: NodeId,
         placement: Placement,
     ) -> Result<(), MemberError> {
-        if !self.router.flags.has(Release::V0_4) {
-            return Ok(());
-        }
         self.write_record(target, |record| {
             let is_placed = record.members.iter().any(|member| Some(member.node) == record.preferred_leader());
             if placement == Placement::Chosen || !is_placed {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
@@ -47,10 +46,8 @@ pub(crate) enum Order {
         uid: u64,
         /// The removal was decided for a mirrored classic queue. Such a queue regains members by its policy, and a
         /// quorum queue does not.
-        #[serde(default)]
         of_mirror: bool,
-        /// Releases before 0.6 neither send nor read it.
-        #[serde(default)]
+        /// What the removal must leave intact.
         safety: Safety,
     },
     /// Hand leadership to the member on a node.
@@ -60,7 +57,7 @@ pub(crate) enum Order {
     },
     /// Say whether all members vote.
     Settled,
-    /// Say whether a member has caught up. Needs `warren_0.6.0`.
+    /// Say whether a member has caught up.
     CaughtUp {
         /// Its id.
         uid: u64,
@@ -336,9 +333,7 @@ impl Replicas {
         };
 
         let mut record = stored.record.clone();
-        if self.router.flags.has(Release::V0_6) {
-            record.count_admission();
-        }
+        record.count_admission();
         self.metadata.write(record.update(stored.mod_revision)).await.map(drop).map_err(|_| Refused::Again)
     }
 

@@ -41,8 +41,8 @@ pub(super) fn follow_peers(broker: &Arc<Broker>) {
 pub(super) fn keep_time(broker: &Broker) {
     broker.queue_transport().set_clock(Arc::clone(&broker.clock));
 
-    let state = (Arc::clone(&broker.clock), broker.metadata.clone(), Arc::clone(&broker.flags));
-    broker.tasks.spawn("cluster time", state, |(clock, metadata, flags)| clock.keep_in_step(metadata, flags));
+    let state = (Arc::clone(&broker.clock), broker.metadata.clone());
+    broker.tasks.spawn("cluster time", state, |(clock, metadata)| clock.keep_in_step(metadata));
     broker.tasks.spawn("clock file", Arc::clone(&broker.clock), ClusterClock::keep_saved);
     let quarantines = [broker.config.queues_data.join("quarantine"), broker.classic.quarantine_path()];
     broker.tasks.spawn("quarantine ages", quarantines, restart_ages_after_steps);
@@ -91,8 +91,8 @@ pub(super) fn spawn(
 
     let state = (Arc::clone(&broker.hosts), Arc::clone(broker.replicas.may_grow()));
     tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));
-    let state = (Arc::clone(&broker.hosts), broker.transport.clone(), Arc::clone(&broker.flags));
-    tasks.spawn("key eviction", state, |(hosts, transport, flags)| key_eviction::run(hosts, transport, flags));
+    let state = (Arc::clone(&broker.hosts), broker.transport.clone());
+    tasks.spawn("key eviction", state, |(hosts, transport)| key_eviction::run(hosts, transport));
     broker.metadata.observe(Arc::new(DeletedQueueNames(Arc::clone(&broker.sessions))));
     broker.metadata.observe(Arc::new(UnroutableCleanup(Arc::clone(broker.stats()))));
     tasks.spawn("removed nodes", (Arc::downgrade(&broker.node_removal), reports.unreachable), |(removal, nodes)| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use warren_cluster::feature_flags::{FlagRequired, FlagsError};
+use warren_cluster::feature_flags::FlagsError;
 use warren_cluster::membership::identity_file::IdentityError;
 use warren_cluster::membership::removal::ADVICE;
 use warren_cluster::metadata::WriteError;
@@ -59,9 +59,6 @@ pub enum StartError {
     /// Its feature flags do not let it start.
     #[error(transparent)]
     Flags(#[from] FlagsError),
-    /// The default user's password cannot be hashed as the configuration says.
-    #[error("password_hashing_module: {0}")]
-    Hashing(#[from] FlagRequired),
     /// What a new cluster starts with could not be written.
     #[error("failed to create the default virtual host and user: {0}")]
     Defaults(#[from] WriteError),

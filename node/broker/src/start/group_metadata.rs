@@ -1,8 +1,7 @@
-//! Answers the members of replicated queues from this node's metadata and feature flags.
+//! Answers the members of replicated queues from this node's metadata.
 
 use std::sync::Arc;
 
-use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::{Authority, Metadata};
 use warren_cluster::policy::QuorumSettings;
 use warren_env::time::Instant;
@@ -13,7 +12,6 @@ use crate::forget::Unreachable;
 
 pub(super) struct NodeMetadata {
     pub metadata: Metadata,
-    pub flags: Arc<FeatureFlags>,
     /// Whether the node's configuration sets a timeout for disconnected consumers.
     pub has_timeout_key: bool,
     pub unreachable: Arc<Unreachable>,
@@ -26,10 +24,6 @@ impl GroupMetadata for NodeMetadata {
         recorded.min().is_some_and(|lowest| lowest >= version.0)
     }
 
-    fn has_warren_0_3(&self) -> bool {
-        self.flags.has(Release::V0_3)
-    }
-
     fn is_deleted(&self, group: GroupId) -> bool {
         self.metadata.is_queue_deleted(group)
     }
@@ -39,11 +33,7 @@ impl GroupMetadata for NodeMetadata {
     }
 
     fn has_disconnected_timeout(&self, group: GroupId) -> bool {
-        // Until `warren_0.4.0` is enabled, treat the timeout as set explicitly, so that no eviction cuts it short. A
-        // node of Warren 0.3 could not be told that its consumer was removed.
-        self.has_timeout_key
-            || !self.flags.has(Release::V0_4)
-            || self.metadata.has_own_disconnected_timeout(group).unwrap_or(true)
+        self.has_timeout_key || self.metadata.has_own_disconnected_timeout(group).unwrap_or(true)
     }
 
     fn missing_revision(&self, group: GroupId, limit: Reference) -> Option<Reference> {
@@ -55,12 +45,7 @@ impl GroupMetadata for NodeMetadata {
     }
 
     fn settings(&self, group: GroupId) -> Option<QuorumSettings> {
-        let mut settings = self.metadata.quorum_settings(group)?;
-        // Like other classic queues, a mirrored queue deduplicates only once `warren_0.4.0` is enabled.
-        if settings.classic_rules.is_some() && !self.flags.has(Release::V0_4) {
-            settings.features.deduplication = None;
-        }
-        Some(settings)
+        self.metadata.quorum_settings(group)
     }
 
     fn report_unreachable(&self, group: GroupId, node: NodeId) {

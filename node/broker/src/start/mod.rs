@@ -35,7 +35,7 @@ use crate::repair::Repairs;
 use crate::replicas::orders;
 use warren_cluster::alarms;
 use warren_cluster::clock::ClusterClock;
-use warren_cluster::feature_flags::{FeatureFlags, FlagsError, Release};
+use warren_cluster::feature_flags::{FeatureFlags, FlagsError};
 use warren_cluster::membership::callers::Callers;
 use warren_cluster::membership::fence::{self, Fence};
 use warren_cluster::membership::formation::Peer;
@@ -74,6 +74,8 @@ impl Broker {
         progress: Progress,
     ) -> Result<Arc<Broker>, StartError> {
         let boot = Boot::open_peer_port(config, admin, None)?;
+        // This comes before the databases are opened, so that the previous release can still start on them.
+        boot.flags.check_peers_are_ready(&boot.transport, &boot.known_peers()).await?;
         let Recovered { broker, changes, reports, corruption, lost_writes } = Self::recover(boot, &progress).await?;
 
         progress(if broker.metadata.is_legacy() {
@@ -116,7 +118,7 @@ impl Broker {
         let metadata = broker.metadata.clone();
         let reserve = move || SNAPSHOT_COPIES * metadata.projections().peek().size().bytes;
         alarms::start(&broker.alarms, broker.sessions.budget().exhaustion.clone(), reserve, &broker.tasks).await;
-        broker.metadata.show_to_others(broker.transport.clone(), broker.config.metadata.visibility_wait, &broker.flags);
+        broker.metadata.show_to_others(broker.transport.clone(), broker.config.metadata.visibility_wait);
         broker.tasks.spawn("metadata lag", broker.metadata.clone(), Metadata::watch_lag);
         progress("running");
         Ok(broker)
@@ -130,12 +132,6 @@ impl Broker {
         let (stores, ()) = tokio::join!(stores::open(&boot.config, boot.sessions.budget()), boot.ask_for_the_time());
         let (meta_store, queue_store) = stores?;
         let lost_writes = queue_store.has_lost_writes();
-        let flags = Arc::downgrade(&boot.flags);
-        queue_store.split_entries_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has(Release::V0_2))));
-        let flags = Arc::downgrade(&boot.flags);
-        queue_store.page_entries_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has(Release::V0_4))));
-        let flags = Arc::downgrade(&boot.flags);
-        queue_store.share_blocks_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has(Release::V0_5))));
 
         let vanished = stores::classic_store_vanished(&boot.identity, &boot.config, &boot.flags);
         let classic_store = stores::open_classic(&boot.config, boot.sessions.budget()).await?;
@@ -187,9 +183,7 @@ impl Broker {
         }
 
         self.dead_letters().drain().await;
-        if self.flags.has(Release::V0_4) {
-            self.hosts.announce_drained().await;
-        }
+        self.hosts.announce_drained().await;
         self.router.history.hand_over().await;
         self.legacy.leave_legacy_store().await;
 
@@ -306,7 +300,7 @@ impl Boot {
         let founder = config.discovery.founder(&config.name, &config.peers);
         let hello = HelloService::register(&identity, founder, Arc::clone(&flags), &calls);
         let cluster = identity.cluster.as_ref().map(|cluster| cluster.id);
-        let clock = ClusterClock::open(config.data.clone(), cluster, &flags, transport.clone(), &calls);
+        let clock = ClusterClock::open(config.data.clone(), cluster, transport.clone(), &calls);
         transport.on_call(calls.clone());
 
         let sessions = Arc::new(Sessions::new(me, random::id()).with_budget(budget));
@@ -316,7 +310,6 @@ impl Boot {
             queue_defaults.consumer_disconnected_timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         }
         let metadata = Metadata::new(me, sessions.incarnation(), config.metadata.limits, queue_defaults);
-        metadata.follow_flags(&flags);
         transport.set_marks(metadata.marks());
         Ok(Boot {
             config,
@@ -334,10 +327,14 @@ impl Boot {
         })
     }
 
-    async fn ask_for_the_time(&self) {
+    /// The other nodes, as this node last saved them.
+    fn known_peers(&self) -> Vec<Peer> {
         let known = contacts::configured_first(contacts::contacts(&self.config.data), &self.config.peers);
-        let others = known.into_iter().filter(|peer| peer.name != self.config.name);
-        let others: Vec<CallTarget> = others.map(|peer| CallTarget::Address(peer.address)).collect();
+        known.into_iter().filter(|peer| peer.name != self.config.name).collect()
+    }
+
+    async fn ask_for_the_time(&self) {
+        let others: Vec<_> = self.known_peers().into_iter().map(|peer| CallTarget::Address(peer.address)).collect();
         self.clock.compare(others).await;
     }
 }

@@ -55,7 +55,6 @@ pub(super) fn start_hosts(
 
     let group_metadata = NodeMetadata {
         metadata: metadata.clone(),
-        flags: Arc::clone(&boot.flags),
         has_timeout_key: config.queues.consumer_disconnected_timeout.is_some(),
         unreachable: Arc::clone(&unreachable),
     };
@@ -77,14 +76,9 @@ pub(super) fn start_hosts(
 
     let directory = config.streams_data.join("streams");
     let budget = sessions.budget().deliveries.clone();
-    let streams = Arc::new(Streams::new(
-        directory,
-        metadata.clone(),
-        Arc::clone(&boot.flags),
-        transport.clone(),
-        budget,
-        |error| super::stores::log_write_failed("streams", StoreError::Write(error.to_string())),
-    ));
+    let streams = Arc::new(Streams::new(directory, metadata.clone(), transport.clone(), budget, |error| {
+        super::stores::log_write_failed("streams", StoreError::Write(error.to_string()))
+    }));
     streams.register_calls(&boot.calls);
 
     let quorum = raft::start_quorum_host(boot, store, Arc::clone(&groups), &streams)?;
@@ -101,7 +95,6 @@ pub(super) fn start_hosts(
         sessions: Arc::clone(sessions),
         queue_transport: Arc::clone(&queue_transport),
         metadata: metadata.clone(),
-        flags: Arc::clone(&boot.flags),
         dead_letters: Arc::clone(&groups.dead_letters),
         runtime: Handle::current(),
         totals: Arc::clone(&groups.totals),
@@ -129,7 +122,7 @@ pub(super) fn start_hosts(
 /// Makes the hosts reachable for sessions.
 pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> {
     let entries = hosts.entry_reader();
-    hosts.queue_transport.connect(hosts.clone(), Arc::clone(&entries), Arc::clone(&boot.flags));
+    hosts.queue_transport.connect(hosts.clone(), Arc::clone(&entries));
 
     // The messages of recent-history exchanges get a 32nd of the memory watermark. Consuming frees none of that memory,
     // so it must stay far from raising the alarm.

@@ -1,9 +1,8 @@
 //! Starts the two Raft hosts and connects them to the transport.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use warren_cluster::abandon::{EXIT_INTERNAL, abandon};
-use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::MetaMachine;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer;
@@ -41,7 +40,7 @@ pub(super) fn start_metadata_host(boot: &Boot, store: Arc<dyn LogStore>) -> Resu
     }
 
     let hooks = hooks("metadata", true, transport.clone());
-    let sink = Arc::new(MetadataSink { transport: transport.clone(), flags: Arc::downgrade(&boot.flags) });
+    let sink = Arc::new(MetadataSink { transport: transport.clone() });
     let host = Host::start(settings, store, sink, hooks, move |_, _| metadata.machine())?;
     if let Some(unopened) = host.unopened().first() {
         return Err(match &unopened.error {
@@ -167,13 +166,12 @@ impl PeerSink for QueueSink {
 
 struct MetadataSink {
     transport: Transport,
-    flags: Weak<FeatureFlags>,
 }
 
 impl PeerSink for MetadataSink {
     fn send(&self, to: NodeId, class: TrafficClass, batch: peer::RaftBatch) -> bool {
         // Followers dial the lane too, so that it is ready when they are elected.
-        if self.flags.upgrade().is_some_and(|flags| flags.has(Release::V0_7)) && !Defect::NoMetadataLane.is_injected() {
+        if !Defect::NoMetadataLane.is_injected() {
             self.transport.enable_metadata_lane();
         }
 

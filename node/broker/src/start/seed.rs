@@ -49,7 +49,7 @@ impl Broker {
 
         let tags = self.config.defaults.tags.clone();
         let mut user = User { name: self.config.defaults.user.as_str().into(), tags, ..User::default() };
-        self.accounts.hash_to_store(&self.config.defaults.pass).await?.give_to(&mut user);
+        self.accounts.hash_password(&self.config.defaults.pass).await.give_to(&mut user);
         let [configure, write, read] = self.config.defaults.permissions.clone();
         let permission = records::Permission {
             user: self.config.defaults.user.as_str().into(),
@@ -59,7 +59,7 @@ impl Broker {
             read,
             ..records::Permission::default()
         };
-        let vhost = self.accounts.new_vhost(Vhost::named(&self.config.defaults.vhost)).await?;
+        let vhost = self.accounts.new_vhost(Vhost::named(&self.config.defaults.vhost)).await;
 
         // Create the defaults in one command, which succeeds only once: several nodes of a new cluster get here at the
         // same time.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use warren_classic_store as classic_store;
 use warren_cluster::abandon::{EXIT_LOG_WRITE_FAILED, EXIT_NEEDS_OPERATOR, abandon};
 use warren_cluster::alarms::disk;
-use warren_cluster::feature_flags::{FeatureFlags, Release};
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::feature_flags::catalogue::{WARREN_0_2, WARREN_0_3};
 use warren_cluster::membership::identity_file::{IdentityError, NodeIdentity, database_paths};
 use warren_cluster::metadata::Metadata;
 use warren_proto::ids::NodeId;
@@ -86,8 +87,8 @@ fn sizes(budget: &Budget) -> (StoreConfig, StoreConfig) {
 /// queues.
 pub(super) fn classic_store_vanished(identity: &NodeIdentity, config: &NodeConfig, flags: &FeatureFlags) -> bool {
     let path = config.data.join("classic");
-    let emptied = flags.has(Release::V0_3) && !classic_store::Store::has_manifest(&path);
-    let vanished = identity.has_databases && (emptied || flags.has(Release::V0_2) && !warren_files::exists(&path));
+    let emptied = flags.is_enabled(WARREN_0_3) && !classic_store::Store::has_manifest(&path);
+    let vanished = identity.has_databases && (emptied || flags.is_enabled(WARREN_0_2) && !warren_files::exists(&path));
     if vanished {
         tracing::error!(path = %path.display(), "the classic queue store or its manifest is missing");
     }

@@ -297,7 +297,6 @@ impl Shared {
 
     fn reply_addresses(&self) -> Arc<ReplyAddresses> {
         Arc::new(ReplyAddresses {
-            flags: Arc::clone(&self.flags),
             transport: self.transport.clone(),
             sessions: Arc::clone(&self.sessions),
             router: Arc::clone(&self.router),

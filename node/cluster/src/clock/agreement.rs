@@ -43,7 +43,7 @@ impl Agreement {
         self.floor_ms
     }
 
-    /// Takes in a node's floor and time. 
+    /// Takes in a node's floor and time.
     pub fn bound(&mut self, floor_ms: i64, time_ms: i64) {
         self.floor_ms = self.floor_ms.max(floor_ms);
         self.earliest_ms = self.earliest_ms.min(time_ms);

@@ -21,7 +21,7 @@ pub(super) struct Time {
     pub max_lag_ms: u64,
     pub node: Option<u64>,
     pub wall_ms: Option<u64>,
-    /// If the sender is starting, cluster time by its clock alone. 
+    /// If the sender is starting, cluster time by its clock alone.
     pub measured_ms: Option<u64>,
     /// Sent only in reply to a starting node.
     pub history: Option<History>,

@@ -60,12 +60,7 @@ struct Saved {
 
 impl ClusterClock {
     /// Continues the time of the last process, and serves it to the nodes of `cluster`.
-    pub fn open(
-        data: PathBuf,
-        cluster: Option<u64>,
-        transport: Transport,
-        calls: &PeerCalls,
-    ) -> Arc<Self> {
+    pub fn open(data: PathBuf, cluster: Option<u64>, transport: Transport, calls: &PeerCalls) -> Arc<Self> {
         let saved = Reading::load(&data).unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read clock.json, starting from the wall clock");
             None

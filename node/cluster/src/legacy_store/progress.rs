@@ -108,7 +108,7 @@ impl Tracker {
         });
     }
 
-    pub async fn log_periodically(&self) -> std::convert::Infallible {
+    pub async fn log_periodically(&self) -> ! {
         loop {
             tokio::time::sleep(LOG_INTERVAL).await;
             self.update(|progress| progress.log());

@@ -22,7 +22,6 @@ use super::messages::{Header, Request, Response, View};
 use super::round::RoundResult;
 use crate::abandon::{EXIT_INTERNAL, EXIT_LOG_WRITE_FAILED, abandon};
 use crate::alarms::{self, Alarms};
-use crate::feature_flags::states::States;
 use crate::metadata::Metadata;
 use crate::metadata::gate::MetaResult;
 use crate::metadata::side::OwnRound;
@@ -41,7 +40,6 @@ pub(super) struct NodeEnvironment {
     pub transport: Transport,
     pub metadata: Metadata,
     pub alarms: Arc<Alarms>,
-    pub flags: Arc<States>,
     pub close_connections: Box<dyn Fn() + Send + Sync>,
     pub runtime: Handle,
     pub data: PathBuf,

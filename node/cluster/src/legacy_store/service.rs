@@ -59,7 +59,7 @@ impl LegacyService {
         calls: &PeerCalls,
         tasks: &Tasks,
     ) -> Result<Arc<Self>, StoreError> {
-        let service = Arc::new(LegacyService::open(context, flags).await?);
+        let service = Arc::new(LegacyService::open(context).await?);
         METHOD.serve(calls, &service, |service, request| async move {
             service.env.heard_from(NodeId::of_name(&request.from));
             service.store.handle(request).await.ok_or_else(|| Refusal::new("refused", "refused by the legacy store"))
@@ -86,14 +86,13 @@ impl LegacyService {
         Ok(service)
     }
 
-    async fn open(context: LegacyContext, flags: &Member) -> Result<Self, StoreError> {
+    async fn open(context: LegacyContext) -> Result<Self, StoreError> {
         let LegacyContext { name, cluster, data, partition_handling, transport, metadata, alarms, close_connections } =
             context;
         let env = Arc::new(NodeEnvironment {
             transport,
             metadata,
             alarms,
-            flags: Arc::clone(flags.states()),
             close_connections,
             runtime: Handle::current(),
             disk: Mutex::new(Disk::new(&data)),

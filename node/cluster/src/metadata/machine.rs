@@ -16,7 +16,6 @@ use warren_raft::machine::{
 
 use super::Shared;
 use super::compression::{decompress, is_compressed};
-use crate::feature_flags::Release;
 
 /// Bytes that each command counts as reclaimable beyond its length, so that small commands lead to snapshots too.
 const RECLAIMABLE_PER_COMMAND: u64 = 512;

@@ -9,7 +9,6 @@ use warren_raft::transport::{Marks, SentMarks};
 
 use super::lag::Lag;
 use super::{Metadata, Shared};
-use crate::feature_flags::Release;
 
 struct RouteMarks {
     lag: Arc<Lag>,
@@ -32,7 +31,7 @@ impl Marks for RouteMarks {
 
         // The revisions of the legacy store can go back, so a peer might never reach them.
         let shared = self.shared.upgrade()?;
-        if  shared.is_legacy() {
+        if shared.is_legacy() {
             return None;
         }
         self.lag.next_mark(sent)

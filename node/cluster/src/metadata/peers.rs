@@ -13,7 +13,6 @@ use warren_raft::transport::{Lane, Transport};
 
 use super::visibility::{ANNOUNCE, APPLIED, VISIBILITY_TIMEOUT, query_applied};
 use super::{MetaMachine, Metadata, RETRY, WriteError};
-use crate::feature_flags::Release;
 use crate::peer_calls::{Codec, Method, PeerCalls, Refusal};
 
 /// Like [`APPLIED`], but the index in the reply is also synced to the node's disk.
@@ -84,7 +83,7 @@ impl Metadata {
             self.write_within(Write::new(Vec::new()), timeout).await?;
         }
         let revision = self.shared.projections.peek().applied();
-        if self.is_legacy()  {
+        if self.is_legacy() {
             return self.await_revision(nodes, revision, timeout).await;
         }
 

@@ -7,7 +7,6 @@ use warren_proto::ids::{GroupId, Reference};
 
 use super::{Metadata, Shared};
 use crate::events::{INTERNAL_USER, UNKNOWN_USER, acting_user};
-use crate::feature_flags::Release;
 
 /// What it means that a new tree lacks a queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -121,7 +120,7 @@ impl Shared {
         for change in binding_changes(changes) {
             self.lag.note_routes_changed(&change.of.vhost, revision);
         }
-        if policies  {
+        if policies {
             self.lag.note_policies_changed(revision);
         }
         self.lag.set_applied(revision);

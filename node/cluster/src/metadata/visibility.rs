@@ -11,7 +11,7 @@
 //! | [`ANNOUNCE`] | answers at once, and holds its publishes (`lag`) until it has caught up | while the node is reachable |
 //! | [`APPLIED`] | answers once it has applied the write | for [`DEFAULT_WAIT`] |
 //!
-//! If `metadata_store.visibility_wait` is set, it replaces both limits in the last column. 
+//! If `metadata_store.visibility_wait` is set, it replaces both limits in the last column.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -92,11 +92,7 @@ struct Waiting {
 
 impl Visibility {
     /// Must be called inside the runtime that will make the calls to other nodes.
-    pub fn new(
-        transport: Transport,
-        wait: Option<Duration>,
-        lag: Arc<Lag>,
-    ) -> Self {
+    pub fn new(transport: Transport, wait: Option<Duration>, lag: Arc<Lag>) -> Self {
         Visibility {
             transport,
             runtime: Handle::current(),
@@ -177,7 +173,7 @@ impl Visibility {
     /// unreachable. `timeout` applies unless a wait is configured.
     pub async fn announce(&self, revision: Reference, index: u64, nodes: &[NodeId], timeout: Duration) {
         let behind = self.behind(index, nodes);
-        if behind.is_empty()  {
+        if behind.is_empty() {
             return;
         }
         for (_, peer) in &behind {

@@ -32,10 +32,7 @@ pub use keys::{Kind, problems};
 pub use leader_locator::LeaderLocator;
 pub use merge::merged;
 pub use mirroring::{Mirrors, has_mirroring_keys, mirroring_notes};
-pub use options::{
-    ATOMIC_COMMIT_KEY, MAX_OPTION, QuorumSettings, has_schedule_ids,
-    quorum_options,
-};
+pub use options::{ATOMIC_COMMIT_KEY, MAX_OPTION, QuorumSettings, has_schedule_ids, quorum_options};
 pub use priority_mode::priority_mode;
 pub use protection::{PROTECTION_KEY, protector};
 pub use relax::{relaxed_quorum_config, relaxed_stream_config};

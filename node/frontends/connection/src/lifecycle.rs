@@ -1,14 +1,12 @@
 //! The three phases of a connection's task: opening, running and closing.
 
-use std::convert::Infallible;
-
 /// A connection that has logged in and is registered.
 pub trait OpenConnection: Send {
     /// Why it ends, in the protocol's terms.
     type End: Send;
 
     /// Reads, handles and writes until the client or the node ends the connection.
-    fn run(&mut self) -> impl Future<Output = Result<Infallible, Self::End>> + Send;
+    fn run(&mut self) -> impl Future<Output = Result<!, Self::End>> + Send;
 
     /// Ends the sessions, tells the client and closes the transport.
     fn close(self: Box<Self>, end: Self::End) -> impl Future<Output = ()> + Send;

@@ -69,7 +69,7 @@ fn the_queue_form_suggests_the_arguments_of_each_type() {
 
     for kind in [QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream] {
         let list = format!("{}:", kind.name());
-        let takes_effect = |setting: &Setting| matches!(setting.support(kind), Support::Yes | Support::Flagged);
+        let takes_effect = |setting: &Setting| setting.support(kind) == Support::Yes;
         for (name, value_type) in members(&list) {
             let setting = Setting::of_argument(&format!("x-{name}")).expect(name);
             assert!(takes_effect(setting), "{name} on {kind:?}");

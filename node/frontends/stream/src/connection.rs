@@ -1,7 +1,6 @@
 //! The loop of an open connection.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +81,7 @@ async fn open(
 impl OpenConnection for Connection {
     type End = End;
 
-    fn run(&mut self) -> impl Future<Output = Result<Infallible, End>> + Send {
+    fn run(&mut self) -> impl Future<Output = Result<!, End>> + Send {
         self.work()
     }
 
@@ -136,7 +135,7 @@ impl Connection {
         }
     }
 
-    async fn work(&mut self) -> Result<Infallible, End> {
+    async fn work(&mut self) -> Result<!, End> {
         let mut ticked = Instant::now();
         loop {
             self.wire.transport.cooperate().await;

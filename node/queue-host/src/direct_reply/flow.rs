@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::Method;
 use warren_env::time::Instant;
 use warren_proto::ids::{NodeId, SessionRef};
@@ -33,7 +32,7 @@ const WINDOW_BYTES: usize = 4 << 20;
 /// The size of the window while the peer is suspected. A server's other callers wait once it is full, so it takes
 /// what a burst of replies can be.
 const SUSPECTED_WINDOW_BYTES: usize = 64 << 20;
-/// The requesters' node makes this call to replace its hold on the servers' node. 
+/// The requesters' node makes this call to replace its hold on the servers' node.
 pub(crate) const HOLD: Method<Hold, ()> = Method::json("replies/hold");
 const HOLD_INTERVAL: Duration = Duration::from_millis(250);
 const HOLD_LEASE: Duration = Duration::from_secs(2);
@@ -121,7 +120,7 @@ impl Sessions {
         self.sender_of(session).map_or(Room::Available, |sender| sender.requester().room(&self.budget().direct_replies))
     }
 
-    /// Hands a reply to its requester on this node, or counts it as dropped. 
+    /// Hands a reply to its requester on this node, or counts it as dropped.
     fn deliver_reply(&self, mut to: ToSession) {
         let sender = self.sender_of(to.session.id).filter(|_| to.session.incarnation == self.incarnation());
         let Some(sender) = sender else { return self.count_dropped_reply() };
@@ -224,7 +223,7 @@ impl QueueTransport {
 
         let session = to.session.id;
         self.sessions.deliver_reply(to);
-        if  self.sessions.room_of(session) != Room::Full {
+        if self.sessions.room_of(session) != Room::Full {
             return;
         }
 

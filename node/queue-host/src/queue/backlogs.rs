@@ -19,7 +19,7 @@ impl QueueHosts {
     /// index, because a leader that was paused does not yet know what its successor has accepted. A read index wakes an
     /// idle group.
     #[warren_env::boxed]
-    pub async fn backlogs(&self, groups: &[GroupId],  is_confirmed: bool) -> Vec<(GroupId, Backlog)> {
+    pub async fn backlogs(&self, groups: &[GroupId], is_confirmed: bool) -> Vec<(GroupId, Backlog)> {
         let mut replicated: Vec<GroupId> =
             groups.iter().copied().filter(|group| self.quorum.role(*group) == Some(Role::Leader)).collect();
         if is_confirmed {

@@ -138,9 +138,8 @@ impl QueueHosts {
             return false;
         }
 
-        let Some(GroupStatus { version, .. }) = self.quorum.status(group) else { return false };
         let is_configured = move |machine: &GroupMachine| match machine {
-            GroupMachine::Quorum(queue) => queue.is_configured(group, version),
+            GroupMachine::Quorum(queue) => queue.is_configured(group),
             GroupMachine::Stream(stream) => stream.is_configured(group),
         };
         self.quorum.inspect(&[group], is_configured).await == [(group, true)]

@@ -17,7 +17,7 @@ use super::group::GroupRequest;
 use super::hosts::QueueHosts;
 use crate::key_budget::Eviction;
 
-/// The peer call that asks a leader to evict keys. 
+/// The peer call that asks a leader to evict keys.
 const EVICT: Method<Request, ()> = Method::new("deduplication/evict", Codec::PROTOBUF, Codec::EMPTY);
 /// Time for an eviction to be committed. A request that is repeated too early does no harm.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -44,7 +44,7 @@ fn reply(request: &QueueRequest) -> QueueReply {
     match request {
         QueueRequest::Attach { .. } => QueueReply::ExclusiveUse,
         QueueRequest::Dequeue { .. } => QueueReply::Empty,
-        QueueRequest::Purge | QueueRequest::PurgeOnce { .. } => QueueReply::Purged { count: 0 },
+        QueueRequest::PurgeOnce { .. } => QueueReply::Purged { count: 0 },
         _ => QueueReply::Done,
     }
 }

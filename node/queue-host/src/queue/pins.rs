@@ -1,6 +1,5 @@
-//! Keeps the log entries of messages that have left their queue, while a scan or a dead letter still has to read them.
+//! Keeps the log entries of messages that have left their queue, while a scan still has to read them.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -9,14 +8,7 @@ use parking_lot::Mutex;
 
 /// The log entries that this member's snapshots must keep although the queue may no longer need them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Pins(Arc<Mutex<Kept>>);
-
-#[derive(Debug, Default)]
-struct Kept {
-    /// How often each entry is pinned.
-    entries: BTreeMap<u64, u32>,
-    ranges: Vec<Weak<PinnedRanges>>,
-}
+pub(crate) struct Pins(Arc<Mutex<Vec<Weak<PinnedRanges>>>>);
 
 /// Protects the log entries that a scan will read from compaction, until this is dropped.
 #[derive(Debug)]
@@ -32,44 +24,28 @@ impl PinnedRanges {
     }
 }
 
-/// Protects the log entries at `indexes` from compaction, until this is dropped.
-#[derive(Debug)]
-pub(super) struct Pinned {
-    pins: Pins,
-    indexes: Vec<u64>,
-}
-
 impl Pins {
-    pub(super) fn pin(&self, mut indexes: Vec<u64>) -> Pinned {
-        indexes.dedup();
-        let mut all = self.0.lock();
-        indexes.iter().for_each(|index| *all.entries.entry(*index).or_default() += 1);
-        drop(all);
-        Pinned { pins: self.clone(), indexes }
-    }
-
     pub fn pin_ranges(&self, ranges: Vec<RangeInclusive<u64>>) -> Arc<PinnedRanges> {
         let pinned = Arc::new(PinnedRanges { ranges, in_snapshot: AtomicBool::new(false) });
-        let all = &mut self.0.lock().ranges;
+        let mut all = self.0.lock();
         all.retain(|earlier| earlier.strong_count() > 0);
         all.push(Arc::downgrade(&pinned));
         pinned
     }
 
     pub fn is_empty(&self) -> bool {
-        let pinned = self.0.lock();
-        pinned.entries.is_empty() && pinned.ranges.iter().all(|scanned| scanned.strong_count() == 0)
+        self.0.lock().iter().all(|scanned| scanned.strong_count() == 0)
     }
 
     /// Adds what is pinned to ascending ranges of live entries.
     pub fn add_to(&self, live: Vec<RangeInclusive<u64>>) -> Vec<RangeInclusive<u64>> {
         let pinned = self.0.lock();
-        if pinned.entries.is_empty() && pinned.ranges.is_empty() {
+        if pinned.is_empty() {
             return live;
         }
 
-        let mut all: Vec<_> = pinned.entries.keys().map(|index| *index..=*index).collect();
-        for scanned in pinned.ranges.iter().filter_map(Weak::upgrade) {
+        let mut all = Vec::new();
+        for scanned in pinned.iter().filter_map(Weak::upgrade) {
             scanned.in_snapshot.store(true, Ordering::Relaxed);
             all.extend_from_slice(&scanned.ranges);
         }
@@ -96,20 +72,6 @@ pub(super) fn union(mut all: Vec<RangeInclusive<u64>>, more: &[RangeInclusive<u6
     joined
 }
 
-impl Drop for Pinned {
-    fn drop(&mut self) {
-        let all = &mut self.pins.0.lock().entries;
-        for index in &self.indexes {
-            if let Some(count) = all.get_mut(index) {
-                *count -= 1;
-                if *count == 0 {
-                    all.remove(index);
-                }
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -117,8 +79,8 @@ mod tests {
     #[test]
     fn an_entry_stays_until_the_last_that_needs_it_is_done() {
         let pins = Pins::default();
-        let a = pins.pin(vec![5, 5, 9]);
-        let b = pins.pin(vec![5]);
+        let a = pins.pin_ranges(vec![5..=5, 9..=9]);
+        let b = pins.pin_ranges(vec![5..=5]);
         assert_eq!(pins.add_to(vec![1..=3, 8..=8]), [1..=3, 5..=5, 8..=9]);
         drop(a);
         assert_eq!(pins.add_to(vec![4..=4]), [4..=5]);

@@ -17,7 +17,7 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// Marks a publish whose sender retries it. Its headers decide its delay. 
+    /// Marks a publish whose sender retries it. Its headers decide its delay.
     pub const RETRIED: Mark = Mark { due_at_ms: 0, put: Put::Retried };
 
     /// Whether a head has the mark [`RETRIED`](Self::RETRIED), and the head without that mark.

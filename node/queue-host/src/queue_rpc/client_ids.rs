@@ -72,7 +72,7 @@ struct Holder {
 pub(super) struct ClientIds {
     clock: u64,
     /// The connections that hold each client identifier, oldest first.
-    holders: HashMap<Key, SmallVec<[Holder; 1]>>,
+    holders: HashMap<Key, SmallVec<Holder, 1>>,
     /// For each claim of this node, the nodes that have not replied, and a sender to drop when all have.
     waiting: HashMap<u64, (Vec<NodeId>, oneshot::Sender<()>)>,
     /// Peers that let a claim time out, such as one that is booting. Nobody waits for them until they reply again.

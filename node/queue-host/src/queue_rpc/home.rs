@@ -22,7 +22,7 @@ use crate::error::{BrokerError, Missing};
 /// How long a request waits for a crashed node.
 const CRASH_WAIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
-/// The peer call with which a node announces a clean shutdown. 
+/// The peer call with which a node announces a clean shutdown.
 const STOPPING: Method<u64, ()> = Method::new("queues/stopping", Codec::JSON, Codec::NULL);
 /// How long a stopping node waits for each peer's reply. A peer that misses the call treats the stop as a crash, so its
 /// clients merely wait longer for their error.

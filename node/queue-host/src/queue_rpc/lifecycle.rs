@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use warren_cluster::feature_flags::Release;
 use warren_env::random;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
@@ -34,7 +33,8 @@ impl QueueRouter {
     /// Whether a queue is deleted or has irrevocably decided to be.
     #[warren_env::boxed]
     pub async fn is_being_deleted(&self, target: &QueueTarget) -> bool {
-        let decided =  matches!(self.command(target, QueueRequest::Probe, PROBE_TIMEOUT).await, Ok(QueueReply::NotFound));
+        let decided =
+            matches!(self.command(target, QueueRequest::Probe, PROBE_TIMEOUT).await, Ok(QueueReply::NotFound));
         decided || !self.metadata.has_queue(target.group)
     }
 

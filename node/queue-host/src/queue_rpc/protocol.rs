@@ -106,14 +106,9 @@ impl QueueItem {
     pub(crate) fn has_messages(&self) -> bool {
         matches!(self, QueueItem::Publishes { .. } | QueueItem::Command { request: QueueRequest::Commit(_), .. })
     }
-
-    /// Whether it may be sent again while the outcome of an earlier attempt is unknown.
-    pub fn is_idempotent(&self) -> bool {
-        !matches!(self, QueueItem::Command { request: QueueRequest::Purge, .. })
-    }
 }
 
-/// A command for a queue, in a form that is independent of the queue's machine version. All commands but `Purge` are
+/// A command for a queue, in a form that is independent of the queue's machine version. All commands are
 /// safe to apply twice. A repeated `Sent` merely allows a few extra deliveries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueueRequest {
@@ -167,8 +162,7 @@ pub enum QueueRequest {
         count: u32,
     },
     /// Take back deliveries that the client has not seen, without marking them as redelivered, and assign none until
-    /// the next attach. Replies `Credited` with the next message id, or `NotFound`. Only classic queues support it. It
-    /// needs `warren_0.5.0`, and in a mirrored queue machine version 6.
+    /// the next attach. Replies `Credited` with the next message id, or `NotFound`. Only classic queues support it.
     Withhold {
         /// The consumer's key.
         key: Reference,
@@ -217,8 +211,6 @@ pub enum QueueRequest {
         /// The consumer's tag.
         tag: Bytes,
     },
-    /// Drop the ready messages. Never retried; only for queues that lack [`PurgeOnce`](Self::PurgeOnce).
-    Purge,
     /// Drop the ready messages; a repeat drops nothing and gets the first reply.
     PurgeOnce {
         /// Drawn at random for each purge, and the same in its repeats.
@@ -231,15 +223,14 @@ pub enum QueueRequest {
     /// Stop or resume deliveries.
     Pause(PauseEpoch),
     /// Drop the delayed message with a schedule id, unless it is due. Replies `Purged` with 1 or 0. Only quorum queues
-    /// support it, and it needs `warren_0.5.0`.
+    /// support it.
     CancelScheduled {
         /// The digest of the id.
         id: warren_queues::quorum::Key,
         /// Drawn at random for each call, and the same in its repeats.
         call: u64,
     },
-    /// Settle deliveries and publish their results in one log entry. Only quorum queues support it, and it needs
-    /// `warren_0.7.0` and machine version 8.
+    /// Settle deliveries and publish their results in one log entry. Only quorum queues support it.
     Commit(Arc<CommitRequest>),
     /// An operation that only streams have.
     Stream(Box<warren_queues::stream::Operation>),

@@ -14,7 +14,7 @@ use warren_cluster::clock::{ClusterClock, now_ms};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_proto::peer::current as peer;
+use warren_proto::peer;
 use warren_raft::defect::Defect;
 use warren_raft::machine::EntryReader;
 use warren_raft::transport::{PeerStatus, Transport};
@@ -80,11 +80,7 @@ impl QueueTransport {
     }
 
     /// Sets this node's queues and the reader of its log. Later calls have no effect.
-    pub fn connect(
-        self: &Arc<Self>,
-        local: Arc<dyn LocalQueues>,
-        entries: Arc<dyn EntryReader>,
-    ) {
+    pub fn connect(self: &Arc<Self>, local: Arc<dyn LocalQueues>, entries: Arc<dyn EntryReader>) {
         let _ = self.entries.set(entries);
         let _ = self.local.set(local);
         self.sessions.pacing.connect(self.runtime.clone(), PacingOutlet { transport: Arc::downgrade(self) });
@@ -218,7 +214,7 @@ impl QueueTransport {
     /// once, even if the message goes to several queues there.
     pub(crate) fn to_queues(&self, requests: &mut Vec<(NodeId, ToQueue)>) {
         let may_share = |(node, to): &(NodeId, ToQueue)| *node != self.me && shared_frame::may_share(to);
-        if requests.len() < 2 || !requests.iter().any(may_share)  {
+        if requests.len() < 2 || !requests.iter().any(may_share) {
             return requests.drain(..).for_each(|(node, to)| self.to_queue(node, to));
         }
 

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Method};
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
@@ -23,7 +22,7 @@ use warren_proto::ids::NodeId;
 
 use super::router::QueueRouter;
 
-/// The call by which a node announces its restart. 
+/// The call by which a node announces its restart.
 pub(super) const RESTARTING: Method<u64, ()> = Method::new("queues/restarting", Codec::JSON, Codec::NULL);
 /// How long the handshake may delay a restart. Publishes that never get their reply are refused, as after a crash.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -336,20 +336,18 @@ impl QueueRouter {
             if let Some(leader) = hint.take().or_else(|| self.find_leader(target, &mut member)) {
                 let (correlation, reply) = self.sessions.call();
                 let item = item(correlation);
-                let is_idempotent = item.is_idempotent();
-                let attempt_timeout = if is_idempotent { ATTEMPT_TIMEOUT } else { timeout };
                 let command = |(correlation, request)| QueueItem::Command { correlation, request };
                 let items = preamble.iter().cloned().map(command).chain([item]).collect();
                 self.queue_transport.to_queue(leader, ToQueue::new(target.group, from, items));
 
-                let until = (tokio::time::Instant::now() + attempt_timeout).min(deadline);
+                let until = (tokio::time::Instant::now() + ATTEMPT_TIMEOUT).min(deadline);
                 match tokio::time::timeout_at(until, reply).await {
                     Ok(Ok(ToSession { event: QueueEvent::NotLeader { leader: other, busy, .. }, .. })) => {
                         hint = other.filter(|node| !busy && *node != leader);
                     }
                     Ok(Ok(reply)) => return Ok(reply),
                     // The timeout fired very late, so this process was stalled. Extend the deadline by the lost time.
-                    Err(_) if until.elapsed() > ATTEMPT_TIMEOUT && is_idempotent => deadline += until.elapsed(),
+                    Err(_) if until.elapsed() > ATTEMPT_TIMEOUT => deadline += until.elapsed(),
                     Ok(Err(_)) | Err(_) => {}
                 }
             } else if !target.is_replicated()

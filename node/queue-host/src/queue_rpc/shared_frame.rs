@@ -1,12 +1,12 @@
 //! Frames of broker traffic in which several requests share their messages, so that a fan-out crosses a link once.
 //!
 //! The heads and bodies of a frame's publishes are its *parts*, numbered from 0 in the order in which they stand. A
-//! part that repeats an earlier one travels empty. 
+//! part that repeats an earlier one travels empty.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};
 use rustc_hash::FxHashMap;
-use warren_proto::peer::current as peer;
+use warren_proto::peer;
 
 use super::protocol::{QueueItem, ToQueue};
 use super::wire;

@@ -76,7 +76,7 @@ pub struct Continuity {
     pub process: u64,
     /// The boot id of the leader's host, if its operating system provides one.
     pub boot: Option<u64>,
-    /// The messages dropped by length limits and expiry. 
+    /// The messages dropped by length limits and expiry.
     pub drops: Drops,
 }
 
@@ -99,7 +99,7 @@ impl QueueStats {
     pub const LISTED_PUBLISHERS: usize = 100;
 
     /// Stats with only the two counts that a declare needs. Consumers are not listed, because each may declare the
-    /// queue, which would make the work quadratic. 
+    /// queue, which would make the work quadratic.
     pub fn of_declare(ready: u64, consumers: u64) -> Self {
         QueueStats { ready, unlisted_consumers: consumers, ..QueueStats::default() }
     }

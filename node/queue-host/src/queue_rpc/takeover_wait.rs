@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
-use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Method};
 use warren_proto::ids::NodeId;
 use warren_proto::peer::MqttClaim;
@@ -91,7 +90,7 @@ impl QueueRouter {
         if node == self.me {
             return self.is_takeover_writing(claim);
         }
-        if !may_ask  {
+        if !may_ask {
             return true;
         }
         IS_WRITING.ask(&self.queue_transport.transport, node, claim, ASK_INTERVAL).await.unwrap_or(false)

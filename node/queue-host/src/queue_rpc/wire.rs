@@ -357,8 +357,6 @@ fn encode_status(status: ConsumerStatus) -> peer::ConsumerStatus {
 
 fn decode_status(c: &peer::ConsumerInfo) -> ConsumerStatus {
     match c.status() {
-        // An older node sends only `active`, so its `status` has the default value `Up`.
-        peer::ConsumerStatus::Up if !c.active => ConsumerStatus::Waiting,
         peer::ConsumerStatus::Up => ConsumerStatus::Up,
         peer::ConsumerStatus::SingleActive => ConsumerStatus::SingleActive,
         peer::ConsumerStatus::Waiting => ConsumerStatus::Waiting,
@@ -436,7 +434,6 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
             serial,
             tokens: Bytes::copy_from_slice(tokens.as_flattened()),
         }),
-        QueueRequest::Purge => Wire::Purge(peer::Purge {}),
         QueueRequest::PurgeOnce { id } => Wire::PurgeOnce(peer::PurgeOnce { id }),
         QueueRequest::Delete(selection) => {
             Wire::DeleteMessages(peer::DeleteMessages { references: selection.ids().to_vec() })
@@ -499,7 +496,6 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
                 tokens.chunks(16).map(|token| <[u8; 16]>::try_from(token).map_err(|_| WireError("deferral token")));
             QueueRequest::Claim { tag, serial, tokens: tokens.collect::<Result<_, _>>()? }
         }
-        Wire::Purge(_) => QueueRequest::Purge,
         Wire::PurgeOnce(p) => QueueRequest::PurgeOnce { id: p.id },
         Wire::DeleteMessages(d) => QueueRequest::Delete(d.references.into_iter().collect()),
         Wire::PauseEpoch(epoch) => QueueRequest::Pause(PauseEpoch(epoch)),

@@ -1,4 +1,4 @@
-//! The calls by which one node reaches the leaders on all nodes of its cluster. 
+//! The calls by which one node reaches the leaders on all nodes of its cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

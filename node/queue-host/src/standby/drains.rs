@@ -81,7 +81,7 @@ struct Drain {
     vhost: Option<String>,
     #[prost(bool, tag = "2")]
     is_finished: bool,
-    /// The queue's name, which is known once the queue is closed. 
+    /// The queue's name, which is known once the queue is closed.
     #[prost(string, optional, tag = "3")]
     queue: Option<String>,
 }

@@ -34,7 +34,7 @@ struct ResultReport {
 
 impl QueueHosts {
     /// Waits until the results that were committed before this call have reached their targets. Later results do not
-    /// prolong the wait. Returns the queues that still have earlier results after `timeout`. 
+    /// prolong the wait. Returns the queues that still have earlier results after `timeout`.
     #[warren_env::boxed]
     pub async fn await_results(self: &Arc<Self>, timeout: Duration) -> Vec<GroupId> {
         let deadline = Instant::now() + timeout;

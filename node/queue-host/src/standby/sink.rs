@@ -39,8 +39,7 @@ pub(super) struct GroupSteps {
     pub group: u64,
     #[prost(message, repeated, tag = "2")]
     pub steps: Vec<Step>,
-    /// How far the queue's clock on the primary is [ahead](super#clocks) of the primary's cluster time. Release 0.4.0
-    /// neither sends nor reads it.
+    /// How far the queue's clock on the primary is [ahead](super#clocks) of the primary's cluster time.
     #[prost(uint64, tag = "3")]
     pub lead_ms: u64,
 }

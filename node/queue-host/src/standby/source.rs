@@ -128,12 +128,10 @@ struct LeaderUpdate {
 }
 
 impl QueueHosts {
-    /// Replies to what a standby's [`Copier`](super::Copier) has sent, on any node of the primary. Idle copies rest
-    /// only with `may_rest`.
+    /// Replies to what a standby's [`Copier`](super::Copier) has sent, on any node of the primary.
     #[warren_env::boxed]
-    pub async fn serve_standby(self: &Arc<Self>, request: Bytes, may_rest: bool) -> Result<Bytes, StandbyError> {
-        let mut fetch = Fetch::decode(request)?;
-        fetch.session = fetch.session.filter(|_| may_rest);
+    pub async fn serve_standby(self: &Arc<Self>, request: Bytes) -> Result<Bytes, StandbyError> {
+        let fetch = Fetch::decode(request)?;
 
         let mut replies = READ_UPDATES.ask_all(self, fetch.clone()).await;
         let led: Vec<LeaderUpdate> = replies.values_mut().flat_map(|reply| std::mem::take(&mut reply.led)).collect();

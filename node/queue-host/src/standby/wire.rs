@@ -286,8 +286,7 @@ pub(super) struct Fetch {
     /// The memory that the standby has for the whole reply.
     #[prost(uint64, tag = "3")]
     pub room_bytes: u64,
-    /// If set, the request also covers the copies that rest in this session. Release 0.4.0 neither sends nor reads this
-    /// field.
+    /// If set, the request also covers the copies that rest in this session.
     #[prost(message, optional, tag = "4")]
     pub session: Option<RestSession>,
 }
@@ -325,8 +324,7 @@ pub(super) struct Update {
     /// The bytes that the copy still lacks after these steps.
     #[prost(uint64, tag = "5")]
     pub lag_bytes: u64,
-    /// How far the queue's clock is [ahead](super#clocks) of the primary's cluster time. Release 0.4.0 does not send
-    /// it.
+    /// How far the queue's clock is [ahead](super#clocks) of the primary's cluster time.
     #[prost(uint64, tag = "6")]
     pub lead_ms: u64,
 }

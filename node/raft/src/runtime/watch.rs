@@ -1,6 +1,5 @@
 //! Notices that the disk does not respond any more.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ impl Progress {
 /// Returns true once a single write has run for `limit`, or false when the writer has dropped its end of the channel.
 ///
 /// It counts checks instead of reading a clock, so that a pause of the process is not blamed on the disk.
-pub(super) fn stalls(progress: &Progress, limit: Duration, writer: &Receiver<Infallible>) -> bool {
+pub(super) fn stalls(progress: &Progress, limit: Duration, writer: &Receiver<!>) -> bool {
     let period = (limit / 10).clamp(Duration::from_millis(1), LONGEST_PERIOD);
     let mut watch = Watch::default();
     loop {

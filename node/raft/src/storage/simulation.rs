@@ -100,7 +100,6 @@ fn create_durably(directory: &Path, name: &str, content: &[u8]) -> io::Result<()
     directory.parent().map_or(Ok(()), fs::sync_dir)
 }
 
-
 #[derive(Clone, Default)]
 pub(super) struct Simulated {
     path: PathBuf,

@@ -105,7 +105,8 @@ pub(super) struct Survey<'a> {
 
 impl<'a> Survey<'a> {
     pub fn new(store: &'a RocksStore) -> Self {
-        let lists = if store.config.holds_messages { store.liveness.lists.lock().clone() } else { FxHashMap::default() };
+        let lists =
+            if store.config.holds_messages { store.liveness.lists.lock().clone() } else { FxHashMap::default() };
         let mut listed = FxHashMap::default();
         for (group, list) in &lists {
             let Some(index) = store.index(*group) else { continue };

@@ -11,7 +11,7 @@ use warren_proto::ids::GroupId;
 
 use super::keys::{self, GroupKey};
 use super::values::{self, corrupt};
-use super::{RocksStore, family, read_error};
+use super::{family, read_error};
 use crate::log_store::StoreError;
 use crate::split_state::{Digest, SplitState, saved_bytes};
 
@@ -116,4 +116,3 @@ impl BlockList {
         Ok(state)
     }
 }
-

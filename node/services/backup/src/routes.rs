@@ -1,7 +1,6 @@
 //! The dead-letter routes that a cluster had. They are read from the definitions, which every release's backup has.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 
 use serde_json::Value;
 use warren_metastore::projections::{Applied, Policies};
@@ -69,7 +68,7 @@ impl<'a> Routes<'a> {
         if exchange.is_empty() {
             return routing_key.is_none_or(|name| vhost.queues.contains_key(name.as_str()));
         }
-        let Ok(route) = find_route::<Infallible>(&exchange, routing_key.as_deref(), |name| Ok(vhost.hop(name)));
+        let Ok(route) = find_route::<!>(&exchange, routing_key.as_deref(), |name| Ok(vhost.hop(name)));
         route.is_some()
     }
 

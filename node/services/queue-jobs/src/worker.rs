@@ -229,7 +229,7 @@ impl Worker {
             let now_ms = warren_broker::clock::median_wall_ms();
             let moved = Moved::ready(message).with_asked_delay(&target, now_ms);
             // A target that refuses one copy gets no later one in this job.
-            let message = moved.into_put(target.kind, Put::AfterPrevious, self.broker.feature_flags(), now_ms);
+            let message = moved.into_put(target.kind, Put::AfterPrevious, now_ms);
             batch.copies.push(Outgoing { id, target, message });
         }
         batch.ids.push(id);

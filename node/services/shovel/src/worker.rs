@@ -1,6 +1,5 @@
 //! The task that runs one job, and reconnects until it is stopped.
 
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -173,9 +172,11 @@ impl Worker {
         }
     }
 
-    async fn keep_position(&self, task: &Task) -> Infallible {
-        let Task::Shovel(_, tracker) = task else { return std::future::pending().await };
-        tracker.keep_saved(self).await
+    async fn keep_position(&self, task: &Task) -> ! {
+        match task {
+            Task::Shovel(_, tracker) => tracker.keep_saved(self).await,
+            Task::Exchange(_) | Task::Queue(_) => std::future::pending().await,
+        }
     }
 
     async fn lease_expired(&self) {

@@ -67,7 +67,7 @@ async fn dispatch(broker: &Arc<Broker>, call: Call, caller: u64) -> Result<Bytes
         _ if own.role() == StandbyRole::Following => Err(Error::Chained),
         Call::ReadMetadata(request) => metadata::export(broker, request, caller).await,
         Call::ReadQueues(request) => {
-            let updates = broker.queue_hosts().serve_standby(request, true).await?;
+            let updates = broker.queue_hosts().serve_standby(request).await?;
             // Write the heartbeat after reading the queues, so that a disk snapshot with this heartbeat also has these
             // messages.
             heartbeat::beat(broker, caller).await;

@@ -71,7 +71,7 @@ pub struct ReadMetadata {
     /// The groups of deleted queues whose outflows it wants.
     #[prost(fixed64, repeated, tag = "3")]
     pub deleted: Vec<u64>,
-    /// The revisions of its readings before that, newest first. Release 0.4.0 ends before this field.
+    /// The revisions of its readings before that, newest first.
     #[prost(uint64, repeated, tag = "4")]
     pub earlier: Vec<u64>,
     /// The last [`Reading::vhosts_digest`] that it has had.
@@ -120,8 +120,7 @@ pub struct Description {
     /// Those that a standby of all virtual hosts follows.
     #[prost(string, repeated, tag = "4")]
     pub vhosts: Vec<String>,
-    /// The others, which the cluster had of its [own](crate::origin) as a standby. Release 0.4.0 ends before this
-    /// field.
+    /// The others, which the cluster had of its [own](crate::origin) as a standby.
     #[prost(string, repeated, tag = "5")]
     pub own_vhosts: Vec<String>,
     /// Its own users, which no standby gets.

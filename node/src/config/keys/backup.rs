@@ -29,7 +29,7 @@ pub(super) const KEYS: &[Key] = &[
     key("backup.rate", "", "megabytes per second that a run writes or reads, at most").parsed(|d, _, v| {
         set(&mut d.settings.backup.rate, value::integer(v, 1..=1_000_000).map(|n| NonZeroU32::new(n as u32)))
     }),
-    key("backup.format", "", "`2` writes a directory in the [format](message-tools.md#formats) of buckets")
+    key("backup.format", "", "may only be `2`, the one [format](message-tools.md#formats) that is written")
         .parsed(|d, _, v| set(&mut d.settings.backup.format, value::integer(v, 1..=2).map(Some))),
     key("backup.s3.endpoint", "", "the URL of a [store](message-tools.md#s3) other than AWS")
         .parsed(|d, _, v| text(&mut d.settings.backup.s3.endpoint, v)),
@@ -103,7 +103,7 @@ fn file(field: &mut Option<String>, path: &str) -> Result<(), ValueError> {
 pub fn check(settings: &Settings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
     let problem = |text: String| Problem::new(Origin::File("configuration".into()), text);
     problems.extend(settings.s3.check().err().map(|error| problem(format!("backup.s3: {error}"))));
-    if settings.format == Some(1) && matches!(settings.destination, Some(Address::Bucket { .. })) {
+    if settings.format == Some(1) {
         problems.push(problem(format!("backup.format: {}", Error::InvalidFormat)));
     }
 

@@ -64,7 +64,7 @@ struct Group {
     blocked: u64,
     blocked_bytes: u64,
     /// By descending band.
-    lines: SmallVec<[WaitingLine; 1]>,
+    lines: SmallVec<WaitingLine, 1>,
 }
 
 /// After a change to a group, the caller takes its [offers](Self::next_offer). Between commands, no group has one left.

@@ -52,7 +52,6 @@ impl Run<'_> {
                         .ok_or_else(|| Rejection::HashingAlgorithm { name: name.to_owned() })?,
                     None => HashingAlgorithm::of_hash(&hash).unwrap_or(HashingAlgorithm::Sha256),
                 };
-                self.target.accounts.check_algorithm(algorithm)?;
                 user.password_hash = hash;
                 user.hashing_algorithm = algorithm;
             }

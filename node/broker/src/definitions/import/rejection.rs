@@ -1,7 +1,7 @@
 //! Why one object of a definitions document cannot be imported.
 
 use serde_json::Value;
-use warren_cluster::feature_flags::{FeatureDenied, FlagRequired};
+use warren_cluster::feature_flags::FeatureDenied;
 use warren_cluster::field_json::NotATable;
 use warren_queue_host::error::BrokerError;
 
@@ -51,8 +51,6 @@ pub(super) enum Rejection {
     Declaration(#[from] BrokerError),
     #[error(transparent)]
     Admin(#[from] AdminError),
-    #[error(transparent)]
-    Flag(#[from] FlagRequired),
     #[error(transparent)]
     Deprecated(#[from] FeatureDenied),
     #[error(transparent)]

@@ -61,7 +61,7 @@ impl Run<'_> {
                 Some(stored) => vhost.update(stored.mod_revision),
                 None => {
                     self.target.accounts.check_vhost_limit(&of.name).map_err(Rejection::from)?;
-                    let create = self.target.accounts.new_vhost(vhost).await.map_err(Rejection::from)?;
+                    let create = self.target.accounts.new_vhost(vhost).await;
                     match self.actor {
                         // As in RabbitMQ, give the creator full permissions on the new virtual host. Permissions in the
                         // document are imported later and override these.
@@ -150,12 +150,7 @@ impl Run<'_> {
         let policy = checked_except(Kind::Policy, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
         self.target.parameters.check_policy_size(&policy)?;
         self.target.parameters.check_deprecated_keys(&policy)?;
-        // A notice is not enough for this key: workers would rely on commits that an older node applies in parts.
-        if policy.definition.contains_key(warren_cluster::policy::ATOMIC_COMMIT_KEY) {
-            self.target.parameters.check_upgraded(&policy).map_err(Rejection::Setting)?;
-        }
-        self.note_flagged_keys(&what, &policy);
-        Ok(Some(self.target.parameters.with_current_overflow(policy)))
+        Ok(Some(policy))
     }
 
     /// Like [`policy`](Self::policy), for an operator policy. A document lists those among its parameters.
@@ -173,15 +168,7 @@ impl Run<'_> {
         let policy = checked_except(Kind::Operator, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
         self.target.parameters.check_policy_size(&policy)?;
         self.target.parameters.check_deprecated_keys(&policy)?;
-        self.note_flagged_keys(&what, &policy);
-        Ok(Some(self.target.parameters.with_current_overflow(policy)))
-    }
-
-    /// Older nodes store such keys too, so the policy is kept whole.
-    fn note_flagged_keys(&self, what: &str, policy: &records::Policy) {
-        if let Err(why) = self.target.parameters.check_flagged_keys(policy) {
-            self.notice(format!("{what} is imported, but not every node may act on it: {why}"));
-        }
+        Ok(Some(policy))
     }
 
     /// Takes what concerns mirrored queues out of a policy's definition, unless it is honoured. False if nothing is

@@ -7,7 +7,6 @@ use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::Policies;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::GroupId;
-use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::BrokerError;
 
 use crate::config::NodeConfig;
@@ -66,11 +65,6 @@ impl<'a> Target<'a> {
             };
         }
 
-        // Any peer could get a replica, so the oldest peer decides the machine version. This node's own record is
-        // skipped, because its next boot takes the version from the configuration.
-        let nodes = self.metadata.nodes();
-        let peers = nodes.iter().filter(|node| *node.name != *self.config.name);
-        let oldest = peers.map(|node| node.machine_version).fold(self.config.queues.machine_version.0, u16::min);
         Queue {
             vhost: vhost.into(),
             name: spec.name.as_str().into(),
@@ -79,7 +73,6 @@ impl<'a> Target<'a> {
             auto_delete: spec.auto_delete,
             arguments: bare(&spec.arguments),
             group: GroupId(warren_env::random::id()),
-            machine_version: if Capabilities::of(kind).replicated { oldest } else { 0 },
             ..Queue::default()
         }
     }

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use warren_cluster::feature_flags::Release;
 use warren_cluster::field_json;
 use warren_metastore::projections::Policies;
 use warren_metastore::records::{self, DestinationKind, ExchangeKind, QueueKind};
@@ -37,8 +36,7 @@ impl Run<'_> {
         for of in exchanges {
             let vhost = vhost_of(&of.vhost);
             let kind = ExchangeKind::from_name(&of.kind);
-            let available = !is_foreign_exchange(&kind) && self.target.rules().check_all_nodes_route(&kind).is_ok();
-            if available && !is_built_in(of) && metadata.exchange(vhost, &of.name).is_none() {
+            if !is_foreign_exchange(&kind) && !is_built_in(of) && metadata.exchange(vhost, &of.name).is_none() {
                 new.insert((vhost, &of.name));
             }
         }
@@ -73,10 +71,6 @@ impl Run<'_> {
                 "exchange '{}' in virtual host '{vhost}' is left out: exchanges of type {} are not available in this version",
                 of.name, of.kind
             ));
-            return Ok(None);
-        }
-        if let Err(error) = self.target.rules().check_all_nodes_route(&kind) {
-            self.notice(format!("exchange '{}' in virtual host '{vhost}' is left out: {error}", of.name));
             return Ok(None);
         }
 
@@ -123,10 +117,6 @@ impl Run<'_> {
         let asked = arguments.get("x-queue-type").and_then(FieldValue::as_str).map(queue_type).map(str::to_owned);
         let asked = asked.or_else(|| of.kind.as_deref().map(queue_type).map(str::to_owned));
         let named = Named { vhost, name: &of.name };
-        let left_out = |why: String| {
-            self.notice(format!("queue '{}' in virtual host '{vhost}' is left out: {why}", of.name));
-            Ok(None)
-        };
         let has_argument = arguments.get("x-queue-type").is_some();
         if let Some(asked) = &asked
             && (has_argument || asked != QueueKind::Classic.name())
@@ -152,12 +142,8 @@ impl Run<'_> {
             spec.arguments.set("x-queue-type", FieldValue::text(kind.name()));
         }
 
-        if let Err(error) = arguments::check_flags(kind, &spec.arguments, self.target.flags) {
-            return left_out(error.to_string());
-        }
         arguments::check_imported(kind, &spec.arguments, named)?;
-        let ignored_offset = arguments::ignored_offset(kind, &spec.arguments, self.target.flags);
-        for reason in arguments::unusable(kind, &spec.arguments, named).into_iter().chain(ignored_offset) {
+        for reason in arguments::unusable(kind, &spec.arguments, named) {
             self.notice(format!("queue '{}' in virtual host '{vhost}' is imported, but {reason}", of.name));
         }
         if !Capabilities::of(kind).temporary {
@@ -168,16 +154,7 @@ impl Run<'_> {
         self.target.check_room("a queue")?;
 
         let queue = self.target.new_queue(vhost, &self.user, kind, &spec, coming);
-        if kind == QueueKind::Quorum {
-            arguments::check_version(&spec.arguments, queue.machine_version, named)?;
-        }
-
-        if !of.warren_former_arguments.is_null()
-            && let Err(error) = self.target.flags.require(Release::V0_8, "keeping its former arguments")
-        {
-            self.notice(format!("queue '{}' in virtual host '{vhost}' is imported, but {error}", of.name));
-        }
-        let queue = queue_arguments::with_former_sets(queue, &of.warren_former_arguments, self.target.flags)?;
+        let queue = queue_arguments::with_former_sets(queue, &of.warren_former_arguments)?;
         let argument_bytes = queue.arguments.len() + queue.former_arguments().iter().map(Vec::len).sum::<usize>();
         let bytes = 2 * (vhost.len() + of.name.len()) + argument_bytes + 50 * queue.members.len() + 80;
         Ok(Some((queue.create_if_absent(), bytes)))

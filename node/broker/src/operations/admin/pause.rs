@@ -1,12 +1,10 @@
 //! Pausing and resuming a queue's deliveries.
 
 use warren_cluster::events::Attributed;
-use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::WriteError;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Pause, QueueKind};
 use warren_metastore::tree::MetaError;
-use warren_queue_host::error::BrokerError;
 use warren_queue_host::queue::protocol::QueueRequest;
 use warren_queues::PauseEpoch;
 
@@ -23,7 +21,6 @@ impl Topology {
     pub async fn set_paused(&self, actor: &Actor, vhost: &str, name: &str, paused: bool) -> Result<(), AdminError> {
         self.authorised_queue(actor, Permission::Configure, vhost, name).await?;
         let queue = self.authorised_queue(actor, Permission::Read, vhost, name).await?;
-        self.flags.require(Release::V0_3, "pausing a queue").map_err(BrokerError::from)?;
         check_not_holding(&queue.record())?;
         if !matches!(queue.kind, QueueKind::Classic | QueueKind::Quorum) {
             return Err(AdminError::NotPausable { name: name.to_owned(), kind: queue.kind.name() });

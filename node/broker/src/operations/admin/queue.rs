@@ -105,8 +105,7 @@ impl Topology {
         Ok(stats.ready)
     }
 
-    /// Deletes an exchange unless its holding `queue` has messages. The caller has checked permissions and
-    /// `warren_0.4.0`.
+    /// Deletes an exchange unless its holding `queue` has messages. The caller has checked permissions.
     #[warren_env::boxed]
     pub async fn delete_exchange_if_empty(
         &self,

@@ -1,6 +1,5 @@
 //! Cancelling a delayed message by its schedule id.
 
-use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::has_schedule_ids;
 use warren_metastore::records::QueueKind;
@@ -22,7 +21,6 @@ impl Topology {
         if self.metadata.is_standby_vhost(vhost) {
             return Err(write_failed(WriteError::Standby, "cancelling a message of queue", name).into());
         }
-        self.flags.require(Release::V0_5, "cancelling a delayed message").map_err(BrokerError::from)?;
         let arguments = FieldTable::decode_bare(&queue.record().arguments).unwrap_or_default();
         if queue.kind != QueueKind::Quorum || !has_schedule_ids(&arguments) {
             return Err(AdminError::NoScheduleIds(name.to_owned()));

@@ -6,7 +6,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use warren_auth::PasswordHash;
 use warren_cluster::events::Attributed;
-use warren_cluster::feature_flags::{FlagRequired, Release};
 use warren_cluster::metadata::WriteError;
 use warren_metastore::records::{HashingAlgorithm, Stored, User};
 use warren_metastore::tree::MetaError;
@@ -47,32 +46,14 @@ impl Accounts {
         self.passwords.hash(self.config.passwords.hashing, password.as_bytes()).await
     }
 
-    /// [`hash_password`](Self::hash_password) for a hash that is going to be stored.
-    pub(crate) async fn hash_to_store(&self, password: &str) -> Result<PasswordHash, FlagRequired> {
-        self.check_algorithm(self.config.passwords.hashing)?;
-        Ok(self.hash_password(password).await)
-    }
-
-    /// Refuses an algorithm that would lock its users out of some nodes.
-    pub(crate) fn check_algorithm(&self, algorithm: HashingAlgorithm) -> Result<(), FlagRequired> {
-        match algorithm {
-            HashingAlgorithm::PBKDF2_SHA256 => self.flags.require(Release::V0_9, "a PBKDF2 password hash"),
-            _ => Ok(()),
-        }
-    }
-
     /// Validates a password, and returns what is to be stored of it.
     pub(crate) async fn stored_form(&self, password: Password<'_>) -> Result<Option<PasswordHash>, Invalid> {
         match password {
             Password::Plain(text) => {
                 self.config.passwords.check(text)?;
-                Ok(Some(self.hash_to_store(text).await?))
+                Ok(Some(self.hash_password(text).await))
             }
-            Password::Hashed(text) => {
-                let hash = decode(text)?;
-                self.check_algorithm(hash.algorithm)?;
-                Ok(Some(hash))
-            }
+            Password::Hashed(text) => decode(text).map(Some),
             Password::None => Ok(None),
         }
     }

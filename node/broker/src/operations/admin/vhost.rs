@@ -56,7 +56,7 @@ impl Accounts {
         }
 
         self.check_vhost_limit(name)?;
-        let create = self.new_vhost(settings.applied_to(Vhost::named(name))).await.map_err(rules::Invalid::from)?;
+        let create = self.new_vhost(settings.applied_to(Vhost::named(name))).await;
         match self.metadata.write(create).by(actor.name()).await {
             Ok(_) => tracing::info!(%actor, vhost = name, "vhost created"),
             Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => {}

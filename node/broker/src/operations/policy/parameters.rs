@@ -2,7 +2,6 @@
 
 use serde_json::{Map, Value};
 use warren_cluster::events::Attributed;
-use warren_cluster::feature_flags::Release;
 use warren_cluster::policy::{Kind, term};
 use warren_metastore::records::{GlobalParameter, Parameter};
 
@@ -10,7 +9,6 @@ use super::limits::{VhostLimits, vhost_limits};
 use super::{OPERATOR_POLICY, POLICY, Parameters, SetError, VHOST_LIMITS, name_fault, operator_policy, value_fault};
 use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use crate::operations::{Actor, Denied};
-use crate::quota::MAX_BYTES;
 
 impl Parameters {
     /// Sets a runtime parameter. Fails for an unknown component.
@@ -36,10 +34,6 @@ impl Parameters {
                 // RabbitMQ exports an empty list once the last limit has been cleared.
                 let value = if value.as_array().is_some_and(Vec::is_empty) { Map::new().into() } else { value };
                 let limits = vhost_limits(name, &value)?;
-                if value.get(MAX_BYTES).is_some() {
-                    let flag = self.flags.require(Release::V0_5, &format!("the limit '{MAX_BYTES}'"));
-                    flag.map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
-                }
                 self.write_limits(vhost, Some(value), limits).by(actor.name()).await
             }
             other => Err(SetError::Invalid(vec![format!("component {other} not found")])),

@@ -1,12 +1,9 @@
 //! Validating, setting and clearing policies and operator policies.
 
-use std::cmp::Reverse;
-
 use serde_json::Value;
 use warren_cluster::events::Attributed;
-use warren_cluster::feature_flags::{Feature, FeatureDenied, FlagRequired, Release};
-use warren_cluster::policy::settings::{SETTINGS, Setting};
-use warren_cluster::policy::{Kind, dead_letters_rejected, problems, term};
+use warren_cluster::feature_flags::{Feature, FeatureDenied};
+use warren_cluster::policy::{Kind, problems, term};
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{ApplyTo, OperatorPolicy, Policy, Unknown};
 
@@ -61,44 +58,15 @@ impl Parameters {
 
     /// Validates a policy, and returns it as it would be stored, with the notes on its `ha-*` keys.
     pub fn draft_policy(&self, kind: Kind, spec: PolicySpec) -> Result<(Policy, Vec<&'static str>), SetError> {
-        let policy = self.with_current_overflow(checked(kind, spec)?);
+        let policy = checked(kind, spec)?;
         self.must_exist(&policy.vhost)?;
         self.check_policy_size(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
         self.check_deprecated_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
-        self.check_upgraded(&policy)?;
 
         let disabled =
             |why| SetError::Invalid(vec![format!("the ha-* keys are not recognised policy settings: {why}")]);
         let notes = self.check_mirroring(&policy.definition).map_err(disabled)?;
         Ok((policy, notes))
-    }
-
-    /// Makes a policy that is set now apply its overflow `reject-publish-dlx` to all quorum queues, however old.
-    pub(crate) fn with_current_overflow(&self, policy: Policy) -> Policy {
-        let is_current = dead_letters_rejected(&policy.definition) && self.flags.has(Release::V0_5);
-        if is_current { policy.rejecting_in_older_queues() } else { policy }
-    }
-
-    /// Refuses a policy with a key that some node would not act on.
-    pub(crate) fn check_upgraded(&self, policy: &Policy) -> Result<(), SetError> {
-        self.check_flagged_keys(policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
-        self.check_machine_versions(policy)
-    }
-
-    /// Refuses a key while a node's configuration keeps queues at a machine version that would ignore it.
-    fn check_machine_versions(&self, policy: &Policy) -> Result<(), SetError> {
-        let nodes = self.metadata.nodes();
-        for (key, setting) in settings_of(policy) {
-            let needed = setting.machine_version;
-            if let Some(node) = nodes.iter().find(|node| (1..needed).contains(&node.machine_version)) {
-                return Err(SetError::Invalid(vec![format!(
-                    "the policy key '{key}' needs machine version {needed}, which node {} does not offer: upgrade \
-                     that node, or restart it without quorum_queue.machine_version_limit",
-                    node.name
-                )]));
-            }
-        }
-        Ok(())
     }
 
     /// Refuses a policy that uses a deprecated feature that is denied.
@@ -119,16 +87,6 @@ impl Parameters {
         }
         let nodes: Vec<_> = self.metadata.nodes().iter().map(|node| node.id).collect();
         Ok(warren_cluster::policy::mirroring_notes(definition, &nodes))
-    }
-
-    /// Fails for keys that a node might ignore because it is not upgraded yet.
-    pub(crate) fn check_flagged_keys(&self, policy: &Policy) -> Result<(), FlagRequired> {
-        // Each release's flag depends on the one before it, so only the newest needs checking.
-        let flagged = settings_of(policy).filter_map(|(key, setting)| Some((key, setting.release?)));
-        match flagged.min_by_key(|(_, release)| Reverse(*release)) {
-            Some((key, release)) => self.flags.require(release, &format!("the policy key '{key}'")),
-            None => Ok(()),
-        }
     }
 
     /// Removes a policy or an operator policy.
@@ -164,12 +122,6 @@ impl Parameters {
             Kind::Operator => actor.require_administrator(),
         }
     }
-}
-
-/// The keys of a policy, each with its row.
-fn settings_of(policy: &Policy) -> impl Iterator<Item = (&'static str, &'static Setting)> {
-    let all = SETTINGS.iter().filter_map(|setting| Some((setting.key?.name, setting)));
-    all.filter(move |(key, _)| policy.definition.contains_key(*key))
 }
 
 /// Validates a policy. The error lists every fault.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::now_ms;
 use warren_cluster::policy::{self, LeaderLocator};
 use warren_metastore::projections::Policies;
@@ -10,7 +9,7 @@ use warren_metastore::records::{Definition, Member, Queue, QueueKind, SessionOwn
 use warren_proto::ids::{Incarnation, MemberUid, NodeId};
 use warren_proto::table::FieldTable;
 use warren_queue_host::capabilities::Capabilities;
-use warren_queues::quorum::{MV4, SUPPORTED};
+use warren_queues::quorum::OLDEST_SERVED;
 
 use super::QueueSpec;
 use crate::operations::Topology;
@@ -115,13 +114,13 @@ impl Topology {
             created_ms: now_ms(),
             ..Queue::default()
         };
-        if queue.is_replicated() && self.flags.has(Release::V0_4) {
+        if queue.is_replicated() {
             queue.set_preferred_leader(home);
         }
-        if queue.members.len() < full_size && self.flags.has(Release::V0_6) {
+        if queue.members.len() < full_size {
             queue.set_owed_size(Some(full_size));
         }
-        if kind == QueueKind::Stream && self.flags.has(Release::V0_9) {
+        if kind == QueueKind::Stream {
             queue.set_initial_offset(policy::initial_offset(&spec.arguments).unwrap_or(0));
         }
         queue
@@ -134,13 +133,12 @@ impl Topology {
         crate::mirroring::check_enabled(&self.flags, &self.metadata).ok()?;
         let policies = policy::merged(&self.metadata.queue_policies(vhost, name, QueueKind::Classic));
         let zones = self.placer.zones_by(&FieldTable::new(), &policies);
-        let fits = |node| mirrors.allows(node) && self.placer.knows_version(node, MV4);
-        let mut members = self.place(home, mirrors.size(), &zones, fits);
+        let mut members = self.place(home, mirrors.size(), &zones, |node| mirrors.allows(node));
         let is_up = |member: &Member| self.queue_transport.is_up(member.node);
         if members.iter().filter(|member| is_up(member)).count() <= members.len() / 2 {
             members.retain(is_up);
         }
-        (self.version_for(&members) >= MV4.0).then_some(members)
+        Some(members)
     }
 
     /// The members of a new replicated queue, with the leader's first.
@@ -164,6 +162,6 @@ impl Topology {
         let nodes = self.metadata.nodes();
         let supported = |node| nodes.iter().find(|n| n.id == node).map_or(0, |n| n.machine_version);
         let newest = members.iter().map(|m| supported(m.node)).min().unwrap_or_default();
-        newest.clamp(SUPPORTED.start().0, self.config.queues.machine_version.0)
+        newest.clamp(OLDEST_SERVED.0, self.config.queues.machine_version.0)
     }
 }

@@ -16,7 +16,9 @@ use crate::feature_flags::Release;
 use crate::feature_flags::advertised::AdvertisedFlags;
 use crate::feature_flags::catalogue::WARREN_0_9;
 use crate::feature_flags::controller::Nodes;
-use crate::feature_flags::inventory::{INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION, Incompatible, Inventory, check_compatible};
+use crate::feature_flags::inventory::{
+    INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION, Incompatible, Inventory, check_compatible,
+};
 use crate::feature_flags::member::{Ask, AskError, AskReply, Member};
 use crate::membership::formation::Peer;
 use crate::metadata::Metadata;

@@ -40,13 +40,7 @@ pub enum Support {
 }
 
 pub(super) const fn argument(name: &'static str) -> Argument {
-    Argument {
-        name,
-        refusal: Refusal::Term,
-        is_compared: true,
-        is_validated: true,
-        is_changeable: false,
-    }
+    Argument { name, refusal: Refusal::Term, is_compared: true, is_validated: true, is_changeable: false }
 }
 
 impl Argument {

@@ -14,8 +14,6 @@ mod tests;
 use warren_metastore::records::QueueKind;
 use warren_queues::quorum::{Config, Options};
 
-use crate::feature_flags::Release;
-
 pub use argument::{Argument, Refusal, Support};
 pub use key::{Key, Merge};
 pub use rows::{MAX_EXPIRY, SETTINGS};

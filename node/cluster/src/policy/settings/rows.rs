@@ -11,7 +11,6 @@ use super::Values::{Age, Any, AtLeast, Between, Boolean, Locator, Name, Offset, 
 use super::argument::argument;
 use super::key::key;
 use super::{Argument, Key, Precedence, Setting, Target, Values};
-use crate::feature_flags::Release;
 use crate::policy::{ATOMIC_COMMIT_KEY, INITIAL_OFFSET_ARGUMENT, MAX_DEDUPLICATION_KEYS, MAX_OPTION, PROTECTION_KEY};
 
 /// The longest time that an argument may give a message or a queue, in ms: ten years.
@@ -112,8 +111,7 @@ pub static SETTINGS: &[Setting] = &[
         .declared(argument("x-message-deduplication").changeable().uncompared())
         .policy(key("message-deduplication", "message-deduplication value"))
         .precedence(ArgumentFirst),
-    row(&[Classic, Quorum], Boolean)
-        .policy(key("x-message-deduplication", "x-message-deduplication value")),
+    row(&[Classic, Quorum], Boolean).policy(key("x-message-deduplication", "x-message-deduplication value")),
     row(&[Classic, Quorum, Exchange], Between(1, MAX_DEDUPLICATION_KEYS as i64))
         .declared(argument("x-cache-size").changeable().uncompared())
         .policy(key("cache-size", "cache size").operator(Least))
@@ -129,8 +127,7 @@ pub static SETTINGS: &[Setting] = &[
     // Queues of jobs.
     row(&[Quorum], Boolean).declared(argument("x-message-groups")),
     row(&[Quorum], Between(1, 10_000)).declared(argument("x-group-batch-size").refusal(Always("expected 1 to 10000"))),
-    row(&[Quorum], Between(0, MAX_OPTION))
-        .declared(argument("x-group-concurrency")),
+    row(&[Quorum], Between(0, MAX_OPTION)).declared(argument("x-group-concurrency")),
     row(&[Quorum], Between(1, MAX_OPTION))
         .declared(argument("x-delivery-rate").changeable())
         .policy(key("delivery-rate", "delivery rate").operator(Least))
@@ -183,8 +180,7 @@ pub static SETTINGS: &[Setting] = &[
     row(&[Classic], OneOf(&["automatic", "manual"]))
         .policy(key("ha-sync-mode", "ha-sync-mode value").operator(Operators).selective()),
     // Other keys that only policies have.
-    row(ALL_QUEUES, Boolean)
-        .policy(key(PROTECTION_KEY, "protected-from-deletion value").operator(Operators)),
+    row(ALL_QUEUES, Boolean).policy(key(PROTECTION_KEY, "protected-from-deletion value").operator(Operators)),
     row(&[Exchange], Text).policy(key("alternate-exchange", "alternate exchange name")),
     row(EVERYTHING, Text).policy(key("federation-upstream", "federation upstream name")),
     row(EVERYTHING, Pattern).policy(key("federation-upstream-pattern", "federation upstream pattern")),
@@ -209,15 +205,7 @@ pub static SETTINGS: &[Setting] = &[
 ];
 
 const fn row(targets: &'static [Target], values: Values) -> Setting {
-    Setting {
-        targets,
-        values,
-        argument: None,
-        key: None,
-        precedence: None,
-        is_ignored: false,
-        is_in_force: None,
-    }
+    Setting { targets, values, argument: None, key: None, precedence: None, is_ignored: false, is_in_force: None }
 }
 
 impl Setting {

@@ -10,7 +10,7 @@ use warren_proto::amqp091::{
     BasicPublish, Content, Egress, FrameSink, OutgoingContent, PUT_EXCHANGE, PropertiesRef, Property, ProtocolError,
     RawPublish, ReplyCode, TableRef, WholePublish, write_raw_return,
 };
-use warren_proto::message::{DeliveryCounts, KeysHeader, Message, keys_in, parse_expiration};
+use warren_proto::message::{DeliveryCounts, Format, KeysHeader, Message, keys_in, parse_expiration};
 
 use super::confirms::write_confirms;
 use super::publish_cache::{CachedPublish, Variant};
@@ -145,13 +145,12 @@ impl Channel {
     ) -> Result<(), ProtocolError> {
         let publish = RawPublish::decode(content.method)?;
         let properties = PropertiesRef::locate(content.properties)?;
-        self.publisher.check_readable(publish.routing_key, &properties).map_err(from_broker)?;
         if publish.exchange == PUT_EXCHANGE {
             return self.put(&String::from_utf8_lossy(publish.routing_key), &properties, content.body, arena);
         }
 
         let headers = properties.headers();
-        let mut keys: SmallVec<[&[u8]; 4]> = SmallVec::from_slice(&[publish.routing_key]);
+        let mut keys: SmallVec<&[u8], 4> = SmallVec::from(&[publish.routing_key]);
         let has_bcc = more_keys(properties, headers, &mut keys)?;
         let watched = WatchedHeaders::new(&properties);
         // With headers, reuse a route only if it has one key and the publisher notices revoked permissions. Reuse skips
@@ -174,9 +173,9 @@ impl Channel {
         }
 
         let block = self.stored_properties(&properties)?;
-        let format = self.publisher.format();
         let key = publish.routing_key;
-        let message = Message::published(format, arena, publish.exchange, key, &block, has_bcc, content.body);
+        let message =
+            Message::published(Format::Annotated, arena, publish.exchange, key, &block, has_bcc, content.body);
 
         // The reply address changes with the reply consumer, so a head that holds it is not cached.
         if properties.reply_to() != Some(REPLY_TO) && route.repeatable && self.cache.missed() {
@@ -187,7 +186,7 @@ impl Channel {
             };
             self.cache.insert(CachedPublish {
                 payload: Bytes::copy_from_slice(content.method),
-                variants: SmallVec::from_buf([variant]),
+                variants: SmallVec::from([variant]),
                 at: 0,
                 route: route.clone(),
                 mandatory: publish.mandatory,
@@ -266,7 +265,7 @@ fn expiry(expiration: &str) -> Result<u64, ProtocolError> {
 fn more_keys<'a>(
     properties: PropertiesRef<'a>,
     headers: Option<TableRef<'a>>,
-    keys: &mut SmallVec<[&'a [u8]; 4]>,
+    keys: &mut SmallVec<&'a [u8], 4>,
 ) -> Result<bool, ProtocolError> {
     // Nearly every message has neither a `CC` nor a `BCC` header, so look for both in one pass first.
     let names_keys =
@@ -298,7 +297,7 @@ mod tests {
 
     fn keys_of(block: &Bytes) -> Result<(Vec<Vec<u8>>, bool), ProtocolError> {
         let properties = PropertiesRef::parse(block)?;
-        let mut keys: SmallVec<[&[u8]; 4]> = SmallVec::from_slice(&[b"k".as_slice()]);
+        let mut keys: SmallVec<&[u8], 4> = SmallVec::from(&[b"k".as_slice()]);
         let has_bcc = more_keys(properties, properties.headers(), &mut keys)?;
         Ok((keys.iter().map(|key| key.to_vec()).collect(), has_bcc))
     }

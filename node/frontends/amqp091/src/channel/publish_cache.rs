@@ -30,7 +30,7 @@ pub struct PublishCache {
 pub struct CachedPublish {
     /// The method frame's payload.
     pub payload: Bytes,
-    pub variants: SmallVec<[Variant; 1]>,
+    pub variants: SmallVec<Variant, 1>,
     /// The variant that matched last.
     pub at: usize,
     pub route: Route,
@@ -148,7 +148,7 @@ mod tests {
         let attributes = Attributes { priority: Some(priority), ..Attributes::default() };
         CachedPublish {
             payload: Bytes::from_static(key),
-            variants: SmallVec::from_buf([Variant { block, head: Bytes::new(), attributes }]),
+            variants: SmallVec::from([Variant { block, head: Bytes::new(), attributes }]),
             at: 0,
             route: Route { generation, ..Route::default() },
             mandatory: false,

@@ -12,7 +12,7 @@ use warren_proto::amqp091::{
     ExchangeDeclare, ExchangeDeclareOk, FieldTable, FieldValue, Original, PUT_EXCHANGE, PropertiesRef, ProtocolError,
     PutTerms, QueueDeclare, QueueDeclareOk, ReplyCode, ShortStr,
 };
-use warren_proto::message::Message;
+use warren_proto::message::{Format, Message};
 
 use super::{Channel, Context, MethodReply};
 use crate::errors::from_broker;
@@ -28,9 +28,6 @@ impl Channel {
     ) -> Result<(), ProtocolError> {
         let route = self.publisher.route_put(queue).map_err(from_broker)?;
         let terms = PutTerms::read(envelope).ok_or_else(invalid_envelope)?;
-        if terms != PutTerms::default() {
-            self.publisher.check_exact_puts().map_err(from_broker)?;
-        }
 
         let PutTerms { head, delivery_count, expires_at, due_at, after_previous } = terms;
         let message = match head {
@@ -38,9 +35,16 @@ impl Channel {
             None => {
                 let Original { exchange, routing_key, properties } =
                     Original::read(envelope).ok_or_else(invalid_envelope)?;
-                self.publisher.check_readable(routing_key, &PropertiesRef::locate(properties)?).map_err(from_broker)?;
-                let format = self.publisher.format();
-                adopt_deaths(Message::published(format, arena, exchange, routing_key, properties, false, body))?
+                PropertiesRef::locate(properties)?;
+                adopt_deaths(Message::published(
+                    Format::Annotated,
+                    arena,
+                    exchange,
+                    routing_key,
+                    properties,
+                    false,
+                    body,
+                ))?
             }
         };
 
@@ -57,7 +61,6 @@ impl Channel {
         context: &Context,
     ) -> Result<MethodReply, ProtocolError> {
         let reply = self.offer_puts(declare)?;
-        self.publisher.check_exact_puts().map_err(from_broker)?;
         let broker = &context.broker;
 
         // An exchange's holding queue is normally created with it. The one for MQTT's `$delayed` is created on first

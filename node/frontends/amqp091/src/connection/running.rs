@@ -10,7 +10,6 @@ mod intake;
 mod parked;
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,7 +141,7 @@ pub struct Running {
 impl OpenConnection for Running {
     type End = End;
 
-    fn run(&mut self) -> impl Future<Output = Result<Infallible, End>> + Send {
+    fn run(&mut self) -> impl Future<Output = Result<!, End>> + Send {
         self.work()
     }
 
@@ -218,7 +217,7 @@ impl Running {
     }
 
     /// The event loop. It returns only when the connection has to end.
-    async fn work(&mut self) -> Result<Infallible, End> {
+    async fn work(&mut self) -> Result<!, End> {
         let mut timer = Box::pin(tokio::time::sleep(TICK));
         let mut armed = None;
         // Frames may have arrived in the same packet as `connection.open`.

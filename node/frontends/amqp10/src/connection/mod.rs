@@ -8,7 +8,6 @@ mod running;
 mod sasl;
 mod transport;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -62,7 +61,7 @@ pub async fn serve(mut transport: Transport, broker: Arc<Broker>, settings: Arc<
 impl OpenConnection for Running {
     type End = End;
 
-    fn run(&mut self) -> impl Future<Output = Result<Infallible, End>> + Send {
+    fn run(&mut self) -> impl Future<Output = Result<!, End>> + Send {
         self.work()
     }
 

@@ -1,6 +1,5 @@
 //! An open connection: its state and its event loop.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -109,7 +108,7 @@ impl Running {
         }
     }
 
-    pub(super) async fn work(&mut self) -> Result<Infallible, End> {
+    pub(super) async fn work(&mut self) -> Result<!, End> {
         let mut timer = std::pin::pin!(tokio::time::sleep(TICK));
         self.alarm = !self.gate.blockers().is_empty();
 

@@ -1,7 +1,7 @@
 //! Checks, routes and publishes incoming messages.
 
 use bytes::{Buf, Bytes, BytesMut};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use warren_broker::error::Refusal;
 use warren_broker::{Attributes, BrokerError, PublishOptions, Publisher, QueuedMessage, Route};
 use warren_proto::amqp10::address::{Address, MAX_NAME};
@@ -128,9 +128,9 @@ fn route(
     Ok((message.head().clone(), route))
 }
 
-fn routing_keys<'a>(first: &'a str, sections: &Sections<'a>) -> Result<SmallVec<[&'a [u8]; 4]>, Fault> {
+fn routing_keys<'a>(first: &'a str, sections: &Sections<'a>) -> Result<SmallVec<&'a [u8], 4>, Fault> {
     let invalid = || Fault::invalid("annotation 'x-cc' must be a list of strings");
-    let mut keys: SmallVec<[&[u8]; 4]> = smallvec![first.as_bytes()];
+    let mut keys: SmallVec<&[u8], 4> = SmallVec::from([first.as_bytes()]);
     match sections.annotations.get(CC_ANNOTATION) {
         None => {}
         Some(Value::List(list)) => {

@@ -25,7 +25,6 @@ mod timer;
 mod waiting;
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -155,7 +154,7 @@ impl Drop for Registration {
 impl OpenConnection for Connection {
     type End = End;
 
-    fn run(&mut self) -> impl Future<Output = Result<Infallible, End>> + Send {
+    fn run(&mut self) -> impl Future<Output = Result<!, End>> + Send {
         self.work()
     }
 

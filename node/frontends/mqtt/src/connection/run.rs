@@ -1,6 +1,5 @@
 //! The event loop of an open connection.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
@@ -39,7 +38,7 @@ enum Wake {
 }
 
 impl Connection {
-    pub(super) async fn work(&mut self) -> Result<Infallible, End> {
+    pub(super) async fn work(&mut self) -> Result<!, End> {
         let mut timer = std::pin::pin!(tokio::time::sleep_until(self.next_tick()));
 
         // The client may have sent packets behind its CONNECT.

@@ -11,7 +11,6 @@ mod subscribe;
 mod transaction;
 
 use std::collections::{HashMap, VecDeque};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -132,7 +131,7 @@ impl Connection {
 impl OpenConnection for Connection {
     type End = End;
 
-    async fn run(&mut self) -> Result<Infallible, End> {
+    async fn run(&mut self) -> Result<!, End> {
         loop {
             if !self.socket.transport.input.is_empty() {
                 // Boxed, so that an idle connection does not carry the state of every request.

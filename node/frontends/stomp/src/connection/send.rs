@@ -4,7 +4,7 @@ use bytes::Bytes;
 use warren_broker::operations::{QueueDeclared, QueueSpec};
 use warren_broker::{Attributes, PublishOptions, QueuedMessage, Route};
 use warren_proto::amqp091::{Properties, PropertiesRef};
-use warren_proto::message::{Message, parse_expiration};
+use warren_proto::message::{Format, Message, parse_expiration};
 use warren_proto::stomp::{Destination, Frame, Headers, InvalidHeader, properties};
 
 use super::{Connection, Scratch};
@@ -94,12 +94,11 @@ impl Connection {
         envelope.properties.encode(block);
         let properties = PropertiesRef::locate(block).unwrap_or(PropertiesRef::EMPTY);
         let (exchange, key) = envelope.destination.address(&self.stomp.settings.topic_exchange);
-        self.publisher.check_readable(key.as_bytes(), &properties)?;
         let route = self.publisher.route(exchange, &[key.as_bytes()], Some(&properties))?;
         if arena.capacity() == 0 {
             arena.reserve(ARENA);
         }
-        let message = Message::published(self.publisher.format(), arena, exchange, key.as_bytes(), block, false, body);
+        let message = Message::published(Format::Annotated, arena, exchange, key.as_bytes(), block, false, body);
         let message = QueuedMessage {
             head: message.head().clone(),
             body: message.body().clone(),

@@ -94,7 +94,7 @@ impl Worker {
         self.cx.router.history.record(&route.history, message.head(), message.body());
         match route.queues {
             Ok(queues) => {
-                let targets: SmallVec<[GroupId; 4]> = queues.iter().map(|queue| queue.group).collect();
+                let targets: SmallVec<GroupId, 4> = queues.iter().map(|queue| queue.group).collect();
                 self.count_death(letter, Treatment::AtMostOnce);
                 self.link.route(id, &targets);
                 self.link.keep(letter.position, content);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
-use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
@@ -98,9 +97,9 @@ impl Worker {
         sent > 0
     }
 
-    /// Whether envelopes carry stamps, by which targets recognise repeats. 
+    /// Whether envelopes carry stamps, by which targets recognise repeats.
     fn uses_stamps(&self) -> bool {
-        self.cx.is_replicated  && !Defect::UnstampedCopies.is_injected()
+        self.cx.is_replicated && !Defect::UnstampedCopies.is_injected()
     }
 
     /// Redirects the envelopes of a deleted target to the queue that now has its name. If there is no such queue, the

@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use warren_cluster::feature_flags::Release;
 use warren_cluster::policy;
 use warren_env::time::Instant;
 use warren_metastore::records::Queue;

@@ -1,11 +1,10 @@
 //! The classic host's side of a [handover](warren_queues::handover).
 
 use warren_classic_store::{Store, StoreError};
-use warren_cluster::feature_flags::Release;
 use warren_proto::ids::GroupId;
 use warren_queues::classic::{Machine, Overview};
 use warren_queues::handover::{Backlog, Copies, NotCopied};
-use warren_queues::{Drops, RecentPurges, quorum};
+use warren_queues::{RecentPurges, quorum};
 
 use super::ClassicHost;
 use super::queue::Phase;

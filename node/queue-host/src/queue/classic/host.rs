@@ -8,7 +8,6 @@ use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use warren_classic_store::{JOURNAL, Recovered, Store, StoreConfig, StoreError, StoreStats};
 use warren_cluster::clock::now_ms;
-use warren_cluster::feature_flags::Release;
 use warren_cluster::policy;
 use warren_env::random;
 use warren_metastore::records::Queue;

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use warren_classic_store::Store;
-use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::records::{Queue, QueueKind, Stored};
 use warren_proto::ids::{GroupId, Reference, SessionRef};

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 use warren_classic_store::NewMessage;
-use warren_cluster::feature_flags::Release;
 use warren_metastore::records::MqttShare;
 use warren_proto::ids::SessionRef;
 use warren_proto::message::head_is_durable;
@@ -19,7 +18,7 @@ use crate::queue::protocol::{EnqueueOutcome, QueueEvent, QueuedMessage};
 use crate::queue::put::Mark;
 
 /// First and last sequence number of each run of publishes with the same outcome.
-type OutcomeRuns = SmallVec<[(u64, u64, EnqueueOutcome); 1]>;
+type OutcomeRuns = SmallVec<(u64, u64, EnqueueOutcome), 1>;
 
 impl ClassicQueue {
     /// Whether persistent messages must outlast a restart. The queue of an MQTT shared subscription can become durable
@@ -55,7 +54,7 @@ impl ClassicQueue {
             let message = Content { head_size: head.len() as u32, body_size: body.len() as u32, durable };
             let publish =
                 Publish { origin, content: message, attributes: *attributes, handling, redelivered: may_repeat };
-            let published = match (mark.and_then(|mark| mark.put), stamp) {
+            let published = match (mark.map(|mark| mark.put), stamp) {
                 (Some(put), _) => state.machine.put(now_ms, publish, put, &mut state.events),
                 (None, Some(stamp)) => state.machine.enqueue_stamped(now_ms, publish, stamp, &mut state.events),
                 (None, None) => state.machine.enqueue(now_ms, publish, &mut state.events),

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_cluster::clock::now_ms;
-use warren_cluster::feature_flags::Release;
 use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::classic::{Attach, ConsumerTimeout, Response};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, Origin};
@@ -61,11 +60,7 @@ impl ClassicQueue {
                 }
                 QueueItem::Stat { correlation, renew } => {
                     let evictions = self.cx.queue_transport.evictions();
-                    let mut stats = if renew  {
-                        counts(state, evictions)
-                    } else {
-                        stats(state, evictions)
-                    };
+                    let mut stats = if renew { counts(state, evictions) } else { stats(state, evictions) };
                     if renew {
                         state.machine.renew(now_ms);
                     } else {
@@ -191,7 +186,6 @@ fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRe
             }
             Response::Ok
         }
-        QueueRequest::Purge => Response::Purged { count: machine.purge() },
         QueueRequest::PurgeOnce { id } => {
             let count = purges.get(id).unwrap_or_else(|| {
                 let count = machine.purge();

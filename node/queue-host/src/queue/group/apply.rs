@@ -81,13 +81,6 @@ impl QuorumMachine {
             None => replica.fx.clear(),
         }
     }
-
-    /// Has the leader compare the queue's settings before it appends anything else.
-    pub(super) fn reconfigure(&mut self) {
-        if let Some(leader) = &mut self.leader {
-            leader.settings().compare_soon();
-        }
-    }
 }
 
 /// Whether an operation is a publish from another queue's outbox.

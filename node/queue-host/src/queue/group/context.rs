@@ -54,7 +54,6 @@ pub trait GroupMetadata: Send + Sync {
     /// Whether every node of the cluster supports a machine version.
     fn all_nodes_support(&self, version: MachineVersion) -> bool;
 
-
     /// Whether the group's queue is gone.
     fn is_deleted(&self, group: GroupId) -> bool;
 

@@ -74,9 +74,8 @@ impl Content for QuorumMachine {
         Some(Comparison { entries, skips_departures, next_offset: None })
     }
 
-    fn install(&mut self, state: &[u8], version: MachineVersion, cx: &GroupCx<'_>) {
+    fn install(&mut self, state: &[u8], _: MachineVersion, cx: &GroupCx<'_>) {
         self.replica.queue = Queue::decode_state(state).expect("the state was decoded before");
-        self.replica.version = version;
         self.replica.charge_keys(cx);
         // Dropping the pins makes open scans of the old state fail. Their references may name other messages now.
         self.replica.pins = Default::default();
@@ -84,7 +83,6 @@ impl Content for QuorumMachine {
 
     fn promote(&mut self, entry: &Applied, kept: Kept, shift_ms: i64) {
         self.replica.queue.promote(&meta_of(entry), kept.settled, kept.moved, shift_ms);
-        self.replica.version = entry.version;
     }
 
     fn await_routes(&mut self, promotion: &Applied) {

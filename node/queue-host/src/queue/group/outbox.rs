@@ -142,7 +142,7 @@ impl QuorumMachine {
             || replica.is_deleted()
             || replica.queue.config().dead_letter.is_some()
             || replica.queue.may_have_results();
-        let is_closed = replica.queue.closed().is_some() ;
+        let is_closed = replica.queue.closed().is_some();
         (may_owe && self.has_custody()).then_some(DrainProgress {
             messages,
             is_closed,

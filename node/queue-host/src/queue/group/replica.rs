@@ -53,7 +53,6 @@ pub(super) struct Declared {
 
 impl Declared {
     fn of_quorum_queue(arguments: &FieldTable, priority_mode: PriorityMode) -> Self {
-
         Declared {
             priority_mode,
             hold: policy::hold(arguments),

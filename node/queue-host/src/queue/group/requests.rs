@@ -112,7 +112,6 @@ pub(crate) fn command(from: SessionRef, request: QueueRequest) -> Command {
             deliver_at_ms: modification.deliver_at_ms.map(warren_cluster::clock::from_wall),
             annotations: modification.annotations,
         })),
-        QueueRequest::Purge => Command::Purge,
         QueueRequest::PurgeOnce { id } => Command::PurgeOnce { id },
         QueueRequest::Sent { .. }
         | QueueRequest::Withhold { .. }

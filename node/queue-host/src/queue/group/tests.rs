@@ -290,12 +290,9 @@ async fn a_leader_corrects_what_its_queue_believes_of_sessions() {
 }
 
 #[tokio::test]
-async fn a_leader_that_steps_down_invites_a_retry_only_of_commands_that_can_be_repeated() {
+async fn a_leader_that_steps_down_invites_a_retry_of_its_commands() {
     let mut f = Fixture::new(Role::Leader).await;
-    let items = vec![
-        QueueItem::Command { correlation: 1, request: QueueRequest::Purge },
-        QueueItem::Command { correlation: 2, request: QueueRequest::Register },
-    ];
+    let items = vec![QueueItem::Command { correlation: 2, request: QueueRequest::Register }];
     f.prepare(GroupRequest::Session(ToQueue::new(GROUP, f.session, items)));
     let cx = f.cx();
     f.member.proposed(Ok((1, 1)), &cx);
@@ -351,7 +348,7 @@ async fn the_first_request_after_a_wait_for_the_metadata_meets_the_new_settings(
 
     f.metadata.missing.lock().clear();
     let (cx, session) = (f.cx(), f.session);
-    let purge = QueueItem::Command { correlation: 1, request: QueueRequest::Purge };
+    let purge = QueueItem::Command { correlation: 1, request: QueueRequest::PurgeOnce { id: 1 } };
     let asked = f.appended(|member, out| {
         let to = ToQueue::new(GROUP, session, vec![purge]);
         member.prepare(GroupRequest::Session(to), out, &cx);
@@ -383,12 +380,12 @@ async fn a_leader_appends_the_configuration_that_the_metadata_says_until_the_que
     f.member.role_changed(&cx);
     assert_eq!(f.member.wake_at(), Some(0));
     let session = f.session;
-    let purge = QueueItem::Command { correlation: 1, request: QueueRequest::Purge };
+    let purge = QueueItem::Command { correlation: 1, request: QueueRequest::PurgeOnce { id: 1 } };
     let asked = f.appended(|member, out| {
         let to = ToQueue::new(GROUP, session, vec![purge]);
         member.prepare(GroupRequest::Session(to), out, &cx);
     });
-    assert_eq!(asked, [Command::UpdateConfig(limit(4)), Command::Purge]);
+    assert_eq!(asked, [Command::UpdateConfig(limit(4)), Command::PurgeOnce { id: 1 }]);
     f.member.proposed(Ok((2, 1)), &cx);
     f.member.role_changed(&cx);
     assert_eq!(f.tick(), [Command::UpdateConfig(limit(4))]);

@@ -1,6 +1,5 @@
 //! Decides whether the log should keep a stream's entries in blob files, which its segments then share.
 
-use warren_cluster::feature_flags::Release;
 use warren_queues::stream::Effect;
 use warren_raft::log_store::MIN_BLOB_BYTES;
 use warren_raft::machine::GroupCx;
@@ -37,8 +36,7 @@ impl StreamMachine {
             // retention does not count.
             && bytes >= entry_bytes as u64 / 8 * 7
             && self.stream.config().segment_bytes >= MIN_SEGMENT_BYTES
-            && replica.store.can_link()
-            ;
+            && replica.store.can_link();
         cx.entries.want_blobs(cx.group, wanted);
     }
 }

@@ -2,7 +2,6 @@
 
 use bytes::BytesMut;
 use warren_cluster::clock::WALL_TOLERANCE_MS;
-use warren_cluster::feature_flags::Release;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::SessionRef;
 use warren_proto::message::RecordPrefix;
@@ -74,7 +73,7 @@ impl StreamMachine {
         if measured_ms.abs_diff(self.leader.wall_offset_ms) > WALL_TOLERANCE_MS {
             self.leader.wall_offset_ms = measured_ms;
         }
-        if self.leader.wall_offset_ms != 0  {
+        if self.leader.wall_offset_ms != 0 {
             push(out, |out| encode_wall_offset(self.leader.wall_offset_ms, out));
         }
     }

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use warren_cluster::feature_flags::Release;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 

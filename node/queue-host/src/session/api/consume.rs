@@ -116,7 +116,7 @@ impl Session {
 
     /// Claims the deferred messages of a quorum queue for a consumer that grants credit, by the digests of their tokens.
     /// The next flush sends the claim ahead of any new credit. [`Output::Failed`] follows if the queue's machine version
-    /// has no claims. 
+    /// has no claims.
     ///
     /// [`Output::Failed`]: crate::session::Output::Failed
     pub fn claim(&mut self, tag: &[u8], tokens: Vec<Key>) {

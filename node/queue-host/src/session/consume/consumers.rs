@@ -72,7 +72,7 @@ impl Consumers {
     }
 
     pub fn remove_of(&mut self, group: GroupId) {
-        let numbers: SmallVec<[usize; 4]> = self.of(group).map(|(number, _)| number).collect();
+        let numbers: SmallVec<usize, 4> = self.of(group).map(|(number, _)| number).collect();
         for number in numbers {
             // Free the tag too. It is still registered if the consumer subscribed after the session learned that the
             // queue was deleted.

@@ -4,7 +4,6 @@
 //! when a publish is sent, and a fanout proceeds a few queues at a time. The budget always lets a session with nothing
 //! in flight send to one queue, so a session that waits for the budget always has a reply coming that wakes it.
 
-use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
@@ -119,9 +118,8 @@ impl Driver {
         let scale = link_scale.max(self.router.disk.window_scale());
         stream.scale_window(scale, self.router.sessions().budget().publishes.limit() / 2);
 
-        let marks_retried = self.options.retries_refused
-            && matches!(stream.target().kind, QueueKind::Classic | QueueKind::Quorum)
-            ;
+        let marks_retried =
+            self.options.retries_refused && matches!(stream.target().kind, QueueKind::Classic | QueueKind::Quorum);
 
         let mut events = Events::new();
         while let Some((leader, mut request)) = stream.poll_transmit(now, &*self.router, &mut events) {

@@ -122,7 +122,7 @@ impl SendAdmission {
         window.advance(Instant::now(), router.queue_transport().window_scale() as u32);
         window.share_disk(router.disk.window_scale(), tenants);
         change(&mut window);
-        let granted: SmallVec<[Waiter; 4]> = std::iter::from_fn(|| window.grant_turn()).collect();
+        let granted: SmallVec<Waiter, 4> = std::iter::from_fn(|| window.grant_turn()).collect();
         let has_turn = window.has_turn(me);
         drop(window);
 

@@ -180,11 +180,6 @@ impl SendBuffer {
         self.bytes + self.commands.iter().map(PendingCommand::message_bytes).sum::<usize>()
     }
 
-    /// The index of the next publish to send.
-    pub(super) fn cursor(&self) -> u64 {
-        self.cursor
-    }
-
     /// The index of the first publish that was never sent.
     pub(super) fn high_water(&self) -> u64 {
         self.high_water

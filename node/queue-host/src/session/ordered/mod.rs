@@ -81,7 +81,7 @@ pub(super) enum Event {
 }
 
 /// The events of one call. Nearly always there is at most one.
-pub(super) type Events = SmallVec<[Event; 2]>;
+pub(super) type Events = SmallVec<Event, 2>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {

@@ -67,7 +67,6 @@ impl OrderedStream {
             | QueueEvent::Eol => {}
         }
 
-
         // Restart the timer only if the oldest operation was answered. If any reply restarted it, steady traffic would
         // hide a lost reply forever.
         if self.buffer.oldest() != oldest {

@@ -20,7 +20,7 @@ const BATCH_BYTES: usize = 60 << 10;
 
 /// Consecutive messages for the same mailboxes.
 struct Run {
-    mailboxes: SmallVec<[(NodeId, GroupId); 2]>,
+    mailboxes: SmallVec<(NodeId, GroupId), 2>,
     batch: Vec<u8>,
 }
 

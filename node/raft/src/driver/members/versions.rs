@@ -65,8 +65,7 @@ impl MemberVersions {
             highest = highest.min(max);
         }
         let target = MachineVersion(highest);
-        (target > replica.state.version && highest >= lowest )
-            .then_some(target)
+        (target > replica.state.version && highest >= lowest).then_some(target)
     }
 }
 

@@ -103,7 +103,7 @@ impl Node {
         let caller = Context { user: Principal::system("definitions"), vhost: vhost.into(), connection: 0 };
         let queue = self.broker.topology().plan_queue(&caller, QueueKind::Classic, &spec);
         let former = &definition["warren_former_arguments"];
-        let queue = with_former_sets(queue, former, self.broker.feature_flags()).map_err(NodeError::internal)?;
+        let queue = with_former_sets(queue, former).map_err(NodeError::internal)?;
         self.broker.metadata().write(queue.create_if_absent()).await?;
         Ok(())
     }

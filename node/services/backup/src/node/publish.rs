@@ -159,7 +159,7 @@ impl Node {
         if item.state() == State::Unknown {
             moved = moved.with_asked_delay(target, now_ms);
         }
-        Ok(moved.into_put(target.kind, put, self.broker.feature_flags(), now_ms))
+        Ok(moved.into_put(target.kind, put, now_ms))
     }
 
     pub(super) async fn publish(&self, target: &Arc<QueueTarget>, messages: Vec<QueuedMessage>) -> Result<(), Error> {

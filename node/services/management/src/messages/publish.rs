@@ -11,7 +11,7 @@ use warren_broker::{
     Attributes, Broker, EventReceiver, PublishOptions, Publisher, QueuedMessage, Route, Session, SessionEvent,
 };
 use warren_proto::amqp091::PropertiesRef;
-use warren_proto::message::{KeysHeader, Message, keys_in, parse_expiration};
+use warren_proto::message::{Format, KeysHeader, Message, keys_in, parse_expiration};
 
 use super::{CONFIRM_TIMEOUT, open_session, properties};
 use crate::{Code, Error, Result};
@@ -80,7 +80,7 @@ async fn prepare(
     let attributes = Attributes { delivery_count: 0, priority: properties.priority(), ttl_ms };
     let has_bcc = properties.headers().is_some_and(|headers| headers.get(KeysHeader::Bcc.name()).is_some());
     let message =
-        Message::published(publisher.format(), &mut BytesMut::new(), exchange, keys[0], &block, has_bcc, payload);
+        Message::published(Format::Annotated, &mut BytesMut::new(), exchange, keys[0], &block, has_bcc, payload);
     Ok((route, QueuedMessage { head: message.head().clone(), body: message.body().clone(), attributes }))
 }
 

@@ -1,7 +1,5 @@
 //! The online migration from the legacy metadata store.
 
-use std::convert::Infallible;
-
 use serde::Serialize;
 use warren_broker::Broker;
 
@@ -37,7 +35,7 @@ pub async fn with_progress<T>(broker: &Broker, progress: &Progress, work: impl F
     }
 }
 
-async fn report(broker: &Broker, progress: &Progress) -> Infallible {
+async fn report(broker: &Broker, progress: &Progress) -> ! {
     loop {
         tokio::time::sleep(progress::INTERVAL).await;
         let status = broker.legacy().migration_status().await;

@@ -1,6 +1,5 @@
 //! Removing a stopped node from the cluster for good.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -174,7 +173,7 @@ async fn request_vote(broker: &Broker, name: &str) -> bool {
         .is_ok()
 }
 
-async fn renew_vote(broker: &Broker, name: &str) -> Infallible {
+async fn renew_vote(broker: &Broker, name: &str) -> ! {
     loop {
         tokio::time::sleep(VOTE_RENEWAL).await;
         request_vote(broker, name).await;

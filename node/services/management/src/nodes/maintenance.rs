@@ -1,6 +1,5 @@
 //! Maintenance mode, and suspending the client listeners.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -154,7 +153,7 @@ pub async fn revive(process: &(impl Drainable + ?Sized), actor: &Actor) -> Resul
 
 /// Keeps the node in its stored state: the write of a `drain` or `revive` that timed out may still commit.
 #[warren_env::boxed]
-pub async fn follow(process: &(impl Drainable + ?Sized)) -> Infallible {
+pub async fn follow(process: &(impl Drainable + ?Sized)) -> ! {
     loop {
         warren_env::tick::sleep(FOLLOW_INTERVAL).await;
         if let Err(error) = apply_stored_state(process).await {

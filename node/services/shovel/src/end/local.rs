@@ -157,7 +157,6 @@ impl Local {
             return Err(Error::TooLarge(message.body_size()));
         }
         if self.cached.0 != message.head() || !self.publisher.may_reuse(&self.cached.1) {
-            self.publisher.check_readable(message.routing_key(), &message.properties())?;
             match self.route(message) {
                 // The pump offers the message again after the next `wait`.
                 Err(_) if self.publisher.awaits_backend() => return Ok(None),

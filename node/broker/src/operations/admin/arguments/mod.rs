@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use warren_cluster::events::{Attributed, Requester};
+use warren_cluster::feature_flags::FlagRequired;
 use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
-use warren_cluster::feature_flags::{FlagRequired, Release};
 use warren_cluster::field_json::encoded;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::warn_of_fallback;
 use warren_metastore::projections::{Policies, QueueTarget};
-use warren_metastore::records::{Queue, QueueKind, Stored};
+use warren_metastore::records::{Queue, Stored};
 use warren_metastore::tree::MetaError;
 use warren_proto::table::{FieldTable, FieldValue};
 
@@ -149,13 +149,10 @@ impl Broker {
     }
 
     fn check_flags_for_arguments(&self) -> Result<(), FlagRequired> {
-        let feature = "changing a queue's arguments";
-        self.flags.require(Release::V0_8, feature)?;
-
         // The legacy store does not tell a new leader that it is behind, and can forget a change after a partition.
         // Either would bring back a former limit, which drops messages.
         if self.metadata.is_legacy() {
-            return Err(FlagRequired { feature: feature.to_owned(), flag: KHEPRI_DB });
+            return Err(FlagRequired { feature: "changing a queue's arguments".to_owned(), flag: KHEPRI_DB });
         }
         Ok(())
     }
@@ -164,11 +161,7 @@ impl Broker {
     fn check_as_declare(&self, stored: &Queue, plan: &Plan) -> Result<(), AdminError> {
         let named = Named { vhost: &stored.vhost, name: &stored.name };
         let wanted = table(&plan.queue.arguments);
-        arguments::check(stored.kind, &arguments::to_check(&wanted, &self.flags), named)?;
-        arguments::check_flags(stored.kind, &wanted, &self.flags)?;
-        if stored.kind == QueueKind::Quorum {
-            arguments::check_version(&wanted, self.supported_version(stored), named)?;
-        }
+        arguments::check(stored.kind, &wanted, named)?;
 
         let known = arguments::unusable(stored.kind, &table(&stored.arguments), named);
         let mut unusable = arguments::unusable(stored.kind, &wanted, named).into_iter();

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 use warren_cluster::field_json;
 use warren_cluster::policy::settings::Setting;
-use warren_cluster::policy::{ATOMIC_COMMIT_KEY, EffectiveSettings, Risk, predates_options, protector};
+use warren_cluster::policy::{ATOMIC_COMMIT_KEY, EffectiveSettings, Risk, protector};
 use warren_metastore::projections::Applied;
 use warren_metastore::records::{Conversion, MqttShare, Queue, QueueKind, Stored};
 use warren_proto::table::{FieldTable, FieldValue};
@@ -33,8 +33,6 @@ pub enum Refusal {
     TooLong(String),
     #[error("a new value is invalid ({0})")]
     Unusable(String),
-    #[error("it was created before machine version 6, so 'x-overflow' cannot be reject-publish-dlx: use a policy")]
-    OutdatedOverflow,
     #[error("it has {MAX_FORMER_SETS} former sets of arguments: run forget_arguments once no program declares them")]
     TooManyFormerSets,
     #[error("the change {0}, so it needs --force")]
@@ -96,7 +94,7 @@ impl Plan {
                 continue;
             }
 
-            check_argument(stored, name, value)?;
+            check_argument(name, value)?;
             match value {
                 FieldValue::Void => drop(arguments.remove(name)),
                 value => arguments.set(name, value.clone()),
@@ -158,11 +156,10 @@ pub(super) fn check_state(queue: &Queue) -> Result<(), Refusal> {
     states.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, state)| Err(Refusal::State(state)))
 }
 
-fn check_argument(queue: &Queue, name: &str, value: &FieldValue) -> Result<(), Refusal> {
+fn check_argument(name: &str, value: &FieldValue) -> Result<(), Refusal> {
     match value.as_str() {
         _ if !Setting::is_changeable(name) => Err(Refusal::Fixed(name.to_owned())),
         Some(text) if text.len() > MAX_NAME => Err(Refusal::TooLong(name.to_owned())),
-        Some("reject-publish-dlx") if name == "x-overflow" && predates_options(queue) => Err(Refusal::OutdatedOverflow),
         _ => Ok(()),
     }
 }
@@ -233,12 +230,6 @@ mod tests {
             assert_eq!(plan.risk(), risk, "{patch}");
         }
         assert_eq!(plan(&stored, json!({"x-max-length": 10})).unwrap().risk(), Some(Risk::Eviction));
-    }
-
-    #[test]
-    fn an_older_queue_refuses_the_overflow_that_it_would_ignore() {
-        let older = Queue { machine_version: 5, ..queue(json!({})) };
-        assert_eq!(plan(&older, json!({"x-overflow": "reject-publish-dlx"})).unwrap_err(), Refusal::OutdatedOverflow);
     }
 
     #[test]

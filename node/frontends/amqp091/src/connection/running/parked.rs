@@ -17,7 +17,7 @@ impl Running {
         if self.parked.is_empty() {
             return Ok(());
         }
-        for number in self.parked.keys().copied().collect::<SmallVec<[u16; 8]>>() {
+        for number in self.parked.keys().copied().collect::<SmallVec<u16, 8>>() {
             let Some(Slot::Open(channel)) = self.channels.get_mut(&number) else { continue };
             // Pause the commit of an on-disk transaction while the output is full. The commit would otherwise move its
             // unroutable messages from the disk into an output buffer that the client is not reading.

@@ -79,7 +79,7 @@ impl Expiry {
             return;
         }
 
-        let undecided =  !replica.queue.is_expired();
+        let undecided = !replica.queue.is_expired();
         // A queue that has applied nothing has no time of last activity yet. Any command sets it.
         if undecided || replica.queue.overview().last_active_ms == 0 {
             self.attempted_at = cx.now_ms;

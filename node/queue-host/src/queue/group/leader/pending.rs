@@ -24,8 +24,6 @@ pub(super) struct Awaited {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Awaits {
     Reply,
-    /// The reply to a command that must not be sent twice.
-    ReplyWithoutRetry,
     /// The state of this consumer's credit.
     Credit(ConsumerKey),
     /// The first message id that is valid for this consumer after a `Withhold`.
@@ -124,10 +122,7 @@ impl Pending {
 
     /// Tells the waiting sessions that this member no longer leads.
     pub fn abandon(self, replica: &Replica, cx: &GroupCx<'_>) {
-        let commands = self.awaited.into_iter().flat_map(|entry| entry.replies);
-        // Send nothing for a command that must not be repeated. The next leader may still commit it, and `NotLeader`
-        // would cause a retry.
-        for awaited in commands.filter(|awaited| awaited.awaits != Awaits::ReplyWithoutRetry) {
+        for awaited in self.awaited.into_iter().flat_map(|entry| entry.replies) {
             replica.send_event(awaited.session, cx, not_leader(cx.leader, vec![awaited.correlation], None, false));
         }
     }

@@ -51,9 +51,9 @@ impl Leader {
             return encoder.encode_stamped(origin, stamp, attributes, handling.as_ref(), [head, &body[..]], out);
         }
 
-        // A message marked as retried comes from a shovel or a federation link. 
+        // A message marked as retried comes from a shovel or a federation link.
         let (is_retried, head) = Mark::split_retried(head);
-        if is_retried  {
+        if is_retried {
             let asked = Directives::of(head).and_then(|directives| self.handling(replica, &directives, cx));
             return encoder.encode_put(origin, attributes, (&asked.unwrap_or_default(), Put::Retried), head, body, out);
         }
@@ -65,7 +65,7 @@ impl Leader {
         }
 
         // All other messages are ordinary publishes.
-        if  let Some(directives) = &Directives::of(head)
+        if let Some(directives) = &Directives::of(head)
             && let Some(handling) = self.handling(replica, directives, cx)
         {
             return encoder.encode_handled(origin, attributes, &handling, head, body, out);
@@ -140,7 +140,7 @@ impl Leader {
                 handling.not_before_ms = (due_at_ms > 0).then(|| in_group_time(due_at_ms, cx));
                 Via::Put(put)
             }
-            (None, None) if is_retried  => Via::Put(Put::Retried),
+            (None, None) if is_retried => Via::Put(Put::Retried),
             (None, None) => Via::Client,
         };
 

@@ -102,7 +102,6 @@ impl Leader {
             return self.append_operation(replica, &operation, (from, *correlation), out, cx);
         }
 
-        let idempotent = item.is_idempotent();
         match item {
             QueueItem::Publishes { first_seq, messages, .. } => {
                 let mut staged = Staged { session: from, first_seq, count: 0 };
@@ -159,8 +158,7 @@ impl Leader {
                 }
                 let awaits = match request {
                     QueueRequest::Credit { key, .. } => Awaits::Credit(ConsumerKey(key.0)),
-                    _ if idempotent => Awaits::Reply,
-                    _ => Awaits::ReplyWithoutRetry,
+                    _ => Awaits::Reply,
                 };
                 // Before machine version 9, a message with a deferral token is only delayed.
                 let token = match &request {
@@ -182,7 +180,7 @@ impl Leader {
                     (command, _) => self.append_awaited(replica, &command, (from, correlation), awaits, out, cx),
                 }
             }
-            QueueItem::Stat { correlation, renew: true } if  self.may_expire(replica) => {
+            QueueItem::Stat { correlation, renew: true } if self.may_expire(replica) => {
                 self.append_awaited(replica, &Command::Renew, (from, correlation), Awaits::Stats, out, cx);
             }
             QueueItem::Stat { correlation, renew } => replica.send_stats(from, correlation, renew, cx),

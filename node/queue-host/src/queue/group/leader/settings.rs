@@ -8,8 +8,8 @@ use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, Reference};
 use warren_queues::quorum::{
-    ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, 
-    Mirroring, Operation, Options, PriorityMode,
+    ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, Mirroring, Operation, Options,
+    PriorityMode,
 };
 use warren_raft::defect::Defect;
 use warren_raft::machine::GroupCx;
@@ -82,7 +82,7 @@ impl SettingsSync {
     }
 
     /// Has the settings compared before the next request.
-    pub fn compare_soon(&mut self) {
+    fn compare_soon(&mut self) {
         self.due_at = 0;
     }
 
@@ -219,7 +219,6 @@ impl SettingsSync {
     }
 
     fn append(&mut self, setting: Setting, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-
         match Encoder::for_group(out.effective()).encode_operation(&setting.operation(), out) {
             Ok(_) => tracing::debug!(group = %cx.group, ?setting, "appended queue setting"),
             Err(EncodeError::BatchFull) => return self.compare_soon(),
@@ -248,7 +247,7 @@ impl QuorumMachine {
         // With nothing appended, settings are compared with the applied state.
         let applied = SettingsSync::default();
         let wanted = applied.wanted(&self.replica, Some(known));
-        wanted.iter().all(|setting|  applied.is_set(&self.replica, setting))
+        wanted.iter().all(|setting| applied.is_set(&self.replica, setting))
     }
 }
 

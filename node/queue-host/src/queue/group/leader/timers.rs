@@ -58,15 +58,11 @@ impl Leader {
         if is_paused(replica) {
             return Some(self.rechecked_at + RECHECK_MS);
         }
-        if !self.follow_ups.is_empty()
-            || self.settings.is_urgent()
-        {
+        if !self.follow_ups.is_empty() || self.settings.is_urgent() {
             return Some(0);
         }
 
-        let lost_worker = self.outbox.worker().has_failed()
-            || self.results.worker().has_failed()
-            ;
+        let lost_worker = self.outbox.worker().has_failed() || self.results.worker().has_failed();
         let at_work = replica.queue.sessions().next().is_some() || lost_worker || replica.snapshots.has_kept_pinned();
         let recheck = at_work.then_some(self.rechecked_at + RESTING_RECHECK_MS);
         let unused = self.expiry.due_at(replica, &self.settings);

@@ -1,4 +1,4 @@
-//! Consumers that grant credit. 
+//! Consumers that grant credit.
 
 use std::sync::Arc;
 

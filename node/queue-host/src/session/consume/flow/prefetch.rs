@@ -4,7 +4,6 @@
 //! the [window](super::window) is full, the consumers are therefore *withheld*: their queues take back what the client
 //! has not seen, and serve other consumers. Once there is room, they attach again, in turn.
 
-use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
@@ -93,7 +92,7 @@ impl Consuming {
     pub(in crate::session::consume) fn withhold(&mut self, driver: &mut Driver, number: u32) -> bool {
         let consumer = &mut self.consumers[number as usize];
         let Some(stream) = driver.streams.get_mut(&consumer.group) else { return false };
-        let is_supported = stream.target().kind == QueueKind::Classic ;
+        let is_supported = stream.target().kind == QueueKind::Classic;
         // Skip a consumer with an unanswered attach, because the reply may change the key that `Withhold` names.
         if !is_supported || !consumer.shares_window || consumer.is_withheld || consumer.attaching.is_some() {
             return false;

@@ -1,6 +1,5 @@
 //! Shares a shovel's [`Cursor`] between its pumps, and saves the position in the metadata.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -114,7 +113,7 @@ impl Tracker {
     }
 
     /// Saves the position whenever it has changed. Costs nothing while it does not.
-    pub async fn keep_saved(&self, worker: &Worker) -> Infallible {
+    pub async fn keep_saved(&self, worker: &Worker) -> ! {
         loop {
             match self.save(worker).await {
                 Save::Done => self.changed.notified().await,
