@@ -67,7 +67,8 @@ class IdentityProvider {
       renderError: (context, error) => (context.body = error),
       features: {
         devInteractions: { enabled: false },
-        revocation: { enabled: true },
+        // The default policy prints a notice on standard output, where only the verdict may be.
+        revocation: { enabled: true, allowedPolicy: (_, caller, token) => token.clientId === caller.clientId },
         rpInitiatedLogout: {
           logoutSource: (context, form) => (context.body = form + confirm),
           postLogoutSuccessSource: (context) => (context.body = 'Signed out'),
