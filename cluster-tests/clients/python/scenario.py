@@ -22,6 +22,15 @@ class CheckFailed(AssertionError):
     """A check that did not hold, in words for the verdict line."""
 
 
+class Connection(pika.BlockingConnection):
+    """A connection that can still consume after the broker has closed one of its channels."""
+
+    def process_data_events(self, time_limit=0):
+        # pika 1.5 raises each earlier channel.close here, even if the refused call has already raised it.
+        self._server_channel_closures.clear()
+        super().process_data_events(time_limit)
+
+
 class Scenario:
     """One run of one program against the nodes that listen on `ports`."""
 
@@ -54,7 +63,7 @@ class Scenario:
 
     def connect(self, node=0, **overrides):
         """A connection that is closed when the program ends."""
-        connection = pika.BlockingConnection(self.parameters(node, **overrides))
+        connection = Connection(self.parameters(node, **overrides))
         self._connections.append(connection)
         return connection
 

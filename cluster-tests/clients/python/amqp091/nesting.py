@@ -11,6 +11,8 @@ def nested(depth: int) -> dict:
 
 
 def main(run: scenario.Scenario) -> None:
+    # Otherwise pika itself would refuse to encode the deepest table.
+    pika.data._MAX_FIELD_NESTING_DEPTH = 128
     channel = run.connect().channel
     entrances = {
         "queue": lambda depth: channel().queue_declare(f"q{depth}", durable=True, arguments=nested(depth)),
