@@ -4,14 +4,11 @@ import os
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from harness.wait import wait_for
 
 # In seconds. An emulated machine needs more.
 TIMEOUT = int(os.environ.get("WARREN_TEST_TIMEOUT", "120"))
-
-T = TypeVar("T")
 
 
 def run(*command: str | Path) -> str:
@@ -20,5 +17,5 @@ def run(*command: str | Path) -> str:
     return done.stdout
 
 
-def until(what: str, find: Callable[[], T]) -> T:
+def until[T](what: str, find: Callable[[], T]) -> T:
     return wait_for(what, find, TIMEOUT)

@@ -21,7 +21,7 @@ class Step:
     values: dict[str, Any]
     channel: int = 1
 
-    def is_sent_with(self, following: "Step") -> bool:
+    def is_sent_with(self, following: Step) -> bool:
         """Only the methods of one channel have an order, so only they are pipelined."""
         return "pipelined" in self.values and following.channel == self.channel
 

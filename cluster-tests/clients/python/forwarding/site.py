@@ -55,7 +55,7 @@ class Site:
     def __exit__(self, *_: object) -> None:
         self.request("DELETE", f"vhosts/{self.v}")
 
-    def sibling(self, suffix: str) -> "Site":
+    def sibling(self, suffix: str) -> Site:
         return Site(self.nodes, self.vhost + suffix)
 
     def request(self, method: str, path: str, body: Any = None, user: str = "guest:guest") -> tuple[int, Any]:

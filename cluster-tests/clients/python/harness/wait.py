@@ -2,14 +2,11 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from harness import Failed
 
 # In seconds.
 TIMEOUT = 60
-
-T = TypeVar("T")
 
 
 def eventually(condition: Callable[[], object], seconds: float = TIMEOUT, every: float = 0.05) -> bool:
@@ -22,7 +19,7 @@ def eventually(condition: Callable[[], object], seconds: float = TIMEOUT, every:
     return True
 
 
-def until(
+def until[T](
     read: Callable[[], T], holds: Callable[[T], object] = bool, *, what: str = "a condition", seconds: float = TIMEOUT, every: float = 0.1
 ) -> T:
     """Returns the first value of `read` for which `holds` is true. A failure shows the last value."""
@@ -37,7 +34,7 @@ def until(
     return latest[0]
 
 
-def wait_for(what: str, read: Callable[[], T], seconds: float = TIMEOUT, every: float = 0.1) -> T:
+def wait_for[T](what: str, read: Callable[[], T], seconds: float = TIMEOUT, every: float = 0.1) -> T:
     """Returns the first value of `read` that is true."""
     return until(read, what=what, seconds=seconds, every=every)
 

@@ -66,7 +66,7 @@ class Api:
         form = f"{head}{json.dumps(document)}\r\n--b--\r\n".encode()
         self.expect(status, "POST definitions/$", form, content_type="multipart/form-data; boundary=b")
 
-    def login(self, user: str, password: str) -> "Api":
+    def login(self, user: str, password: str) -> Api:
         reply = self.expect(200, "POST login", f"username={user}&password={password}".encode(), authorization="")
         return Api(self.port, self.vhost, self.prefix, f"Bearer {reply['token']['value']}")
 

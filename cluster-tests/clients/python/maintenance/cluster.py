@@ -31,7 +31,7 @@ def wait_for(what: str, condition: Callable[[], object]) -> None:
 
 
 class Node(nodes.Node):
-    def __init__(self, cluster: "Cluster", index: int) -> None:
+    def __init__(self, cluster: Cluster, index: int) -> None:
         name = f"w{index}@localhost"
         ports = nodes.consecutive_ports(cluster.first_port, index)
         super().__init__(cluster.binary, name, cluster.directory / name, secret=cluster.secret, **ports)
