@@ -125,7 +125,7 @@ class Pods(unittest.TestCase):
             certificate, key = site.directory / "tls.crt", site.directory / "tls.key"
             authority, authority_key = site.directory / "ca.crt", site.directory / "ca.key"
             request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"]
-            run(*request, "-subj", "/CN=authority", "-out", authority, "-keyout", authority_key)
+            run(*request, "-subj", "/CN=authority", "-addext", "keyUsage=keyCertSign", "-out", authority, "-keyout", authority_key)
             request += ["-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=DNS:*.warren-nodes.shop"]
             run(*request, "-subj", "/CN=warren", "-out", certificate, "-keyout", key, "-CA", authority, "-CAkey", authority_key)
             definitions = {

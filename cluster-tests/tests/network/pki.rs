@@ -18,7 +18,9 @@ impl Pki {
     pub fn new() -> Pki {
         let pki = Pki(tempfile::tempdir().unwrap());
         for name in ["ca", "other-ca"] {
-            pki.openssl(&format!("req -x509 {NEW_KEY} -keyout {name}.key -out {name}.pem -subj /CN={name} -days 999"));
+            let request = format!("req -x509 {NEW_KEY} -keyout {name}.key -out {name}.pem -subj /CN={name} -days 999");
+            // Python's default context refuses a root without a key usage.
+            pki.openssl(&format!("{request} -addext keyUsage=keyCertSign,cRLSign"));
         }
         pki.issue("server", "ca", 90, LOCALHOST);
         pki.issue("client", "ca", 90, "subjectAltName=DNS:first,email:app@example.com,DNS:second");
