@@ -30,7 +30,9 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let directory = PathBuf::from(env::var("OUT_DIR")?);
     let object = directory.join("arc4random.o");
-    if !Command::new(&compiler).args(["-c", "-O2", "-fPIC", ARC4RANDOM, "-o"]).arg(&object).status()?.success() {
+    // C23, under the name that is also known to the older GCC of Rust's container images.
+    let options = ["-std=gnu2x", "-c", "-O2", "-fPIC", ARC4RANDOM, "-o"];
+    if !Command::new(&compiler).args(options).arg(&object).status()?.success() {
         return Err(format!("{compiler} failed to compile {ARC4RANDOM}").into());
     }
 

@@ -159,7 +159,7 @@ pub fn compile_preload(source: &str, directory: &Path) -> PathBuf {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(source);
     let library = directory.join(source.file_name().unwrap_or_default()).with_extension("so");
     let output = Command::new("cc")
-        .args(["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"])
+        .args(["-std=gnu23", "-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"])
         .arg(&library)
         .arg(source)
         .arg("-ldl")

@@ -88,9 +88,8 @@ int clock_gettime(clockid_t clock, struct timespec *result) {
     return 0;
 }
 
-int gettimeofday(struct timeval *restrict result, void *restrict zone) {
+int gettimeofday(struct timeval *restrict result, [[maybe_unused]] void *restrict zone) {
     struct timespec now;
-    (void)zone;
     clock_gettime(CLOCK_REALTIME, &now);
     result->tv_sec = now.tv_sec;
     result->tv_usec = now.tv_nsec / 1000;

@@ -65,7 +65,7 @@ static enum { ON, CUT, OFF } power;
 static double latency, iops = INFINITY, bandwidth = INFINITY;
 static double operations_spent_until, bytes_spent_until, stalled_until;
 
-static double now(void) {
+static double now() {
     struct timespec time;
     clock_gettime(CLOCK_MONOTONIC, &time);
     return time.tv_sec + time.tv_nsec / 1e9;
@@ -141,19 +141,19 @@ static struct request *schedule(const struct fuse_in_header *header, uint64_t of
 
 static void complete(const struct request *request) {
     if (power == OFF) {
-        reply(request->id, EIO, NULL, 0);
+        reply(request->id, EIO, nullptr, 0);
     } else if (request->opcode == FUSE_READ) {
         reply(request->id, 0, content + request->offset, request->size);
     } else if (request->opcode == FUSE_WRITE) {
         REPLY(request->id, fuse_write_out, .size = request->size);
     } else {
         flush(request->arrived);
-        reply(request->id, 0, NULL, 0);
+        reply(request->id, 0, nullptr, 0);
     }
 }
 
 // Returns the seconds until the next request is due.
-static double complete_due_requests(void) {
+static double complete_due_requests() {
     double time = now();
     double wait = IDLE_SECONDS;
     for (int i = 0; power != CUT && i < pending_count;) {
@@ -168,7 +168,7 @@ static double complete_due_requests(void) {
     return wait;
 }
 
-static void read_request(void) {
+static void read_request() {
     static uint64_t buffer[2 * MAX_WRITE / sizeof(uint64_t)];
     if (read(fuse, buffer, sizeof buffer) < 0) return;
     struct fuse_in_header *header = (void *)buffer;
@@ -194,7 +194,7 @@ static void read_request(void) {
         // A discard, which gives the memory back.
         struct fuse_fallocate_in *range = body;
         int failed = power != ON || madvise(content + range->offset, range->length, MADV_DONTNEED);
-        reply(id, failed ? EIO : 0, NULL, 0);
+        reply(id, failed ? EIO : 0, nullptr, 0);
         break;
     }
     case FUSE_READ: {
@@ -215,11 +215,11 @@ static void read_request(void) {
     case FUSE_INTERRUPT:
         break;
     default:
-        reply(id, ENOSYS, NULL, 0);
+        reply(id, ENOSYS, nullptr, 0);
     }
 }
 
-static void read_command(void) {
+static void read_command() {
     char line[100];
     if (!fgets(line, sizeof line, stdin)) exit(0);
 
@@ -246,7 +246,7 @@ static void read_command(void) {
 int main(int argc, char **argv) {
     if (argc != 3) errx(64, "usage: disk FILE MEBIBYTES");
     capacity = atol(argv[2]) << 20;
-    content = mmap(NULL, capacity, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    content = mmap(nullptr, capacity, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (content == MAP_FAILED) err(1, "mmap");
     // The model shares the processors with the nodes, and would spend most of its time on page faults.
     madvise(content, capacity, MADV_HUGEPAGE);
@@ -264,7 +264,7 @@ int main(int argc, char **argv) {
     for (;;) {
         struct timespec timeout = {.tv_nsec = complete_due_requests() * 1e9};
         struct pollfd ready[] = {{.fd = STDIN_FILENO, .events = POLLIN}, {.fd = fuse, .events = POLLIN}};
-        ppoll(ready, 2, &timeout, NULL);
+        ppoll(ready, 2, &timeout, nullptr);
         if (ready[1].revents & POLLERR) return 0;
         if (ready[0].revents) read_command();
         if (ready[1].revents) read_request();

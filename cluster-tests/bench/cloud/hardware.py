@@ -41,7 +41,7 @@ class Model:
     def __init__(self, name: str, *arguments: object) -> None:
         with tempfile.TemporaryDirectory() as build:
             program = f"{build}/{name}"
-            run("cc", "-O1", "-Wall", "-Wextra", "-o", program, Path(__file__).with_name(f"{name}.c"), "-lm")
+            run("cc", "-std=gnu23", "-O1", "-Wall", "-Wextra", "-o", program, Path(__file__).with_name(f"{name}.c"), "-lm")
             # Hardware does not wait for a processor. It must also outlast Ctrl-C, until its file system is unmounted.
             command = ["nice", "-n", "-10", program, *map(str, arguments)]
             self.process = subprocess.Popen(command, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)

@@ -27,7 +27,7 @@ static struct packet {
 } ring[MAX_IN_FLIGHT];
 static long received, delivered;
 
-static double now(void) {
+static double now() {
     struct timespec time;
     clock_gettime(CLOCK_MONOTONIC, &time);
     return time.tv_sec + time.tv_nsec / 1e9;
@@ -67,7 +67,7 @@ int main(int argc, char **argv) {
         receive(tun, delay);
         struct timespec timeout = {.tv_nsec = deliver(tun) * 1e9};
         struct pollfd ready[] = {{.fd = STDIN_FILENO, .events = POLLIN}, {.fd = tun, .events = POLLIN}};
-        ppoll(ready, 2, &timeout, NULL);
+        ppoll(ready, 2, &timeout, nullptr);
         if (ready[0].revents) return 0;
     }
 }

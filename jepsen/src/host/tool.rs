@@ -34,7 +34,8 @@ pub fn finish(command: &mut Command, input: &str) -> io::Result<String> {
 /// Compiles a library that processes load first, from C. An error of kind `NotFound` where there is no C compiler.
 pub(crate) fn compile(source: &str, library: &Path) -> io::Result<()> {
     let mut command = Command::new("cc");
-    command.args(["-shared", "-fPIC", "-O2", "-x", "c", "-", "-ldl", "-o"]).arg(library);
+    // C23, under the name that is also known to the older GCC of the systems that the packages support.
+    command.args(["-std=gnu2x", "-shared", "-fPIC", "-O2", "-x", "c", "-", "-ldl", "-o"]).arg(library);
     finish(&mut command, source).map(drop)
 }
 
