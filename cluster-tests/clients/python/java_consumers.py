@@ -52,7 +52,7 @@ def is_listening(port: int) -> bool:
 
 def start_programs(scenario: Scenario) -> None:
     directory = scenario.options.dir
-    compiler = ["javac", *(f"-J{option}" for option in JVM_OPTIONS), "-proc:none"]
+    compiler = ["javac", *(f"-J{option}" for option in JVM_OPTIONS), "--release", "25", "-proc:none"]
     subprocess.run([*compiler, "-cp", JARS, "-d", directory, *SOURCES.glob("*.java")], check=True)
 
     streams = scenario.options.stream_ports.split(",")

@@ -39,7 +39,7 @@ class Worker:
 def worker_program(client: str, directory: Path) -> list[str]:
     if client == "pika":
         return [sys.executable, "-m", "atomic.worker"]
-    subprocess.run(["javac", "-cp", JARS, "-d", directory, JAVA_SOURCE], check=True)
+    subprocess.run(["javac", "--release", "25", "-cp", JARS, "-d", directory, JAVA_SOURCE], check=True)
     return ["java", "-Xmx64m", "-XX:TieredStopAtLevel=1", "-cp", f"{JARS}:{directory}", "Worker"]
 
 
