@@ -1,11 +1,12 @@
 #!/bin/bash
 # Installs what is missing, and nothing else; quick where nothing is.
 # Except in CI, what only some tests need may be left out: run-tests.sh then names the tests that it skips.
+# Debian's Python, Node.js, JDK and Maven are too old, so this script only checks the versions of those on the PATH.
 #   setup.sh build     Rust, C and C++ compilers, libclang (for RocksDB)
 #   setup.sh clients   the Python and Node.js clients that the cluster tests run, under $WARREN_TEST_ENV; slapd and rsyslog
 #   setup.sh jepsen    what breaks networks, disks and clocks in the consistency tests; Chromium, which shows their reports
-#   setup.sh java      a JDK and RabbitMQ's Java client, for the full-size test of atomic commits
-#   setup.sh maven     a JDK and Maven; Qpid JMS, Spring Boot and the stream client under $WARREN_TEST_ENV
+#   setup.sh java      RabbitMQ's Java client, for the full-size test of atomic commits
+#   setup.sh maven     Qpid JMS, Spring Boot and the stream client under $WARREN_TEST_ENV
 #   setup.sh browser   Chromium, in which the web UI is tested
 #   setup.sh containers  what builds and runs the image without an engine, and its tests' packages under $WARREN_TEST_ENV
 #   setup.sh hosts     the same, QEMU and Testcontainers; Helm, Prometheus, Kubernetes, etcd and CoreDNS under $WARREN_TOOLS
@@ -28,12 +29,28 @@ deny_version=0.19.0
 lychee_version=0.23.0
 mdbook_version=0.5.2
 nextest_version=0.9.132
+# The oldest versions that will do. pom.xml has that of Maven.
+python_version=$(cat "$tests/../.python-version")
+node_version=26
+java_version=25
 # where rustup puts Rust; behind everything else, so that another one is preferred
 PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
 
 say() { echo "setup: $*"; }
 die() { echo "setup: $*" >&2; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
+
+# version_of PROGRAM: the first version number that it prints, or nothing if it does not run
+version_of() { "$1" --version 2>/dev/null | grep -m 1 -oE '[0-9]+(\.[0-9]+)*' | sed -n 1p || true; }
+has_version() { printf '%s\n' "$2" "$(version_of "$1")" | sort --version-sort --check=quiet; }
+
+# require PROGRAM VERSION
+require() {
+  has_version "$1" "$2" && return 0
+  local found
+  found=$(version_of "$1")
+  die "$1 must be version $2 or later (found: ${found:-none}); put such a one first on the PATH and run this again"
+}
 
 # attempt COMMAND...: runs a step whose failure only costs tests
 attempt() {
@@ -104,8 +121,7 @@ missing_for() {
       ! have dpkg || have dpkg-shlibdeps || echo dpkg-dev
       ! have dpkg || have rpmbuild || echo rpm ;;
     venv)
-      have python3 || echo python3
-      python3 -c 'import venv, ensurepip' >/dev/null 2>&1 || echo python3-venv ;;
+      ! has_version python3 "$python_version" || python3 -c 'import venv, ensurepip' >/dev/null 2>&1 || echo python3-venv ;;
     clients)
       missing_for client-tools
       # What rsyslog links; `rsyslog` below unpacks the rest.
@@ -114,15 +130,14 @@ missing_for() {
       missing_for venv
       have openssl || echo openssl
       have xz || echo xz-utils
-      have node || echo nodejs
       have mosquitto_pub || echo mosquitto-clients
       have slapd || have /usr/sbin/slapd || echo slapd
       # python-qpid-proton is built from source, with TLS only if it finds OpenSSL.
       have cc || echo gcc
       have pkg-config || echo pkg-config
       pkg-config --exists openssl 2>/dev/null || echo libssl-dev
-      python3 -c 'import sysconfig; open(sysconfig.get_path("include") + "/Python.h")' 2>/dev/null || echo python3-dev
-      have npm || echo npm ;;
+      has_version python3 "$python_version" || return 0
+      python3 -c 'import sysconfig; open(sysconfig.get_path("include") + "/Python.h")' 2>/dev/null || echo python3-dev ;;
     figures)
       missing_for venv
       have curl || echo curl ;;
@@ -130,11 +145,7 @@ missing_for() {
       missing_for client-tools
       have shellcheck || echo shellcheck ;;
     java)
-      have javac || echo default-jdk-headless
       [ -e /usr/share/java/amqp-client.jar ] || echo librabbitmq-client-java ;;
-    maven)
-      have javac || echo default-jdk-headless
-      have mvn || echo maven ;;
     jepsen)
       have openssl || echo openssl
       # Optional without root: the tests that need them are skipped.
@@ -166,7 +177,10 @@ build() {
 
 # python_env SOURCE TARGET: a virtual environment with SOURCE/requirements.txt
 python_env() {
-  current "$2/.installed" "$1/requirements.txt" && return 0
+  current "$2/.installed" "$1/requirements.txt" && has_version "$2/bin/python" "$python_version" && return 0
+  # Without the stamp, run-tests.sh skips the tests rather than run them in an outdated environment.
+  rm -f "$2/.installed"
+  require python3 "$python_version"
   say "Python packages into $2"
   python3 -m venv --clear "$2"
   "$2/bin/pip" install --quiet --disable-pip-version-check -r "$1/requirements.txt"
@@ -176,7 +190,10 @@ python_env() {
 # node_env SOURCE TARGET: the packages of SOURCE/package-lock.json
 node_env() {
   local manifests=("$1/package.json" "$1/package-lock.json")
-  current "$2/.installed" "${manifests[@]}" && return 0
+  current "$2/.installed" "${manifests[@]}" && has_version node "$node_version" && return 0
+  rm -f "$2/.installed"
+  require node "$node_version"
+  have npm || die "npm is missing: install it with Node.js and run this again"
   say "Node.js packages into $2"
   mkdir -p "$2"
   cp "${manifests[@]}" "$2/"
@@ -207,12 +224,14 @@ clients() {
 
 maven() {
   local pom=$tests/clients/java/consumers/pom.xml target=$env_dir/java
+  require javac "$java_version"
   current "$target/.installed" "$pom" && return 0
+  have mvn || die "mvn is missing: install Maven 3.10 or later and run this again"
   say "Java libraries into $target"
   rm -rf "$target"
   mkdir -p "$target"
   cp "$pom" "$target/"
-  (cd "$target" && mvn --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=. </dev/null)
+  (cd "$target" && mvn --batch-mode --quiet enforcer:enforce dependency:copy-dependencies -DoutputDirectory=. </dev/null)
   stamp "$target/.installed" "$pom"
 }
 
@@ -333,7 +352,8 @@ for part in "$@"; do
     build | clients | docs | hosts | lint | linters | maven | nextest | registries | s3) "$part" ;;
     containers) python_env "$tests/deploy/containers" "$env_dir/containers" ;;
     figures) python_env "$tests/bench/figures" "$tools/figures" ;;
-    browser | dist | java | jepsen) ;; # packages alone
+    java) require javac "$java_version" ;;
+    browser | dist | jepsen) ;; # packages alone
     *) die "unknown part: $part" ;;
   esac
 done
