@@ -14,7 +14,7 @@ jobs:
   chart-and-sbom:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Compare the tag with the versions of the workspace and the chart
@@ -27,7 +27,7 @@ jobs:
         env:
           SYFT: ${{ steps.syft.outputs.cmd }}
       - run: helm package node/packaging/helm/warren --destination dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist-common
           path: dist/warren*
@@ -39,19 +39,21 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/as-root
         with:
           command: make dist
+          # conda-forge's GCC would write its own folder into the binaries' search path for libraries.
+          toolchains: "false"
       - name: Build the image around the same binary
         run: |
           make image ENGINE=docker BINARY="$HOME/.cache/warren-target/release/warren"
           version=${GITHUB_REF_NAME#v}
           docker save --output "dist/warren-$version-image-$(uname -m).tar" "warren:$version"
           gzip dist/*.tar
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist-${{ runner.arch }}
           path: dist/warren*
@@ -62,7 +64,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: dist-*
           merge-multiple: true

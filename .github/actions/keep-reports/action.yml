@@ -9,7 +9,7 @@ runs:
   steps:
     - shell: bash
       run: mkdir -p store && tar -czf "$RUNNER_TEMP/store.tar.gz" store
-    - uses: actions/upload-artifact@v4
+    - uses: actions/upload-artifact@v7
       with:
         name: ${{ inputs.name }}
         path: ${{ runner.temp }}/store.tar.gz
