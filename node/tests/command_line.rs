@@ -89,8 +89,13 @@ fn wrong_options_formatters_and_counts_are_usage_errors() {
 #[cfg(not(feature = "unsafe-test"))]
 #[test]
 fn switches_that_break_promises_are_unknown_to_an_ordinary_build() {
-    for switch in ["--unsafe-no-fsync", "--unsafe-confirm-on-append", "--unsafe-skip-hardstate", "--unsafe-local-reads"]
-    {
+    for switch in [
+        "--unsafe-no-fsync",
+        "--unsafe-confirm-on-append",
+        "--unsafe-skip-hardstate",
+        "--unsafe-local-reads",
+        "--unsafe-minority-writes",
+    ] {
         let ran = warren(&["server", switch]);
         assert_eq!(ran.code, Some(64), "{switch}: {}", ran.stderr);
         assert!(ran.stderr.contains(&format!("unexpected argument '{switch}'")), "{}", ran.stderr);

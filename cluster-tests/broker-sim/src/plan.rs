@@ -47,8 +47,9 @@ pub struct Plan {
     /// Drawn queues may get delayed messages.
     pub has_delays: bool,
     pub upgrade: Option<Upgrade>,
-    /// Set if the cluster stays on the [legacy store](crate::legacy), and may be partitioned.
+    /// Set if the cluster starts on the [legacy store](crate::legacy), and may be partitioned there.
     pub partition_handling: Option<PartitionHandling>,
+    pub stays_on_legacy_store: bool,
     /// A letter for each node's zone, or none.
     pub zones: &'static str,
     pub classic_fsync: bool,
@@ -174,7 +175,7 @@ impl Plan {
             _ => None,
         };
 
-        // The legacy store lets the sides of a partition diverge, and forgets what one side has confirmed. Most
+        // The legacy store holds all writes back while a node is silent, and does not route as the Raft store does. Most
         // workloads cannot tolerate that. `with_legacy_partitions` adds these faults back, with workloads that can.
         let is_allowed = |fault: &Fault| upgrade != Some(Upgrade::Khepri) || !fault.can_split_the_cluster();
         let faults: Vec<Fault> = Fault::ALL.iter().copied().filter(is_allowed).collect();
@@ -208,6 +209,7 @@ impl Plan {
             has_delays: rng.bool(),
             upgrade,
             partition_handling: None,
+            stays_on_legacy_store: false,
             zones: "",
             classic_fsync: rng.bool(),
             writeback_ms: pick(rng, &[1_000, 5_000, 30_000]),

@@ -72,9 +72,7 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_plann
             | Script::WorkersBesideFullDisk
             | Script::SensorsWithoutMajority,
         ) => Plan { small_bounds: true, ..Plan::quiet(3, &mut rng) },
-        Some(Script::DivergedTables | Script::CrashedMajority | Script::ThreeSides | Script::AbsentNodeTakesSide) => {
-            Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::Ignore)
-        }
+        Some(Script::CutOffMinority) => Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::Ignore),
         Some(Script::PausedMinority) => Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::PauseMinority),
         Some(Script::ZonesFail) => Plan { zones: zones::LAYOUT, ..Plan::quiet(zones::LAYOUT.len(), &mut rng) },
         Some(script) => Plan::quiet(script.nodes(), &mut rng),
@@ -234,7 +232,7 @@ async fn set_up(world: Rc<World>) {
         return;
     }
 
-    // Bystanders declare queues, which one side of a partition may forget.
+    // Bystanders expect the waits of the Raft store, which are shorter in a partition.
     if world.plan.partition_handling.is_some() {
         tokio::join!(crate::legacy::start(&world), workloads::start(Rc::clone(&world)));
         return;

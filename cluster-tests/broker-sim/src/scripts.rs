@@ -100,16 +100,10 @@ pub enum Script {
     ReplicaAfterChange,
     /// A leader that lacks the metadata does not bring back a removed argument
     LeaderWithoutMetadata,
-    /// Diverged legacy tables bring back no lifted limit, and a node that restarts stays on its side
-    DivergedTables,
-    /// A majority that has crashed does not load the legacy tables of a node that it had left behind
-    CrashedMajority,
+    /// A node of the legacy store that is cut off keeps its clients, refuses changes and brings back no lifted limit
+    CutOffMinority,
     /// A leader on a node that `pause_minority` has paused brings back no lifted limit
     PausedMinority,
-    /// A limit can be lifted, and none comes back, while each of three nodes has legacy tables of its own
-    ThreeSides,
-    /// A limit can be lifted while a node is absent, and stays lifted when that node gives the other side the majority
-    AbsentNodeTakesSide,
     /// Seven nodes keep their metadata and a queue while each of three zones fails in turn
     ZonesFail,
     /// A former leader that was paused does not judge a change of arguments by its outdated backlog
@@ -332,11 +326,8 @@ impl Script {
             Script::Idle => crate::idle::run(&world).await,
             Script::ReplicaAfterChange => crate::arguments::replica_after_change(&world).await,
             Script::LeaderWithoutMetadata => crate::arguments::leader_without_metadata(&world).await,
-            Script::DivergedTables => crate::legacy::scripts::diverged_tables(&world).await,
-            Script::CrashedMajority => crate::legacy::scripts::crashed_majority(&world).await,
+            Script::CutOffMinority => crate::legacy::scripts::cut_off_minority(&world).await,
             Script::PausedMinority => crate::legacy::scripts::paused_minority(&world).await,
-            Script::ThreeSides => crate::legacy::scripts::three_sides(&world).await,
-            Script::AbsentNodeTakesSide => crate::legacy::scripts::absent_node_takes_side(&world).await,
             Script::ZonesFail => crate::zones::fail_in_turn(&world).await,
             Script::ChangeAtFormerLeader => crate::arguments::change_at_former_leader(&world).await,
             Script::ChangesAmidConversions => crate::arguments::changes_amid_conversions(&world).await,

@@ -35,15 +35,8 @@ fn the_metadata_outlasts_each_of_three_zones() {
 
 #[test]
 fn outdated_legacy_tables_bring_back_no_limit() {
-    passes("run 1 --script diverged-tables");
-    passes("run 1 --script crashed-majority");
+    passes("run 1 --script cut-off-minority");
     passes("run 1 --script paused-minority");
-}
-
-#[test]
-fn a_limit_can_be_lifted_while_no_side_of_the_legacy_tables_has_a_majority() {
-    passes("run 1 --script three-sides");
-    passes("run 1 --script absent-node-takes-side");
 }
 
 #[test]

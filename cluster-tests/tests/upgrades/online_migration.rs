@@ -229,69 +229,85 @@ fn nodes_join_the_legacy_store_and_wait_for_a_running_migration() {
 
 #[test]
 fn a_forced_boot_can_diverge_and_blocks_the_migration_until_one_side_restarts() {
-    let mut cluster = legacy().line("mnesia_table_loading_retry_timeout = 500").start(2);
-    cluster[1].stop(Stop::Terminate);
+    let mut cluster = legacy().line("mnesia_table_loading_retry_timeout = 500").start(3);
+    cluster[2].stop(Stop::Terminate);
     cluster[0].ctl_ok(&["add_vhost", "kept"]);
-    // The last node to stop starts alone.
-    cluster[0].stop(Stop::Terminate);
-    cluster.restart(0);
     assert_refused(&cluster[0], &["force_boot"], &["must be stopped"]);
 
-    cluster[0].suspend();
-    let (code, log) = cluster[1].refused_start(SOON);
+    [0, 1].into_iter().for_each(|index| cluster[index].suspend());
+    let (code, log) = cluster[2].refused_start(SOON);
     assert!(code == Some(75) && log.contains("timeout_waiting_for_tables"), "{code:?}: {log}");
-    cluster[1].ctl_ok(&["force_boot"]);
-    cluster.restart(1);
-    cluster[1].ctl_ok(&["add_vhost", "lost"]);
-    cluster[0].resume();
+    cluster[2].ctl_ok(&["force_boot"]);
+    cluster.restart(2);
+    cluster[2].ctl_ok(&["add_vhost", "lost"]);
+    [0, 1].into_iter().for_each(|index| cluster[index].resume());
 
-    let partitions = json!({"w1@localhost": ["w2@localhost"], "w2@localhost": ["w1@localhost"]});
+    let partitions = json!({
+        "w1@localhost": ["w3@localhost"],
+        "w2@localhost": ["w3@localhost"],
+        "w3@localhost": ["w1@localhost", "w2@localhost"],
+    });
     wait_for("the report", SOON, || {
         (document(&cluster[0], "cluster_status")["partitions"] == partitions).then_some(())
     });
     assert_refused(&cluster[0], ENABLE, &["legacy_store_diverged", "rabbit_vhost", "/kept", "/lost"]);
-    assert_refused(&cluster[0], &["check_health"], &["tables_diverged", "[w1@localhost] and [w2@localhost]"]);
+    assert_refused(
+        &cluster[0],
+        &["check_health"],
+        &["tables_diverged", "[w1@localhost, w2@localhost] and [w3@localhost]"],
+    );
     assert_refused(
         &cluster[0],
         &["rolling_restart", "--accept-pause"],
         &["legacy_store_diverged", "Stop all its nodes"],
     );
-    let removal = cluster[0].ctl(&["forget_cluster_node", "w2@localhost", "--dry-run"]);
+    let removal = cluster[0].ctl(&["forget_cluster_node", "w3@localhost", "--dry-run"]);
     assert!(String::from_utf8_lossy(&removal.stderr).contains("legacy_store_diverged"), "{removal:?}");
-    cluster[1].stop(Stop::Terminate);
-    cluster.restart(1);
+    cluster[2].stop(Stop::Terminate);
+    cluster.restart(2);
     await_all_running(&cluster);
-    cluster[1].ctl_ok(ENABLE);
-    assert_eq!(names(&cluster[1], "list_vhosts"), ["/", "kept"]);
+    cluster[2].ctl_ok(ENABLE);
+    assert_eq!(names(&cluster[2], "list_vhosts"), ["/", "kept"]);
 }
 
 #[test]
-fn a_leader_leaves_the_smaller_side_so_that_a_limit_can_be_lifted() {
-    let mut cluster = legacy().line("mnesia_table_loading_retry_timeout = 500").start(3);
-    cluster[0].ctl_ok(&["set_policy", "cap", "^jobs", r#"{"max-length": 5}"#]);
-    amqp::declare_and_publish(&cluster[2], "jobs");
+fn a_minority_keeps_its_clients_refuses_changes_and_catches_up_by_itself() {
+    let mut cluster = legacy().line("cluster_partition_handling = autoheal").start(3);
+    let log = cluster[0].log();
+    assert!(log.contains("a node without a majority refuses changes"), "{log}");
+    fill_queues(&cluster[0]);
 
-    cluster[2].stop(Stop::Terminate);
-    cluster[0].ctl_ok(&["add_vhost", "kept"]);
-    [0, 1].into_iter().for_each(|index| cluster[index].suspend());
-    cluster[2].ctl_ok(&["force_boot"]);
-    cluster.restart(2);
-    cluster[2].ctl_ok(&["add_vhost", "lost"]);
-    [0, 1].into_iter().for_each(|index| cluster[index].resume());
-    wait_for("the report", SOON, || {
-        document(&cluster[2], "cluster_status")["partitions"].get(cluster[2].name()).map(drop)
-    });
+    cluster[0].suspend();
+    cluster[1].ctl_ok(&["add_vhost", "majority"]);
+    cluster[1].stop(Stop::Kill);
+    cluster[2].stop(Stop::Kill);
+    cluster[0].resume();
+    assert!(!cluster[0].ctl(&["add_vhost", "minority", "--timeout", "5"]).status.success());
+    assert_eq!(with_channel(&cluster[0], async |channel| amqp::drain(channel, "classic").await), bodies());
 
-    wait_for("the transfer", SOON, || {
-        cluster[0].ctl(&["transfer_leadership", "jobs", cluster[2].name()]).status.success().then_some(())
+    // The restarted node has forgotten the batch that the first one has missed.
+    cluster.restart(1);
+    wait_for("the missed change", SOON, || {
+        names(&cluster[0], "list_vhosts").contains(&"majority".into()).then_some(())
     });
-    cluster[0].ctl_ok(&["clear_policy", "cap"]);
-    wait_for("the queue to exceed its former limit", SOON, || {
-        amqp::with_channel(&cluster[0], async |channel| {
-            amqp::publish_confirmed(&channel, "jobs", b"m").await;
-            (amqp::ready(&channel, "jobs").await.ok()? > 5).then_some(())
-        })
-    });
+    cluster[0].ctl_ok(&["add_vhost", "healed"]);
+    assert_eq!(names(&cluster[0], "list_vhosts"), names(&cluster[1], "list_vhosts"));
+}
+
+#[test]
+fn one_of_two_nodes_starts_alone_only_after_a_forced_recovery() {
+    let mut cluster = legacy().line("mnesia_table_loading_retry_timeout = 500").start(2);
+    cluster[1].stop(Stop::Terminate);
+    cluster[0].stop(Stop::Terminate);
+    let (code, log) = cluster[0].refused_start(SOON);
+    assert!(code == Some(75) && log.contains("timeout_waiting_for_tables"), "{code:?}: {log}");
+
+    cluster[0].ctl_ok(&["force_standalone_boot", "--i-accept-data-loss"]);
+    cluster.restart(0);
+    cluster[0].ctl_ok(&["add_vhost", "alone"]);
+    cluster[0].stop(Stop::Kill);
+    cluster.restart(0);
+    assert_eq!(names(&cluster[0], "list_vhosts"), ["/", "alone"]);
 }
 
 #[test]

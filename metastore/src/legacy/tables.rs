@@ -5,7 +5,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use crate::machine::{encode_node, take_node};
-use crate::records::{LegacyTable, Place, Queue};
+use crate::records::{LegacyTable, Place};
 use crate::tree::{Node, Path, Tree};
 
 /// A node with its revisions and keep-while conditions, or its removal.
@@ -79,18 +79,6 @@ impl Tables {
         let mut rows = Vec::new();
         diff(&old.tree, &self.tree, |row, _| rows.push(row));
         rows
-    }
-
-    /// Whether one of the `rows` that turned `old` into this version changes a policy or an existing queue's arguments.
-    pub fn changes_queue_settings(&self, old: &Tables, rows: &[Row]) -> bool {
-        rows.iter().filter_map(Row::path).any(|path| match Place::of(path.components()) {
-            Some(Place::Policy { .. } | Place::OperatorPolicy { .. }) => true,
-            Some(Place::Queue { vhost, name }) => {
-                let arguments = |tree: &Tree| Some(Queue::get(tree, vhost, name).ok()??.arguments.clone());
-                arguments(&old.tree).zip(arguments(&self.tree)).is_some_and(|(before, after)| before != after)
-            }
-            _ => false,
-        })
     }
 
     /// Applies rows in order. After an error the tables must be discarded.

@@ -37,6 +37,8 @@ pub enum Defect {
     NoFsync,
     /// Linearizable register reads are served from local state.
     LocalReads,
+    /// The legacy metadata store commits without a majority.
+    LegacyMinorityWrites,
     /// A node that is gone is never evicted.
     NoEviction,
     /// The last notice of a suspected peer, and so its alarms, still count.

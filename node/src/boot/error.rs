@@ -94,10 +94,13 @@ fn exit_of_start(error: &StartError) -> Exit {
         StartError::Store(StoreError::Corrupt(_) | StoreError::Newer(_)) => Exit::Config,
         StartError::Host(warren_raft::runtime::StartError::Store(StoreError::Corrupt(_))) => Exit::Config,
         StartError::Store(_) => Exit::Io,
-        StartError::Removed | StartError::PartitionHandling => Exit::Config,
+        StartError::Removed => Exit::Config,
         StartError::Flags(FlagsError::Incompatible(_) | FlagsError::Sync(_)) => Exit::Unavailable,
         StartError::Flags(_) => Exit::Config,
-        StartError::NoLeader { .. } | StartError::NoTables { .. } | StartError::Defaults(_) => Exit::Timeout,
+        StartError::NoLeader { .. }
+        | StartError::NoTables { .. }
+        | StartError::Diverged { .. }
+        | StartError::Defaults(_) => Exit::Timeout,
         StartError::Host(_) | StartError::Metadata(_) => Exit::Software,
     }
 }

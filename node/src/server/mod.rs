@@ -78,6 +78,9 @@ struct Switches {
     /// Tests only: linearizable reads of registers are answered from local state
     #[arg(long)]
     unsafe_local_reads: bool,
+    /// Tests only: the legacy metadata store takes writes without a majority
+    #[arg(long)]
+    unsafe_minority_writes: bool,
 }
 
 #[cfg(feature = "unsafe-test")]
@@ -99,6 +102,7 @@ impl Switches {
                 "terms and votes are not written: two leaders may be elected",
             ),
             (self.unsafe_local_reads, Defect::LocalReads, "linearizable reads may be stale"),
+            (self.unsafe_minority_writes, Defect::LegacyMinorityWrites, "a partition makes the legacy tables diverge"),
         ];
         for (is_on, defect, warning) in switches {
             if is_on {

@@ -50,7 +50,6 @@ impl Server {
         let mut backups = warren_backup::schedule::Service::start(broker, &settings.backup);
         let tasks = warren_broker::Tasks::default();
         tasks.spawn("roster", Arc::clone(state), |state: Arc<NodeState>| warren_management::health::keep_roster(state));
-        tasks.spawn("smaller side", Arc::clone(broker), warren_management::smaller_side::run);
         if settings.queues.leader_return {
             let delay = settings.queues.leader_return_delay;
             tasks.spawn("leader return", Arc::clone(state), move |state: Arc<NodeState>| {

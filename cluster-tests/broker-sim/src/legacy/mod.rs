@@ -1,12 +1,11 @@
 //! Partitions and pauses on the legacy metadata store.
 //!
-//! The sides may diverge, so the workloads use only quorum queues that were declared before the faults. Their ledgers
-//! make the usual checks. One more queue has a policy whose limit an operator keeps raising, through any node, while
-//! the queue's leader moves. No replica of that queue may see the limit fall.
+//! The workloads use quorum queues, whose ledgers make the usual checks. One more queue has a policy whose limit an
+//! operator keeps raising, through any node, while the queue's leader moves. No replica of that queue may see the limit
+//! fall. Another operator keeps adding policies, and in the end every node must have those that were answered.
 
 pub mod scripts;
 
-use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use fastrand::Rng;
@@ -14,14 +13,13 @@ use serde_json::json;
 use tokio::time::sleep;
 use warren_broker::legacy_store::PartitionHandling;
 use warren_broker::replicas::MemberError;
-use warren_metastore::records::QueueKind;
+use warren_metastore::records::{Policy, QueueKind};
 
 use crate::clients::Queue;
 use crate::drawn::policy;
 use crate::faults::Fault;
-use crate::node::{HOSTS, Status, name};
+use crate::node::{HOSTS, name};
 use crate::plan::{Plan, pick};
-use crate::system::now;
 use crate::trace::{note, violation};
 use crate::upgrade::Upgrade;
 use crate::workloads::Workload;
@@ -35,10 +33,16 @@ const FIRST_LIMIT: u32 = 100;
 
 impl Plan {
     pub fn on_legacy_store(self, partition_handling: PartitionHandling) -> Self {
-        Plan { upgrade: Some(Upgrade::Khepri), partition_handling: Some(partition_handling), ..self }
+        Plan {
+            upgrade: Some(Upgrade::Khepri),
+            partition_handling: Some(partition_handling),
+            stays_on_legacy_store: true,
+            ..self
+        }
     }
 
-    /// Replaces the faults and workloads of every other seed that starts on the legacy store.
+    /// Replaces the faults and workloads of every other seed that starts on the legacy store. Half of those
+    /// seeds migrate during the faults.
     pub fn with_legacy_partitions(self, seed: u64) -> Self {
         if seed < FIRST_SEED || !seed.is_multiple_of(2) || self.upgrade != Some(Upgrade::Khepri) {
             return self;
@@ -55,17 +59,10 @@ impl Plan {
             instances: 2,
             draws_features: false,
             small_bounds: false,
+            stays_on_legacy_store: !seed.is_multiple_of(4) || self.departure.is_some(),
             ..self.on_legacy_store(handling)
         }
     }
-}
-
-#[derive(Default)]
-struct Limits {
-    /// When the operator began to replace each limit, from [`FIRST_LIMIT`] on.
-    replaced_at: RefCell<Vec<u64>>,
-    /// When a node was last seen to be starting, if the plan stops nodes in order. That can discard a side's changes.
-    restarted_at: Cell<u64>,
 }
 
 /// Declares the queue with the rising limit before any fault, and starts its operator and its checks.
@@ -74,26 +71,47 @@ pub async fn start(world: &Rc<World>) {
     let queue = Queue::new(QUEUE, QueueKind::Classic, 1).with("x-queue-type", "quorum");
     queue.with("x-quorum-initial-group-size", world.pick(&[3, world.plan.nodes]) as i64).set_up(world).await;
 
-    let limits = Rc::new(Limits::default());
-    world.spawn_duty(raise_limit(Rc::clone(world), Rc::clone(&limits)));
+    world.spawn_duty(raise_limit(Rc::clone(world)));
     world.spawn_duty(keep_moving_leader(Rc::clone(world)));
-    if world.plan.faults.contains(&Fault::Stop) {
-        world.spawn_duty(note_restarts(Rc::clone(world), Rc::clone(&limits)));
-    }
+    world.spawn_duty(add_policies(Rc::clone(world)));
     for node in 0..world.plan.nodes {
-        world.spawn_duty(check_replica(Rc::clone(world), node, Rc::clone(&limits)));
+        world.spawn_duty(check_replica(Rc::clone(world), node));
     }
 }
 
-async fn raise_limit(world: Rc<World>, limits: Rc<Limits>) {
+async fn raise_limit(world: Rc<World>) {
     let mut limit = FIRST_LIMIT;
     while world.phase.get() <= Phase::Faults {
         limit += 1;
-        limits.replaced_at.borrow_mut().push(now());
         if let Err(error) = policy::set(&world, QUEUE, json!({"delivery-limit": limit})).await {
             note!("{QUEUE} may have kept its limit: {error}");
         }
         world.sleep(200..1_500).await;
+    }
+}
+
+async fn add_policies(world: Rc<World>) {
+    let mut answered = Vec::new();
+    while world.phase.get() <= Phase::Faults {
+        let name = format!("unused-{}", world.new_id());
+        if policy::set(&world, &name, json!({"max-length": 1})).await.is_ok() {
+            answered.push(name);
+        }
+        world.sleep(200..1_500).await;
+    }
+    while world.is_publishing() {
+        sleep(TICK).await;
+    }
+
+    for (node, host) in world.nodes.iter().zip(HOSTS) {
+        let Some((broker, _)) = node.borrow().broker() else { continue };
+        let policies = Policy::list(&broker.metadata().tree(), "/").unwrap_or_default();
+        if let Some(lost) = answered.iter().find(|name| !policies.iter().any(|policy| *policy.name == ***name)) {
+            violation!("{host} lacks the policy {lost}, which was answered");
+        }
+        if let [other, ..] = &broker.legacy().partitions()[..] {
+            violation!("the tables of {host} have diverged from those of {other}");
+        }
     }
 }
 
@@ -114,16 +132,7 @@ async fn move_leader(world: &World, queue: &'static str, to: usize) -> Attempt {
     moved.await
 }
 
-async fn note_restarts(world: Rc<World>, limits: Rc<Limits>) {
-    while world.is_publishing() {
-        if world.nodes.iter().any(|node| matches!(node.borrow().status(), Status::Down | Status::Booting)) {
-            limits.restarted_at.set(now());
-        }
-        world.sleep(10..11).await;
-    }
-}
-
-async fn check_replica(world: Rc<World>, node: usize, limits: Rc<Limits>) {
+async fn check_replica(world: Rc<World>, node: usize) {
     let mut before = None;
     while world.is_publishing() {
         sleep(TICK).await;
@@ -138,9 +147,7 @@ async fn check_replica(world: Rc<World>, node: usize, limits: Rc<Limits>) {
         });
         let Some(limit) = read.await.ok().flatten().filter(|limit| *limit >= FIRST_LIMIT) else { continue };
 
-        if let Some(higher) = before.replace(limit).filter(|before| *before > limit)
-            && limits.replaced_at.borrow()[(limit - FIRST_LIMIT) as usize] > limits.restarted_at.get()
-        {
+        if let Some(higher) = before.replace(limit).filter(|before| *before > limit) {
             violation!("the limit of {QUEUE} went back from {higher} to {limit} at {}", HOSTS[node]);
         }
     }

@@ -80,7 +80,7 @@ fn queue_settings(plan: &Plan) -> QueueSettings {
 
 fn metadata_settings(plan: &Plan) -> MetadataSettings {
     let mut metadata = MetadataSettings { snapshot_interval: plan.metadata_snapshot_interval, ..Default::default() };
-    metadata.legacy.partition_handling = Some(plan.partition_handling.unwrap_or_default());
+    metadata.legacy.partition_handling = plan.partition_handling.unwrap_or_default();
     if !plan.zones.is_empty() {
         metadata.voter_replacement = crate::zones::VOTER_REPLACEMENT;
     }

@@ -148,8 +148,7 @@ pub async fn start(world: Rc<World>) {
             Workload::JobQueues => queues::start_features(world, name).await,
         }
     }
-    // Diverged tables cannot be migrated.
-    if let Some(upgrade) = world.plan.upgrade.filter(|_| world.plan.partition_handling.is_none()) {
+    if let Some(upgrade) = world.plan.upgrade.filter(|_| !world.plan.stays_on_legacy_store) {
         world.spawn_duty(operator::enable_flags(Rc::clone(world), upgrade.flags()));
     }
 }

@@ -1,7 +1,6 @@
 //! The broker's side of the legacy store and its migration.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use warren_cluster::alarms::Alarms;
 use warren_cluster::feature_flags::FeatureFlags;
@@ -18,9 +17,6 @@ use warren_raft::transport::Transport;
 
 use crate::CloseReason;
 use crate::config::NodeConfig;
-
-/// Timeout of the round in which a stopping node records who is still running.
-const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the legacy metadata store, until the cluster has migrated.
 pub struct Legacy {
@@ -49,7 +45,7 @@ impl Legacy {
             name: self.config.name.clone(),
             cluster: self.member.cluster.id,
             data: self.config.data.clone(),
-            partition_handling: self.config.metadata.legacy.partition_handling.unwrap_or_default(),
+            partition_handling: self.config.metadata.legacy.partition_handling,
             transport: self.transport.clone(),
             metadata: self.metadata.clone(),
             alarms: Arc::clone(&self.alarms),
@@ -59,16 +55,6 @@ impl Legacy {
         };
         let _ = self.service.set(LegacyService::start(context, self.flags.member(), calls, &self.tasks).await?);
         Ok(())
-    }
-
-    /// Records which nodes are still running, so that the last one to stop can start alone.
-    pub(crate) async fn leave_legacy_store(&self) {
-        if self.metadata.is_legacy() {
-            let _ = self.metadata.fence(LAST_ROUND_TIMEOUT).await;
-        }
-        if let Some(legacy) = self.active_legacy() {
-            let _ = tokio::time::timeout(LAST_ROUND_TIMEOUT, legacy.give_way()).await;
-        }
     }
 
     fn active_legacy(&self) -> Option<&LegacyService> {

@@ -47,12 +47,18 @@ pub enum StartError {
     NoTables {
         /// The timeout.
         within: Duration,
-        /// Nodes that may have newer tables.
+        /// Nodes that may have newer tables, or that a majority lacks.
         missing: Vec<String>,
     },
-    /// The configured strategy does not exist.
-    #[error("cluster_partition_handling: the legacy store supports only ignore and pause_minority")]
-    PartitionHandling,
+    /// This node has legacy tables that a minority has written, and the majority has others.
+    #[error(
+        "legacy_store_diverged: this node's legacy tables differ from those of {}; run force_boot and start it, empty the \
+         queues that only it has, and then restart it to discard its tables", nodes.join(", ")
+    )]
+    Diverged {
+        /// Running nodes with other tables.
+        nodes: Vec<String>,
+    },
     /// The cluster goes on without this node.
     #[error("{ADVICE}")]
     Removed,

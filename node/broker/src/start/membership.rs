@@ -184,8 +184,7 @@ pub(super) async fn wait_for_metadata(broker: &Broker) -> Result<(), StartError>
         };
         tokio::select! {
             fenced = member.metadata.fence(PROGRESS_INTERVAL) => if fenced.is_ok() {
-                let unsupported = member.metadata.is_legacy() && config.metadata.legacy.partition_handling.is_none();
-                return if unsupported { Err(StartError::PartitionHandling) } else { Ok(()) };
+                return Ok(());
             },
             () = removed => return Err(StartError::Removed),
         }
@@ -199,10 +198,19 @@ pub(super) async fn wait_for_metadata(broker: &Broker) -> Result<(), StartError>
             let missing = Some(broker.legacy.nodes_out_of_sync()).filter(|nodes| !nodes.is_empty());
             let missing = missing.unwrap_or_else(|| member.missing_members());
             let within = config.metadata.legacy.load_timeout.saturating_mul(config.metadata.legacy.load_attempts);
+            let nodes = broker.legacy.partitions();
+            let error = if nodes.is_empty() {
+                tracing::info!(?missing, "waiting for a majority, or for nodes that may have newer legacy tables");
+                StartError::NoTables { within, missing }
+            } else {
+                // Keep waiting, since the other nodes report the divergence only while this one replies.
+                let error = StartError::Diverged { nodes };
+                tracing::error!(%error, "node cannot start");
+                error
+            };
             if started.elapsed() >= within {
-                return Err(StartError::NoTables { within, missing });
+                return Err(error);
             }
-            tracing::info!(?missing, "waiting for nodes that may have newer legacy tables");
             continue;
         }
 

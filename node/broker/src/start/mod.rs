@@ -185,7 +185,6 @@ impl Broker {
         self.dead_letters().drain().await;
         self.hosts.announce_drained().await;
         self.router.history.hand_over().await;
-        self.legacy.leave_legacy_store().await;
 
         // The restart is announced last, because the peers hold their publishes back from then on.
         if self.maintenance.is_expected_back() {

@@ -80,7 +80,6 @@ impl LeavingVoter {
     /// Stops the members and the heartbeats. The transport stays open for operators.
     #[warren_env::boxed]
     pub async fn stop(&self) {
-        self.broker.legacy.leave_legacy_store().await;
         self.broker.stop_hosts().await;
         for (node, ..) in self.broker.transport.peers() {
             self.broker.transport.remove_peer(node);

@@ -111,23 +111,21 @@ impl Disk {
         Ok((tables, header))
     }
 
-    /// Loads the tables for a boot of `node`.
-    pub fn load(&mut self, node: &str) -> Result<State, StoreError> {
+    /// Loads the tables for a boot.
+    pub fn load(&mut self) -> Result<State, StoreError> {
         let path = self.data.join(ACTIVE);
         if !fs::exists(&path) {
             return Ok(State::default());
         }
-        let (tables, mut header) = self.read()?;
+        let (tables, header) = self.read()?;
 
         let forced = existed(fs::remove_file(path.join(FORCE_LOAD))).map_err(|e| StoreError::Write(e.to_string()))?;
-        if forced && !header.view.nodes.is_empty() {
+        let is_forced = forced && !header.view.nodes.is_empty();
+        if is_forced {
             tracing::warn!(nodes = ?header.view.nodes, "forced boot: not waiting for nodes that may have newer tables");
-            header.view.number += 1;
-            header.view.nodes = vec![node.to_owned()];
-            self.store(&[], &header)?;
         }
 
-        Ok(State { replica: Replica::new(tables, header.position), header, loaded: false, is_forced: forced })
+        Ok(State { replica: Replica::new(tables, header.position), header, is_forced, ..State::default() })
     }
 
     /// Writes and syncs atomically.
@@ -157,13 +155,13 @@ mod tests {
     fn rows_that_do_not_match_their_digest_are_refused() {
         let data = tempfile::tempdir().unwrap();
         Disk::new(data.path()).store(&[], &Header { digest: 1, ..Header::default() }).unwrap();
-        assert!(matches!(Disk::new(data.path()).load("a"), Err(StoreError::Corrupt(_))));
+        assert!(matches!(Disk::new(data.path()).load(), Err(StoreError::Corrupt(_))));
     }
 
     #[test]
     fn a_node_without_tables_cannot_be_forced_to_boot() {
         let data = tempfile::tempdir().unwrap();
-        assert!(Disk::new(data.path()).load("a").unwrap().header.view.nodes.is_empty());
+        assert!(Disk::new(data.path()).load().unwrap().header.view.nodes.is_empty());
         assert!(force_boot(data.path()).is_err());
     }
 }

@@ -57,6 +57,10 @@ impl WriteLock {
         self.active.lock().contains(&round)
     }
 
+    pub fn is_held_by(&self, round: u64) -> bool {
+        self.holder.lock().as_ref().is_some_and(|holder| holder.round == round)
+    }
+
     /// Takes the lock over from `round`, if that round is the holder.
     pub fn take(&self, round: u64) -> Option<Holder> {
         self.holder.lock().take_if(|holder| holder.round == round)

@@ -6,6 +6,8 @@ use warren_metastore::legacy::{Batch, Position, Row};
 use super::progress::Progress;
 
 /// The nodes that took part in the last commit.
+///
+/// Tag 5 is reserved: 0.9 stores and sends it.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct View {
     /// Rises whenever the set of nodes changes, or one of the nodes restarts.
@@ -20,12 +22,11 @@ pub(super) struct View {
     /// Whether an operator has forced these tables to boot, and no majority has loaded them since.
     #[prost(bool, tag = "4")]
     pub is_forced: bool,
-    /// Nodes outside this view whose side may have lifted limits that these tables still have. Sorted.
-    #[prost(string, repeated, tag = "5")]
-    pub contested_by: Vec<String>,
 }
 
 /// Stored with every change of the rows.
+///
+/// Tags 5 to 7 are reserved: 0.9 stores and sends them.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Header {
     #[prost(message, required, tag = "1")]
@@ -37,15 +38,9 @@ pub(super) struct Header {
     /// The migration attempt that froze the tables. Only its abort, read from the Raft log, thaws them.
     #[prost(uint64, optional, tag = "4")]
     pub frozen_by: Option<u64>,
-    /// The latest batches in the tables' history with which a minority changed a queue's settings, oldest first.
-    #[prost(message, repeated, tag = "5")]
-    pub minority_changes: Vec<Position>,
-    /// Whether the node was stopped in order while its tables were reported as diverged.
-    #[prost(bool, tag = "6")]
-    pub gives_way: bool,
-    /// Whether this node has been in no majority since the last of the `minority_changes`.
-    #[prost(bool, tag = "7")]
-    pub has_unshared_change: bool,
+    /// A view number that is taken, although this node may never get that view. Every later view has a higher number.
+    #[prost(uint64, tag = "8")]
+    pub promised: u64,
 }
 
 #[derive(Clone, Message)]
@@ -54,13 +49,14 @@ pub(super) struct Request {
     pub cluster: u64,
     #[prost(string, tag = "2")]
     pub from: String,
-    #[prost(oneof = "Call", tags = "3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "Call", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub call: Option<Call>,
 }
 
 #[derive(Clone, Oneof)]
 pub(super) enum Call {
-    /// Takes the write lock for the two-phase commit (round) with this id. Replies `header` and `loaded`.
+    /// Takes the write lock for the two-phase commit (round) with this id. Replies `header`, `loaded`,
+    /// `has_unpublished` and `needs_majority`.
     #[prost(fixed64, tag = "3")]
     Lock(u64),
     /// Ends a round and releases the lock. Replies `header`.
@@ -81,8 +77,23 @@ pub(super) enum Call {
     /// Replies the `progress` of the last migration that the callee coordinated.
     #[prost(message, tag = "9")]
     Progress(()),
+    /// Stores a new view's number as `promised`. Fails if the round has lost the lock.
+    #[prost(message, tag = "10")]
+    Promise(Promise),
+    /// Says that a majority has stored the history up to this position, so that clients may see it.
+    #[prost(message, tag = "11")]
+    Publish(Position),
 }
 
+#[derive(Clone, Copy, Message)]
+pub(super) struct Promise {
+    #[prost(fixed64, tag = "1")]
+    pub round: u64,
+    #[prost(uint64, tag = "2")]
+    pub view: u64,
+}
+
+/// Tag 5 is reserved: 0.9 sends it.
 #[derive(Clone, Message)]
 pub(super) struct Commit {
     #[prost(fixed64, tag = "1")]
@@ -95,9 +106,9 @@ pub(super) struct Commit {
     pub view: Option<View>,
     #[prost(uint64, optional, tag = "4")]
     pub freeze: Option<u64>,
-    /// The caller's side, if that side contests the callee's. The callee stores these names before releasing its lock.
-    #[prost(string, repeated, tag = "5")]
-    pub contested_by: Vec<String>,
+    /// Whether clients must not see the batches before a [`Call::Publish`].
+    #[prost(bool, tag = "6")]
+    pub awaits_publish: bool,
 }
 
 #[derive(Clone, Copy, Message)]
@@ -123,4 +134,10 @@ pub(super) struct Response {
     pub spare_disk: u64,
     #[prost(message, optional, tag = "6")]
     pub progress: Option<Progress>,
+    #[prost(bool, tag = "7")]
+    pub has_unpublished: bool,
+    /// False from a node of 0.9. Such a node may write in a minority, publishes a batch at once, and gets neither
+    /// [`Call::Promise`] nor [`Call::Publish`].
+    #[prost(bool, tag = "8")]
+    pub needs_majority: bool,
 }

@@ -192,12 +192,21 @@ impl Coordinator<'_> {
         let store = self.store;
         let deadline = Instant::now() + STEP_TIMEOUT;
         let result = loop {
-            match Round::begin(store).await {
-                Some(round) => break round.commit(Vec::new(), freeze).await,
-                // An earlier attempt is still being rolled back.
-                None if Instant::now() < deadline && !store.has_switched() => sleep(WATCH_INTERVAL).await,
-                None => return Err(MigrationError::Timeout("the legacy store")),
+            if let Some(round) = Round::begin(store).await {
+                break round.commit(Vec::new(), freeze).await;
             }
+
+            let running = store.env.running();
+            let mut down = store.voters().await;
+            down.retain(|node| *node != store.name && !running.contains(node));
+            if !down.is_empty() {
+                return Err(MigrationError::MissingNodes(down));
+            }
+            // An earlier attempt is still being rolled back, or the other nodes are still catching up.
+            if Instant::now() >= deadline || store.has_switched() {
+                return Err(MigrationError::Timeout("the legacy store"));
+            }
+            sleep(WATCH_INTERVAL).await;
         };
 
         let own = result.headers.get(&store.name).ok_or(MigrationError::Aborted)?;

@@ -1,9 +1,11 @@
 //! The legacy metadata store, and the online migration from it to the Raft group.
 //!
 //! Every node has all tables. A node commits its clients' writes in a `round` of two phases: it locks all running
-//! nodes in name order, then has each apply and sync the batch. Without `pause_minority` there is no quorum, so the
-//! sides of a partition diverge. `recovery` decides where a starting node gets its tables; `migration` ends the
-//! store's life.
+//! nodes in name order, then has each apply and sync the batch. A round needs a majority of the cluster's nodes, unless
+//! an operator has forced a boot. Clients see a batch once that majority has it (`publication`).
+//!
+//! `precedence` says which of two nodes has the newer tables, and `recovery` gets them for a node that starts or was cut
+//! off. `migration` ends the store's life.
 //!
 //! The protocol does all I/O through an `Environment`, which both `runtime` and the simulation implement.
 
@@ -15,6 +17,7 @@ mod migration;
 mod participant;
 mod precedence;
 mod progress;
+mod publication;
 mod recovery;
 mod round;
 mod runtime;
@@ -39,14 +42,14 @@ pub use disk::{exists, force_boot, read_tables};
 pub use progress::MigrationStatus;
 pub use service::{LegacyContext, LegacyService};
 
-use crate::metadata::gate::MetaResult;
-use messages::{Call, Header, Request, Response, View};
+use messages::{Call, Header, Request, Response};
+use publication::Unpublished;
 use round::RoundResult;
 
 /// What a node does when it cannot reach a majority (`cluster_partition_handling`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum PartitionHandling {
-    /// Keeps accepting writes.
+    /// Refuses changes, and keeps its clients.
     #[default]
     Ignore,
     /// Closes client connections, and reloads its tables once it reaches a majority again.
@@ -54,21 +57,17 @@ pub enum PartitionHandling {
 }
 
 impl PartitionHandling {
-    /// `None` for a strategy that Warren does not have.
-    pub fn from_name(name: &str) -> Option<Self> {
-        match name {
-            "ignore" => Some(PartitionHandling::Ignore),
-            "pause_minority" => Some(PartitionHandling::PauseMinority),
-            _ => None,
-        }
+    /// Every other strategy, such as `autoheal`, is a way to end a divergence, and so has nothing left to do.
+    pub fn from_name(name: &str) -> Self {
+        if name == "pause_minority" { PartitionHandling::PauseMinority } else { PartitionHandling::Ignore }
     }
 }
 
 /// Settings of the legacy store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LegacySettings {
-    /// `cluster_partition_handling`. `None` if it is unsupported, which is an error only on the legacy store.
-    pub partition_handling: Option<PartitionHandling>,
+    /// `cluster_partition_handling`.
+    pub partition_handling: PartitionHandling,
     /// `mnesia_table_loading_retry_timeout`. A boot waits this long for its tables, `load_attempts` times.
     pub load_timeout: Duration,
     /// `mnesia_table_loading_retry_limit`.
@@ -78,7 +77,7 @@ pub struct LegacySettings {
 impl Default for LegacySettings {
     fn default() -> Self {
         LegacySettings {
-            partition_handling: Some(PartitionHandling::Ignore),
+            partition_handling: PartitionHandling::Ignore,
             load_timeout: Duration::from_secs(30),
             load_attempts: 10,
         }
@@ -97,20 +96,16 @@ trait Environment: Send + Sync {
     fn store(&self, rows: &[Row], header: &Header);
     /// Bytes that may be written before the disk alarm is raised.
     fn spare_disk(&self) -> u64;
-    /// Shows a batch to the broker and returns the replies to its commands.
-    fn publish(&self, committed: Committed, digest: u64) -> Vec<MetaResult>;
-    /// Tells the broker which nodes take part in the commits from now on, and whether their side is contested.
-    fn set_side(&self, view: &View);
-    /// Tells the broker that a minority has changed a queue's settings, before the change is published.
-    fn note_minority_change(&self);
-    /// Tells the broker the result of a round that this node has coordinated.
+    /// Shows a batch to the broker.
+    fn publish(&self, committed: Committed, digest: u64);
+    /// Tells the broker the result of a round that this node has coordinated and committed.
     fn note_round(&self, began: Instant, result: &RoundResult);
+    /// Tells the broker that this node's latest round has found no majority.
+    fn note_minority(&self);
     /// Shows freshly loaded tables to the broker, and admits clients.
     fn resume(&self, replica: &Replica);
-    /// Whether every node is of a release that acknowledges a write under `pause_minority` only once a majority has it.
-    fn has_majority_writes(&self) -> bool;
-    /// Whether every node is of a release that records in its header which side's tables prevail.
-    fn records_majorities(&self) -> bool;
+    /// Whether `warren_0.10.0` is enabled. Until then, an absent node may have written without a majority.
+    fn is_upgraded(&self) -> bool;
     /// Disconnects and refuses clients.
     fn pause(&self);
     /// Proposes a command to the Raft group. It may get lost.
@@ -137,10 +132,11 @@ struct LegacyStore {
 struct State {
     replica: Replica,
     header: Header,
-    /// Whether the tables are current and take part in commits.
+    /// Whether the tables take part in commits.
     loaded: bool,
     /// Whether an operator has forced this boot.
     is_forced: bool,
+    unpublished: Unpublished,
 }
 
 /// What the latest two-phase commit found out about the other nodes.
@@ -200,16 +196,15 @@ impl LegacyStore {
         nodes.iter().map(|node| node.name.to_string()).collect()
     }
 
-    /// The nodes of which a write needs a majority: the members under `pause_minority`, and otherwise none.
+    /// The nodes of which a write needs a majority. Those are the initial members until the first node has written its
+    /// record, and none on a node without tables.
     async fn voters(self: &Arc<Self>) -> Vec<String> {
-        match self.partition_handling {
-            PartitionHandling::Ignore => Vec::new(),
-            PartitionHandling::PauseMinority => self.members().await,
-        }
+        let members = self.members().await;
+        if members.is_empty() { self.read(|state| state.header.view.nodes.clone()).await } else { members }
     }
 }
 
-/// Whether more than half of `voters` count. Without voters, no majority is needed.
+/// Whether more than half of `voters` count.  
 fn is_majority(voters: &[String], counts: impl Fn(&str) -> bool) -> bool {
-    voters.is_empty() || 2 * voters.iter().filter(|node| counts(node)).count() > voters.len()
+    2 * voters.iter().filter(|node| counts(node)).count() > voters.len()
 }

@@ -4,9 +4,22 @@ use std::sync::Arc;
 
 use warren_metastore::legacy::{Batch, Row};
 
-use super::messages::{Call, Commit, Header, Request, Response};
+use super::messages::{Call, Commit, Header, Promise, Request, Response, View};
 use super::{LegacyStore, State};
 use crate::metadata::gate::MetaResult;
+
+impl State {
+    pub(super) fn lock_response(&self) -> Response {
+        let has_unpublished = !self.unpublished.is_empty();
+        Response {
+            header: self.header.clone(),
+            loaded: self.loaded,
+            has_unpublished,
+            needs_majority: true,
+            ..Response::default()
+        }
+    }
+}
 
 impl LegacyStore {
     /// `None` refuses the request.
@@ -15,7 +28,7 @@ impl LegacyStore {
         match request.call.filter(|_| request.cluster == self.cluster)? {
             Call::Lock(round) => {
                 self.acquire(request.from, round).await;
-                (response.header, response.loaded) = self.read(|state| (state.header.clone(), state.loaded)).await;
+                response = self.read(State::lock_response).await;
                 if self.has_switched() {
                     response.header.frozen_by = Some(self.attempt.borrow().epoch);
                 }
@@ -35,6 +48,10 @@ impl LegacyStore {
                 response.spare_disk = self.env.spare_disk();
             }
             Call::Progress(()) => response.progress = self.progress.get(),
+            Call::Promise(promise) => self.with_state(move |store, state| store.promise(state, promise)).await?,
+            Call::Publish(position) => {
+                self.with_state(move |store, state| state.unpublished.publish(position, &*store.env)).await;
+            }
         }
         Some(response)
     }
@@ -43,67 +60,54 @@ impl LegacyStore {
     /// lost the lock.
     pub(super) async fn commit(self: &Arc<Self>, commit: Commit) -> Option<(Header, Vec<MetaResult>)> {
         let holder = self.lock.take(commit.round)?;
-        let Some(view) = commit.view else {
-            if !commit.contested_by.is_empty() {
-                self.with_state(move |store, state| {
-                    let _holder = holder;
-                    store.note_contest(state, commit.contested_by);
-                })
-                .await;
-            }
-            return Some(Default::default());
-        };
+        let Some(view) = commit.view else { return Some(Default::default()) };
         self.with_state(move |store, state| {
             let _holder = holder;
-            // Store the view before the batches. After a crash, a node that has a batch must know which other nodes may
-            // have newer ones.
-            if state.header.view != view {
-                state.header.has_unshared_change &= view.is_minority();
-                state.header.view = view;
-                store.persist(state, &[]);
-                store.env.set_side(&state.header.view);
-            }
-
-            let replies = store.apply(state, commit.batches)?;
+            let replies = store.apply(state, commit.batches, Some(view))?;
             if commit.freeze.is_some() {
                 state.header.frozen_by = commit.freeze;
                 store.persist(state, &[]);
+            }
+            if !commit.awaits_publish {
+                state.unpublished.publish(state.header.position, &*store.env);
             }
             Some((state.header.clone(), replies))
         })
         .await
     }
 
-    /// Records durably that the side of these `nodes` may lift limits, so that this side restores no limit.
-    fn note_contest(&self, state: &mut State, nodes: Vec<String>) {
-        if state.header.view.contest(nodes) {
-            let nodes = &state.header.view.contested_by;
-            tracing::warn!(?nodes, "another side has changed queue settings; lowering no limit until it rejoins");
+    fn promise(&self, state: &mut State, promise: Promise) -> Option<()> {
+        // A round that has lost the lock may have missed writes. One that takes the lock later reads this promise.
+        self.lock.is_held_by(promise.round).then(|| {
+            state.header.promised = state.header.promised.max(promise.view);
             self.persist(state, &[]);
-            self.env.set_side(&state.header.view);
-        }
+        })
     }
 
-    /// Applies, syncs and publishes batches. Returns the replies to the last; `None` if one is out of order.
-    pub(super) fn apply(&self, state: &mut State, batches: Vec<Batch>) -> Option<Vec<MetaResult>> {
-        let count = batches.len();
-        let before = state.header.view.is_minority().then(|| state.replica.tables().clone());
-        let mut applied: Vec<_> = batches.into_iter().map_while(|batch| state.replica.apply(batch)).collect();
-        let complete = applied.len() == count;
-        if !applied.is_empty() {
-            let rows: Vec<Row> = applied.iter_mut().flat_map(|committed| committed.rows.drain(..)).collect();
-            if before.is_some_and(|before| state.replica.tables().changes_queue_settings(&before, &rows)) {
-                state.header.note_minority_change(state.replica.position());
-                self.env.note_minority_change();
+    /// Applies and syncs batches, with the `view` to which they bring this node. Returns the replies to the last batch;
+    /// `None` if one is out of order.
+    pub(super) fn apply(&self, state: &mut State, batches: Vec<Batch>, view: Option<View>) -> Option<Vec<MetaResult>> {
+        let mut rows = Vec::new();
+        let mut replies = Some(Vec::new());
+        for batch in batches {
+            let Some(mut committed) = state.replica.apply(batch) else {
+                replies = None;
+                break;
+            };
+            rows.append(&mut committed.rows);
+            replies = Some(committed.commands.iter().map(|(_, outcome, _)| outcome.reply.clone()).collect());
+            if state.loaded {
+                state.unpublished.push(committed, &state.replica);
             }
-            self.persist(state, &rows);
         }
 
-        let mut replies = Vec::new();
-        for committed in applied.into_iter().filter(|_| state.loaded) {
-            replies = self.env.publish(committed, state.header.digest);
+        // The view vouches for the batches, so a crash must leave both or neither.
+        let view = view.filter(|view| replies.is_some() && *view != state.header.view);
+        if view.is_some() || state.replica.position() != state.header.position {
+            view.into_iter().for_each(|view| state.header.adopt_view(view));
+            self.persist(state, &rows);
         }
-        complete.then_some(replies)
+        replies
     }
 
     pub(super) fn persist(&self, state: &mut State, rows: &[Row]) {

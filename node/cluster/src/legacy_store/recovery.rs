@@ -1,14 +1,13 @@
-//! Where a starting or resuming node gets its tables: from a running node, or from its own disk if no node can have
-//! newer ones.
+//! Gets current tables for a node that starts, resumes or was cut off: from a running node, or from its own disk.
 //!
-//! After a partition, running nodes may have different tables. A node then rejoins its own side while any of that side
-//! runs, so a side's changes are discarded only once all its nodes have stopped, and only as `precedence` allows.
+//! A running node replaces its tables only if that loses no acknowledged write. A fork's writes are discarded only when
+//! its nodes start again. A node rejoins its own side while any of that side runs, so that takes a stop of them all.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use warren_metastore::legacy::{Position, Replica, Tables};
+use warren_metastore::legacy::{Replica, Tables};
 
 use super::messages::{Call, Header};
 use super::round::Locked;
@@ -21,127 +20,133 @@ enum Source<'l> {
 }
 
 impl LegacyStore {
-    /// Makes the local tables current and shows them to the broker. `None` if the node has to wait.
+    /// Lets the local tables take part in commits. The broker sees them after the first. `None` if the node has to wait.
     pub(super) async fn load(self: &Arc<Self>, locked: &Locked) -> Option<()> {
-        let source = match self.load_from_peer(locked).await? {
+        let source = self.load_from_peer(locked).await?;
+        let has_majority = self.may_start_with_majority(locked).await;
+        let is_forced = self.read(|state| state.is_forced).await;
+        let source = match source {
             Source::Peer(node) => node,
+            Source::OwnDisk if has_majority || is_forced => &self.name,
             Source::OwnDisk => {
-                if let Err(missing) = may_start_first(&self.name, locked)
-                    && !self.is_newest_of_majority(locked).await
-                {
-                    self.health.lock().missing = missing;
-                    return None;
-                }
+                may_start_first(&self.name, locked).map_err(|missing| self.health.lock().missing = missing).ok()?;
                 &self.name
             }
         };
 
-        let header = locked.get(source)?.header.clone();
-        let is_first = locked.values().all(|peer| !peer.loaded);
-        self.with_state(move |store, state| {
-            state.header.inherit(&header);
-            state.header.gives_way = false;
-            if std::mem::take(&mut state.is_forced) && is_first && store.env.records_majorities() {
-                state.header.view.is_forced = true;
-            }
+        self.with_state(move |_, state| {
+            // Some start scripts force every boot. That makes no fork where a majority is there anyway.
+            state.header.view.is_forced |= std::mem::take(&mut state.is_forced) && !has_majority;
             state.loaded = true;
-            store.env.resume(&state.replica);
+            state.unpublished.reload(&state.replica);
         })
         .await;
         tracing::info!(from = source, "legacy tables loaded");
         Some(())
     }
 
-    /// Lets the next boot discard this node's tables for another side's, if the tables are known to have diverged.
-    pub(super) async fn give_way(self: &Arc<Self>) {
-        if self.health.lock().partitions.is_empty() {
-            return;
-        }
-        self.with_state(|store, state| {
-            state.header.gives_way = state.header.view.records_majorities();
-            store.persist(state, &[]);
-        })
-        .await;
-    }
-
-    /// Takes the tables of a running node, unless none runs or this node's tables prevail. `None` if this node has to
+    /// Takes the tables of a running node, unless none runs or this node must keep its own. `None` if this node has to
     /// try again.
     async fn load_from_peer<'l>(self: &Arc<Self>, locked: &'l Locked) -> Option<Source<'l>> {
-        // The larger side comes first, since a node that stopped before a partition belongs to both.
-        let mut running: Vec<_> = locked.iter().filter(|(_, peer)| peer.loaded).collect();
-        running.sort_by_key(|(_, peer)| Reverse(peer.header.view.nodes.len()));
-        let mut sources: Vec<&str> = running.into_iter().map(|(node, _)| node.as_str()).collect();
-        if sources.is_empty() {
+        let own = &locked.get(&self.name)?.header;
+        let running = locked.iter().filter(|(_, peer)| peer.loaded);
+        let Some((node, peer)) = running.max_by_key(|(node, peer)| (own.view.contains(node), peer.header.rank()))
+        else {
             return Some(Source::OwnDisk);
-        }
-
-        // Under `pause_minority` only one side has written, so any running node will do.
-        let own_header = &locked.get(&self.name)?.header;
-        let own_side = &own_header.view.nodes;
-        let is_own = |node: &&str| {
-            self.partition_handling == PartitionHandling::PauseMinority || own_side.iter().any(|own| own == node)
         };
-        if let Some(own) = sources.iter().copied().find(is_own) {
-            sources = vec![own];
-        } else {
+        let peer = &peer.header;
+
+        let is_own_side = own.view.contains(node);
+        if !is_own_side && (own.view.is_fork() || peer.view.is_fork()) {
             // A starting node connects to its peers one by one. Wait for those of its side that are not known to be down.
             let mut awaited = self.env.running();
-            awaited.retain(|node| own_side.contains(node) && !locked.contains_key(node));
+            awaited.retain(|node| own.view.contains(node) && !locked.contains_key(node));
             if !awaited.is_empty() {
                 self.health.lock().missing = awaited;
                 return None;
             }
         }
 
-        // A node that has joined this one's side since it stopped is known by continuing its history.
-        for node in &sources {
-            if self.catch_up(node).await.is_some() {
-                return Some(Source::Peer(node));
-            }
+        // The peer has been cut off. If it was forced to boot, the operator has chosen its tables.
+        if own.supersedes(peer) && !peer.view.is_forced {
+            return Some(Source::OwnDisk);
+        }
+        if self.catch_up(node, peer, true).await.is_some() {
+            return Some(Source::Peer(node));
         }
 
-        let may_replace = |node: &&str| is_own(node) || !own_header.prevails_over(&locked[*node].header);
-        let Some(node) = sources.into_iter().find(may_replace) else { return Some(Source::OwnDisk) };
-        let (tables, position) = self.fetch_tables(node).await?;
-        self.with_state(move |store, state| {
-            let rows = tables.rows_since(state.replica.tables());
-            state.replica = Replica::new(tables, position);
-            store.persist(state, &rows);
-        })
-        .await;
+        // No operator knows of a fork that 0.9 has made by itself, and this start may be part of an upgrade.
+        if own.view.is_fork() && !own.view.is_forced && !is_own_side {
+            return Some(Source::OwnDisk);
+        }
+        self.copy_tables(node).await?;
         Some(Source::Peer(node))
     }
 
-    /// Whether this node may start first although absent nodes may have run for longer. Under `pause_minority` a
-    /// majority has each acknowledged write, so the newest tables of any majority have them all.
-    async fn is_newest_of_majority(self: &Arc<Self>, locked: &Locked) -> bool {
-        let voters = self.voters().await;
-        let header_of = |node: &str| locked.get(node).map(|peer| &peer.header).filter(|it| !it.view.nodes.is_empty());
-        let Some(own) = header_of(&self.name) else { return false };
-
-        // If the node with the longest history is one that the others went on without, this check fails on every node,
-        // and all wait for the absent nodes.
-        let may_be_newer =
-            |other: &Header| other.position.index > own.position.index || has_dropped(other, &self.name, own);
-        self.env.has_majority_writes()
-            && voters.iter().any(|node| !locked.contains_key(node))
-            && is_majority(&voters, |node| header_of(node).is_some())
-            && !locked.keys().filter_map(|node| header_of(node)).any(may_be_newer)
+    /// Whether this node may start although absent nodes may have run for longer. That needs a majority, whose newest
+    /// tables have every acknowledged write, and that the absent nodes cannot have written alone.
+    async fn may_start_with_majority(self: &Arc<Self>, locked: &Locked) -> bool {
+        let counts = |node: &str| locked.get(node).is_some_and(|peer| peer.header.view.is_majority());
+        (self.env.is_upgraded() || self.partition_handling == PartitionHandling::PauseMinority)
+            && counts(&self.name)
+            && is_majority(&self.voters().await, counts)
     }
 
-    /// Applies the batches that `node` has beyond this one. `None` if it cannot supply them.
-    pub(super) async fn catch_up(self: &Arc<Self>, node: &str) -> Option<()> {
+    /// Brings a loaded node up to the newest tables of the locked nodes. `None` if it has to try again.
+    pub(super) async fn update_tables(self: &Arc<Self>, locked: &Locked) -> Option<()> {
+        let mut peers: Vec<_> = locked.iter().filter(|(node, peer)| peer.loaded && **node != self.name).collect();
+        peers.sort_by_key(|(_, peer)| Reverse(peer.header.rank()));
+
+        for (node, response) in peers {
+            let peer = &response.header;
+            let own = self.read(|state| state.header.clone()).await;
+            if peer.replaces(&own) {
+                // A node of 0.9 reserves no view numbers, so its higher number is no reason to discard anything.
+                if self.catch_up(node, peer, true).await.is_none() && response.needs_majority {
+                    // This node has missed too much, or was cut off with a batch that no majority has got.
+                    self.copy_tables(node).await?;
+                    tracing::info!(from = node, "legacy tables reloaded");
+                }
+            } else if peer.position.index > own.position.index && !own.replaces(peer) {
+                // A fork merges with tables that have not changed since it left them.
+                self.catch_up(node, peer, false).await;
+            }
+        }
+        Some(())
+    }
+
+    /// Applies the batches that lead to the tables of `node`, which has `header`. `None` if it cannot supply them.
+    async fn catch_up(self: &Arc<Self>, node: &str, header: &Header, takes_view: bool) -> Option<()> {
         let position = self.read(|state| state.header.position).await;
         let batches = self.call(node, Call::BatchesSince(position)).await?.batches;
-        self.with_state(|store, state| store.apply(state, batches)).await.map(drop)
+        // The header is outdated if this round has lost the peer's lock meanwhile.
+        let is_current = position.index + batches.len() as u64 == header.position.index;
+        let view = (takes_view && is_current).then(|| header.view.clone());
+        self.with_state(|store, state| store.apply(state, batches, view)).await.map(drop)
     }
 
-    pub(super) async fn fetch_tables(self: &Arc<Self>, node: &str) -> Option<(Tables, Position)> {
+    /// Replaces the local tables by those of `node`.
+    async fn copy_tables(self: &Arc<Self>, node: &str) -> Option<()> {
+        let (tables, header) = self.fetch_tables(node).await?;
+        self.with_state(move |store, state| {
+            let rows = tables.rows_since(state.replica.tables());
+            state.replica = Replica::new(tables, header.position);
+            state.header.adopt_view(header.view);
+            store.persist(state, &rows);
+            if state.loaded {
+                state.unpublished.reload(&state.replica);
+            }
+        })
+        .await;
+        Some(())
+    }
+
+    pub(super) async fn fetch_tables(self: &Arc<Self>, node: &str) -> Option<(Tables, Header)> {
         let response = self.call(node, Call::Tables(())).await?;
         self.offload(move || {
             let mut tables = Tables::default();
             tables.load(&response.rows).ok()?;
-            (tables.digest() == response.header.digest).then_some((tables, response.header.position))
+            (tables.digest() == response.header.digest).then_some((tables, response.header))
         })
         .await
     }
@@ -183,5 +188,5 @@ fn may_start_first(me: &str, locked: &Locked) -> Result<(), Vec<String>> {
 
 /// Whether the node with the header `other` went on without `node`, which has `header`.
 fn has_dropped(other: &Header, node: &str, header: &Header) -> bool {
-    other.view.number >= header.view.number && !other.view.nodes.iter().any(|member| member == node)
+    other.view.number >= header.view.number && !other.view.contains(node)
 }

@@ -2,9 +2,8 @@
 //!
 //! Locks are taken in name order, so the lowest-named running node orders all writes and rounds cannot deadlock. A
 //! round also repairs: if a node died halfway through its commit, the next round spreads the batch from wherever it
-//! arrived.
+//! arrived, or the majority goes on without the batch, and its holders reload their tables.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,10 +11,11 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use warren_env::time::Instant;
 use warren_metastore::legacy::Batch;
+use warren_raft::defect::Defect;
 
 use super::lock::ActiveRound;
-use super::messages::{Call, Commit, Header, Response, View};
-use super::{Health, LegacyStore, is_majority};
+use super::messages::{Call, Commit, Header, Promise, Response, View};
+use super::{Health, LegacyStore, PartitionHandling, State, is_majority};
 use crate::metadata::gate::MetaResult;
 
 /// Bounds the retries under an asymmetric partition, where the view changes with every round.
@@ -33,20 +33,29 @@ pub(super) struct Round<'s> {
     locked: Locked,
     /// Whether this node loaded its tables in this round.
     joins: bool,
+    /// The nodes that can take the commit, each with the batches that it has missed.
+    participants: BTreeMap<String, Vec<Batch>>,
+    /// The locked nodes whose tables have diverged from this node's.
+    partitions: Vec<String>,
+    voters: Vec<String>,
+    /// The view that the commit stores.
+    view: View,
 }
 
 /// The result of a round.
 pub(super) struct RoundResult {
     /// The nodes that committed, with their new headers.
     pub headers: BTreeMap<String, Header>,
-    pub replies: Vec<MetaResult>,
-    /// The nodes whose tables have diverged from this node's, grouped by side. A node that missed the unlock is left out.
-    pub other_sides: Vec<Vec<String>>,
+    /// `None` if too few nodes have committed. The outcome is then unknown.
+    pub replies: Option<Vec<MetaResult>>,
+    /// Whether the round needed no majority, because of a forced boot.
+    pub is_forced: bool,
     pub health: Health,
 }
 
 impl<'s> Round<'s> {
-    /// Locks the running nodes and brings this one up to date. `None` while it is frozen, paused or waiting for tables.
+    /// Locks the running nodes and brings this one up to date. `None` while it is frozen, waits for tables or has no
+    /// majority.
     pub async fn begin(store: &'s Arc<LegacyStore>) -> Option<Self> {
         let mut round = Round::lock(store).await;
         // Lock again if a peer's view has a node that this round has not locked, since it may have joined while the
@@ -70,8 +79,17 @@ impl<'s> Round<'s> {
     }
 
     async fn lock(store: &'s Arc<LegacyStore>) -> Self {
-        let active = store.lock.begin_round();
-        let mut round = Round { store, active, began: Instant::now(), locked: Locked::new(), joins: false };
+        let mut round = Round {
+            store,
+            active: store.lock.begin_round(),
+            began: Instant::now(),
+            locked: Locked::new(),
+            joins: false,
+            participants: BTreeMap::new(),
+            partitions: Vec::new(),
+            voters: Vec::new(),
+            view: View::default(),
+        };
         let mut nodes = store.env.running();
         nodes.push(store.name.clone());
         nodes.sort();
@@ -99,7 +117,11 @@ impl<'s> Round<'s> {
 
     async fn prepare(&mut self) -> Option<()> {
         let store = self.store;
-        if self.locked.values().any(|node| node.header.frozen_by.is_some()) || self.pause_in_minority().await {
+        if self.locked.values().any(|node| node.header.frozen_by.is_some()) {
+            return None;
+        }
+        if self.pause_in_minority().await {
+            store.env.note_minority();
             return None;
         }
 
@@ -107,167 +129,163 @@ impl<'s> Round<'s> {
             store.load(&self.locked).await?;
             self.joins = true;
         }
+        store.update_tables(&self.locked).await?;
+        self.locked.insert(store.name.clone(), store.read(State::lock_response).await);
 
-        // A peer is ahead if an earlier round's coordinator died halfway through its commit.
-        for (node, peer) in self.locked.iter().filter(|(_, peer)| peer.loaded) {
-            if peer.header.position.index > store.read(|state| state.header.position.index).await {
-                store.catch_up(node).await;
-            }
+        self.voters = store.voters().await;
+        self.find_participants().await;
+        let is_new_view = self.choose_view();
+        if !self.is_enough(|node| self.participants.contains_key(node)) {
+            self.report(|node| self.participants.contains_key(node));
+            store.env.note_minority();
+            return None;
         }
 
-        let own = self.locked.get_mut(&store.name)?;
-        own.header = store.read(|state| state.header.clone()).await;
-        own.loaded = true;
-
-        // Writes wait until a majority has loaded its tables. A node that is still loading counts towards ending a
-        // `pause_minority` pause, but cannot store a batch.
-        let mut voters = store.voters().await;
-        if !is_majority(&voters, |node| self.is_loaded(node)) {
-            voters.retain(|node| !self.is_loaded(node));
-            store.health.lock().missing = voters;
-            return None;
+        if is_new_view && self.view.is_majority() {
+            self.reserve_view().await?;
         }
         Some(())
     }
 
-    fn is_loaded(&self, node: &str) -> bool {
-        self.locked.get(node).is_some_and(|peer| peer.loaded)
-    }
-
+    /// Applies `pause_minority`. A node that is still loading counts towards ending the pause, since it may be paused too.
     async fn pause_in_minority(&self) -> bool {
-        let voters = self.store.voters().await;
-        if is_majority(&voters, |node| self.locked.contains_key(node)) {
+        let store = self.store;
+        if store.partition_handling != PartitionHandling::PauseMinority {
+            return false;
+        }
+        let voters = store.voters().await;
+        let is_forced =
+            self.locked.values().any(|node| node.header.view.is_forced) || store.read(|state| state.is_forced).await;
+        // A node without tables learns the voters by loading some.
+        if is_forced || voters.is_empty() || is_majority(&voters, |node| self.locked.contains_key(node)) {
             return false;
         }
 
         let missing: Vec<String> = voters.into_iter().filter(|node| !self.locked.contains_key(node)).collect();
-        if self.store.with_state(|_, state| std::mem::take(&mut state.loaded)).await {
+        let unload = |_: &LegacyStore, state: &mut State| {
+            // Publishing tables would end the pause.
+            state.unpublished = Default::default();
+            std::mem::take(&mut state.loaded)
+        };
+        if store.with_state(unload).await {
             tracing::warn!(?missing, "node is in a minority, pausing");
-            self.store.env.pause();
+            store.env.pause();
         }
-        self.store.health.lock().missing = missing;
+        store.health.lock().missing = missing;
         true
+    }
+
+    /// Sorts the loaded nodes by whether their position is in this node's recent history.
+    async fn find_participants(&mut self) {
+        let own = &self.locked[&self.store.name].header;
+        for (node, peer) in self.locked.iter().filter(|(_, peer)| peer.loaded) {
+            let position = peer.header.position;
+            match self.store.read(move |state| state.replica.batches_since(position)).await {
+                Some(missed) => drop(self.participants.insert(node.clone(), missed)),
+                // The peer reloads its tables in its own next round.
+                None if peer.needs_majority && own.replaces(&peer.header) => {}
+                None => self.partitions.push(node.clone()),
+            }
+        }
+    }
+
+    /// Chooses the view of the participants, and returns whether it is a new one.
+    fn choose_view(&mut self) -> bool {
+        let headers = || self.participants.keys().map(|node| &self.locked[node].header);
+        let has_majority = is_majority(&self.voters, |node| self.participants.contains_key(node));
+        let last_majority = headers().map(|header| header.view.last_majority).max().unwrap_or(0);
+        let numbered = |number| View {
+            number,
+            nodes: self.participants.keys().cloned().collect(),
+            last_majority: if has_majority { number } else { last_majority },
+            is_forced: !has_majority && headers().any(|header| header.view.is_forced),
+        };
+
+        let current = numbered(headers().map(Header::highest_view).max().unwrap_or(0));
+        // A failed round of 0.9 may have left another view of this number. A higher number supersedes it.
+        let is_tied = |node: &String| {
+            let view = &self.locked[node].header.view;
+            view.is_majority() && view.number == current.number
+        };
+        let is_new =
+            self.joins || headers().any(|header| header.view != current) || self.partitions.iter().any(is_tied);
+        self.view = if is_new { numbered(current.number + 1) } else { current };
+        is_new
+    }
+
+    /// Has a majority store the new view's number before any node stores the view. If the commit then reaches only a
+    /// minority, the next majority still takes a higher number, and its tables supersede that minority's.
+    async fn reserve_view(&self) -> Option<()> {
+        let promise = Promise { round: self.active.id, view: self.view.number };
+        let nodes: Vec<&String> = self.view.nodes.iter().filter(|node| self.locked[*node].needs_majority).collect();
+        let replies = join_all(nodes.iter().map(|node| self.store.call(node, Call::Promise(promise)))).await;
+        let has_refused =
+            |node: &str| nodes.iter().zip(&replies).any(|(asked, reply)| *asked == node && reply.is_none());
+        is_majority(&self.voters, |node| self.view.contains(node) && !has_refused(node)).then_some(())
+    }
+
+    /// Whether the nodes that count may commit.
+    fn is_enough(&self, counts: impl Fn(&str) -> bool) -> bool {
+        is_majority(&self.voters, counts) || self.view.is_forced || Defect::LegacyMinorityWrites.is_injected()
     }
 
     /// Commits `commands`, which may be none, on every node that shares this one's history, and releases all locks.
     /// With `freeze`, those nodes accept no more writes until that migration attempt is aborted.
     pub async fn commit(mut self, commands: Vec<Bytes>, freeze: Option<u64>) -> RoundResult {
         let store = self.store;
-        let voters = store.voters().await;
-        let parent = store.read(|state| state.header.position).await;
+        let parent = self.locked[&store.name].header.position;
         let batch = (!commands.is_empty()).then_some(Batch { parent, commands });
+        let has_changes = batch.is_some()
+            || self.participants.iter().any(|(node, missed)| !missed.is_empty() || self.locked[node].has_unpublished);
 
-        // A node whose position is not in this node's history has diverged, and takes no part.
-        let mut participants = BTreeMap::new();
-        let mut partitions = Vec::new();
-        for (node, peer) in self.locked.iter().filter(|(_, peer)| peer.loaded) {
-            let position = peer.header.position;
-            match store.read(move |state| state.replica.batches_since(position)).await {
-                Some(missed) => drop(participants.insert(node.clone(), missed)),
-                None => partitions.push(node.clone()),
-            }
-        }
-
-        let mut other_sides = self.sides_of(&partitions).await;
-
-        let members = store.members().await;
-        let view = self.next_view(participants.keys().cloned().collect(), &members);
-        let contested_by = if self.must_contest(&view, &members) { view.nodes.clone() } else { Vec::new() };
+        let mut participants = std::mem::take(&mut self.participants);
         let mut message = |node: &String| match participants.remove(node) {
             Some(mut batches) => {
                 batches.extend(batch.clone());
-                Commit { batches, view: Some(view.clone()), freeze, ..self.unlock() }
+                let awaits_publish = self.locked[node].needs_majority;
+                Commit { batches, view: Some(self.view.clone()), freeze, awaits_publish, ..self.unlock() }
             }
-            None if partitions.contains(node) => Commit { contested_by: contested_by.clone(), ..self.unlock() },
             None => self.unlock(),
         };
-
         let local = store.commit(message(&store.name));
         let peers: Vec<String> = self.locked.keys().filter(|node| **node != store.name).cloned().collect();
         let remote = join_all(peers.iter().map(|node| store.call(node, Call::Commit(message(node)))));
         let (local, remote) = join(local, remote).await;
 
-        // A node that went down during the round may only have seemed to lack another node's history.
-        for (silent, _) in peers.iter().zip(&remote).filter(|(_, reply)| reply.is_none()) {
-            other_sides.iter_mut().for_each(|side| side.retain(|node| node != silent));
-        }
-
-        let (own, mut replies) = local.unzip();
-        let committed = peers.iter().zip(remote).filter(|(node, _)| view.nodes.contains(node));
+        let (own, replies) = local.unzip();
+        let position = own.as_ref().map(|header| header.position);
+        let committed = peers.iter().zip(remote).filter(|(node, _)| self.view.contains(node));
         let mut headers: BTreeMap<_, _> =
             committed.filter_map(|(node, reply)| Some((node.clone(), reply?.header))).collect();
         headers.extend(own.map(|header| (store.name.clone(), header)));
 
-        // Withhold the replies unless a majority has committed. This node may have been cut off between the two phases,
-        // and must not acknowledge writes that the majority may never get.
-        self.locked.retain(|node, _| headers.contains_key(node) || !view.nodes.contains(node));
-        if self.pause_in_minority().await || !is_majority(&voters, |node| headers.contains_key(node)) {
-            replies = None;
+        // This node may have been cut off between the two phases, and must not acknowledge or show writes that the
+        // majority may never get.
+        let replies = replies.filter(|_| self.is_enough(|node| headers.contains_key(node)));
+        if let Some(position) = position.filter(|_| replies.is_some() && has_changes) {
+            // A node that misses this call says so when the next round locks it.
+            let nodes = headers.keys().filter(|node| self.locked[*node].needs_majority);
+            join_all(nodes.map(|node| store.call(node, Call::Publish(position)))).await;
         }
 
-        let mut missing = store.members().await;
-        missing.retain(|node| !headers.contains_key(node));
-        let health = Health { partitions, missing };
-        let before = std::mem::replace(&mut *store.health.lock(), health.clone());
-        if health.partitions.iter().any(|node| !before.partitions.contains(node)) {
-            tracing::error!(nodes = ?health.partitions, "legacy store diverged; stop all nodes of the side to discard, then start them");
+        // The batch may have added or removed a node.
+        self.voters = store.voters().await;
+        let health = self.report(|node| headers.contains_key(node));
+        let result = RoundResult { headers, replies, is_forced: self.view.is_forced, health };
+        if result.replies.is_some() {
+            store.env.note_round(self.began, &result);
         }
-        let result = RoundResult { headers, replies: replies.unwrap_or_default(), other_sides, health };
-        store.env.note_round(self.began, &result);
         result
     }
 
-    /// Whether the other sides must be told that this side's leaders may lift limits. That is so if this side has
-    /// changed settings as a minority, and an absent node could still give another side the majority.
-    fn must_contest(&self, view: &View, members: &[String]) -> bool {
-        let has_change = |node: &String| self.locked[node].header.has_unshared_change;
-        view.is_minority() && view.nodes.iter().any(has_change) && members.iter().any(|node| !self.is_loaded(node))
-    }
-
-    /// Groups locked nodes by the history of their tables. A node that is behind belongs to each side that it can join.
-    async fn sides_of(&self, nodes: &[String]) -> Vec<Vec<String>> {
-        let position = |node: &String| self.locked[node].header.position;
-        let mut newest_first = nodes.to_vec();
-        newest_first.sort_by_key(|node| Reverse(position(node).index));
-
-        let mut sides: Vec<Vec<String>> = Vec::new();
-        for node in newest_first {
-            let mut has_side = false;
-            for side in &mut sides {
-                let newest = &side[0];
-                if position(newest) == position(&node)
-                    || self.store.call(newest, Call::BatchesSince(position(&node))).await.is_some()
-                {
-                    side.push(node.clone());
-                    has_side = true;
-                }
-            }
-            if !has_side {
-                sides.push(vec![node]);
-            }
+    /// Records which nodes are missing, and which have diverged.
+    fn report(&self, takes_part: impl Fn(&str) -> bool) -> Health {
+        let missing = self.voters.iter().filter(|node| !takes_part(node)).cloned().collect();
+        let health = Health { partitions: self.partitions.clone(), missing };
+        let before = std::mem::replace(&mut *self.store.health.lock(), health.clone());
+        if health.partitions.iter().any(|node| !before.partitions.contains(node)) {
+            tracing::error!(nodes = ?health.partitions, "legacy store diverged; stop all nodes of the side to discard, then start them");
         }
-        sides
-    }
-
-    fn next_view(&self, nodes: Vec<String>, members: &[String]) -> View {
-        let views = || nodes.iter().filter_map(|node| self.locked.get(node)).map(|peer| &peer.header.view);
-        let newest = views().map(|view| view.number).max().unwrap_or(0);
-        let changed = self.joins || views().any(|view| view.nodes != nodes);
-        let number = newest + u64::from(changed);
-
-        let has_majority = is_majority(members, |member| nodes.iter().any(|node| node == member));
-        let last_majority = if has_majority && self.store.env.records_majorities() {
-            number
-        } else {
-            views().map(|view| view.last_majority).max().unwrap_or(0)
-        };
-        let is_forced = !has_majority && views().any(|view| view.is_forced);
-
-        // A contest ends when the contesting node has joined this side, or has left the cluster.
-        let contesting = views().flat_map(|view| &view.contested_by).filter(|node| members.contains(node));
-        let contesting: Vec<String> = contesting.cloned().collect();
-        let mut view = View { number, nodes, last_majority, is_forced, contested_by: Vec::new() };
-        view.contest(contesting);
-        view
+        health
     }
 }

@@ -18,12 +18,13 @@ use warren_raft::transport::{CallError, Transport};
 
 use super::Environment;
 use super::disk::Disk;
-use super::messages::{Header, Request, Response, View};
+use super::messages::{Header, Request, Response};
 use super::round::RoundResult;
 use crate::abandon::{EXIT_INTERNAL, EXIT_LOG_WRITE_FAILED, abandon};
 use crate::alarms::{self, Alarms};
+use crate::feature_flags::Release;
+use crate::feature_flags::states::States;
 use crate::metadata::Metadata;
-use crate::metadata::gate::MetaResult;
 use crate::metadata::side::OwnRound;
 use crate::peer_calls::Method;
 
@@ -31,7 +32,7 @@ use crate::peer_calls::Method;
 pub(super) const METHOD: Method<Request, Response> = Method::protobuf("metadata.legacy");
 
 /// A silent peer still counts as running for this long. The failure detector is tuned for elections, where a false
-/// suspicion is harmless; here it would make the tables diverge.
+/// suspicion is harmless; here it would let a write return before that peer has it.
 const DOWN_GRACE: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -40,6 +41,7 @@ pub(super) struct NodeEnvironment {
     pub transport: Transport,
     pub metadata: Metadata,
     pub alarms: Arc<Alarms>,
+    pub flags: Arc<States>,
     pub close_connections: Box<dyn Fn() + Send + Sync>,
     pub runtime: Handle,
     pub data: PathBuf,
@@ -118,26 +120,21 @@ impl Environment for NodeEnvironment {
         free.saturating_sub(self.alarms.stats().disk_limit)
     }
 
-    fn publish(&self, committed: Committed, digest: u64) -> Vec<MetaResult> {
-        self.metadata.publish_legacy(committed, digest)
-    }
-
-    fn set_side(&self, view: &View) {
-        let nodes = view.nodes.iter().map(|name| NodeId::of_name(name)).collect();
-        self.metadata.set_legacy_side(nodes, !view.contested_by.is_empty());
-    }
-
-    fn note_minority_change(&self) {
-        self.metadata.note_minority_change();
+    fn publish(&self, committed: Committed, digest: u64) {
+        self.metadata.publish_legacy(committed, digest);
     }
 
     fn note_round(&self, began: Instant, result: &RoundResult) {
-        let ids = |side: &Vec<String>| side.iter().map(|name| NodeId::of_name(name)).collect();
         self.metadata.note_legacy_round(OwnRound {
             began,
             committed: result.headers.keys().map(|name| NodeId::of_name(name)).collect(),
-            other_sides: result.other_sides.iter().map(ids).collect(),
+            is_forced: result.is_forced,
+            has_diverged: !result.health.partitions.is_empty(),
         });
+    }
+
+    fn note_minority(&self) {
+        self.metadata.note_legacy_minority();
     }
 
     fn resume(&self, replica: &Replica) {
@@ -145,12 +142,8 @@ impl Environment for NodeEnvironment {
         self.paused.store(false, Ordering::Release);
     }
 
-    fn has_majority_writes(&self) -> bool {
-        true
-    }
-
-    fn records_majorities(&self) -> bool {
-        true
+    fn is_upgraded(&self) -> bool {
+        self.flags.registry().id(Release::V0_10.flag()).is_some_and(|id| self.flags.is_on(id))
     }
 
     fn pause(&self) {

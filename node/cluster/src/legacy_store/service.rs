@@ -59,7 +59,7 @@ impl LegacyService {
         calls: &PeerCalls,
         tasks: &Tasks,
     ) -> Result<Arc<Self>, StoreError> {
-        let service = Arc::new(LegacyService::open(context).await?);
+        let service = Arc::new(LegacyService::open(context, flags).await?);
         METHOD.serve(calls, &service, |service, request| async move {
             service.env.heard_from(NodeId::of_name(&request.from));
             service.store.handle(request).await.ok_or_else(|| Refusal::new("refused", "refused by the legacy store"))
@@ -86,13 +86,14 @@ impl LegacyService {
         Ok(service)
     }
 
-    async fn open(context: LegacyContext) -> Result<Self, StoreError> {
+    async fn open(context: LegacyContext, flags: &Member) -> Result<Self, StoreError> {
         let LegacyContext { name, cluster, data, partition_handling, transport, metadata, alarms, close_connections } =
             context;
         let env = Arc::new(NodeEnvironment {
             transport,
             metadata,
             alarms,
+            flags: Arc::clone(flags.states()),
             close_connections,
             runtime: Handle::current(),
             disk: Mutex::new(Disk::new(&data)),
@@ -114,10 +115,7 @@ impl LegacyService {
         });
 
         let service = LegacyService { store, env: Arc::clone(&env) };
-        service
-            .store
-            .with_state(move |store, state| env.disk.lock().load(&store.name).map(|read| *state = read))
-            .await?;
+        service.store.with_state(move |_, state| env.disk.lock().load().map(|read| *state = read)).await?;
         Ok(service)
     }
 
@@ -134,12 +132,6 @@ impl LegacyService {
     /// Whether `pause_minority` has paused this node.
     pub fn is_paused(&self) -> bool {
         self.env.paused.load(Ordering::Acquire)
-    }
-
-    /// Records that an operator stops this node. If its tables have diverged, its next boot may discard them.
-    #[warren_env::boxed]
-    pub async fn give_way(&self) {
-        self.store.give_way().await;
     }
 
     /// How far the migration is.

@@ -8,11 +8,12 @@ use warren_metastore::machine::Reply;
 
 use super::LegacyStore;
 use super::round::Round;
+use crate::metadata::WriteError;
 use crate::metadata::gate::LegacyWrite;
 
 /// An idle node runs an empty round this often, to notice stopped and diverged nodes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay between rounds while the store is frozen, paused or loading.
+/// Delay between rounds while the store is frozen, loading or without a majority.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_BATCH_WRITES: usize = 256;
 const MAX_BATCH_BYTES: usize = 256 << 10;
@@ -30,10 +31,19 @@ impl LegacyStore {
 
             fill(&mut batch, writes);
             let commands = batch.iter().filter_map(|write| write.command.clone()).collect();
-            let mut replies = round.commit(commands, None).await.replies.into_iter();
+            let Some(replies) = round.commit(commands, None).await.replies else {
+                // A later round may still commit the batch, so these writes must not be repeated in the Raft group.
+                for write in batch.drain(..) {
+                    let _ = write.reply.send(Err(WriteError::Timeout));
+                }
+                let _ = tokio::time::timeout(RETRY_DELAY, self.switched()).await;
+                continue;
+            };
+
+            let mut replies = replies.into_iter();
             for write in batch.drain(..) {
                 if let Some(reply) = if write.command.is_some() { replies.next() } else { Some(Ok(Reply::default())) } {
-                    let _ = write.reply.send(reply);
+                    let _ = write.reply.send(reply.map_err(WriteError::from));
                 }
             }
 

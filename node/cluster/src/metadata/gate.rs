@@ -45,13 +45,16 @@ impl Gate {
 pub(crate) struct LegacyWrite {
     /// `None` only waits until this node has all earlier writes.
     pub command: Option<Bytes>,
-    pub reply: oneshot::Sender<MetaResult>,
+    pub reply: oneshot::Sender<Result<Reply, WriteError>>,
 }
 
 impl LegacyWrite {
     /// Queues a write and waits for its reply. `None` if the store dropped it.
     #[warren_env::boxed]
-    pub async fn submit(queue: &mpsc::Sender<LegacyWrite>, command: Option<Bytes>) -> Option<MetaResult> {
+    pub async fn submit(
+        queue: &mpsc::Sender<LegacyWrite>,
+        command: Option<Bytes>,
+    ) -> Option<Result<Reply, WriteError>> {
         let (reply, replied) = oneshot::channel();
         queue.send(LegacyWrite { command, reply }).await.ok()?;
         replied.await.ok()
@@ -112,19 +115,16 @@ impl Metadata {
         }
     }
 
-    /// Publishes a batch of the legacy store and returns its replies; none after the switch.
-    pub(crate) fn publish_legacy(&self, committed: Committed, digest: u64) -> Vec<MetaResult> {
+    /// Publishes a batch of the legacy store, unless this node has switched.
+    pub(crate) fn publish_legacy(&self, committed: Committed, digest: u64) {
         let mut legacy_digest = self.shared.gate.legacy_digest.lock();
-        let mut replies = Vec::new();
         if self.is_legacy() {
             *legacy_digest = Some(digest);
             for (revision, outcome, tree) in committed.commands {
                 self.report_legacy(&outcome.changes);
                 self.shared.publish(revision, outcome.changes, tree, None);
-                replies.push(outcome.reply);
             }
         }
-        replies
     }
 
     /// Publishes freshly loaded legacy tables.
@@ -149,7 +149,7 @@ impl Metadata {
             return Some(Err(MetaError::TxnTooLarge.into()));
         }
         match tokio::time::timeout_at(deadline, LegacyWrite::submit(queue, command)).await {
-            Ok(Some(reply)) => Some(reply.map_err(WriteError::from)),
+            Ok(Some(reply)) => Some(reply),
             Ok(None) if !self.is_legacy() => None,
             Ok(None) | Err(_) => Some(Err(WriteError::Timeout)),
         }

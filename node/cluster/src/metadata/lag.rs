@@ -138,7 +138,7 @@ impl Lag {
 
     /// The projections show `revision`, and its changes are noted.
     pub fn set_applied(&self, revision: Reference) {
-        // The revision goes back when a diverged legacy store is reloaded. Lower the recorded changes too, or other
+        // The revision goes back when forked legacy tables are replaced. Lower the recorded changes too, or other
         // nodes would wait for revisions that they never reach.
         if self.applied.swap(revision.0, SeqCst) > revision.0 {
             self.changed.lower_to(revision);

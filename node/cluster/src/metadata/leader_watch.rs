@@ -13,10 +13,10 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Metadata {
-    /// Whether changes of the metadata reach this node: it hears a leader and a majority. The legacy store needs
-    /// neither.
+    /// Whether changes of the metadata reach this node: it hears a leader and a majority. The legacy store has no
+    /// leader.
     pub fn reaches_leader(&self) -> bool {
-        self.is_legacy() || self.has_majority() && self.leader().is_some_and(|leader| self.is_up(leader))
+        self.has_majority() && (self.is_legacy() || self.leader().is_some_and(|leader| self.is_up(leader)))
     }
 }
 

@@ -519,13 +519,19 @@ impl Metadata {
 
     /// Whether there has been no leader for `fail_fast_after`, so that writes fail at once.
     fn fails_fast(&self) -> bool {
-        let Some(limit) = self.limits.fail_fast_after.filter(|_| !self.is_legacy()) else { return false };
+        let Some(limit) = self.limits.fail_fast_after.filter(|_| !self.is_legacy() || !self.has_majority()) else {
+            return false;
+        };
         self.shared.leaderless.lock().is_some_and(|since| since.elapsed() >= limit)
     }
 
-    /// Whether a majority of the group's voters is there, as far as this node knows. The legacy store needs none.
+    /// Whether a majority of the group's voters is there, as far as this node knows. On the legacy store, whether
+    /// this node's latest round found enough nodes to commit.
     pub fn has_majority(&self) -> bool {
-        self.is_legacy() || self.leader().is_some() && self.reaches_majority()
+        if self.is_legacy() {
+            return self.shared.gate.side.lock().can_commit;
+        }
+        self.leader().is_some() && self.reaches_majority()
     }
 
     /// Whether this node hears a majority of the group's voters, which may be electing a leader.

@@ -13,7 +13,6 @@ mod mirroring;
 mod options;
 mod priority_mode;
 mod protection;
-mod relax;
 pub mod settings;
 mod sources;
 mod stream;
@@ -35,7 +34,6 @@ pub use mirroring::{Mirrors, has_mirroring_keys, mirroring_notes};
 pub use options::{ATOMIC_COMMIT_KEY, MAX_OPTION, QuorumSettings, has_schedule_ids, quorum_options};
 pub use priority_mode::priority_mode;
 pub use protection::{PROTECTION_KEY, protector};
-pub use relax::{relaxed_quorum_config, relaxed_stream_config};
 pub use stream::{
     INITIAL_OFFSET_ARGUMENT, initial_cluster_size, initial_offset, parse_offset, stream_config,
     stream_config_under_quota,

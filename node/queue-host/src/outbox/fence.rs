@@ -39,7 +39,7 @@ impl Fence {
         if *self != Fence::Passed && !self.is_backing_off() {
             let is_current = metadata.has_majority()
                 && metadata.fence(TIMEOUT).await.is_ok()
-                && metadata.authority_over(source, None) >= Authority::Route;
+                && metadata.authority_over(source, None) == Authority::Decide;
             *self =
                 if is_current { Fence::Passed } else { Fence::Failed { retry_at: Instant::now() + RETRY_INTERVAL } };
         }

@@ -28,7 +28,7 @@ impl Default for MetadataWait {
 }
 
 impl MetadataWait {
-    /// How far the leader may take its queue's settings from this node's metadata. On the legacy store, a partition can
+    /// Whether the leader may take its queue's settings from this node's metadata. On the legacy store, a forced boot can
     /// make the leader wait again.
     pub fn check(&mut self, context: &GroupContext, cx: &GroupCx<'_>) -> Authority {
         self.awaited = self.awaited.and_then(|limit| context.metadata.missing_revision(cx.group, limit));
@@ -42,13 +42,12 @@ impl MetadataWait {
         self.authority
     }
 
-    /// Whether the leader may do more than at the last check.
+    /// Whether the wait has ended since the last check.
     pub fn has_advanced(&mut self, context: &GroupContext, cx: &GroupCx<'_>) -> bool {
-        let before = self.authority;
-        self.is_waiting() && self.check(context, cx) > before
+        self.is_waiting() && self.check(context, cx) == Authority::Decide
     }
 
-    /// Whether the leader has to check again, because the last check gave less than [`Authority::Decide`].
+    /// Whether the leader has to check again, because the last check gave [`Authority::Keep`].
     pub fn is_waiting(&self) -> bool {
         self.authority != Authority::Decide
     }

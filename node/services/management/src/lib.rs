@@ -44,6 +44,6 @@ pub use metadata::{
 };
 pub use nodes::{cluster, events, feature_flags, forget, lifecycle, maintenance, node};
 pub use queues::{consumer_groups, message_groups, streams, unacknowledged};
-pub use replication::{groups, leader_return, members, raft, rebalance, relocation, scrub, smaller_side, standby};
+pub use replication::{groups, leader_return, members, raft, rebalance, relocation, scrub, standby};
 pub use resources::{budget, disk, listings};
 pub use stats::message_sizes;

@@ -129,7 +129,10 @@ pub(super) const METADATA: &[Key] = &[
         "or `pause_minority`; [legacy store](../guides/online-migration.md) only",
     )
     .parsed(|d, _, v| set(&mut d.settings.metadata.legacy.partition_handling, Ok(PartitionHandling::from_name(v))))
-    .warns(LEGACY_ONLY),
+    .warns(
+        "has no effect once the feature flag khepri_db is enabled; until then, a node without a majority refuses changes \
+         with every value, and keeps its clients with every value but pause_minority",
+    ),
     key("mnesia_table_loading_retry_timeout", "30s", "wait for the legacy tables at boot")
         .duration(|s| &mut s.metadata.legacy.load_timeout)
         .warns(LEGACY_ONLY),

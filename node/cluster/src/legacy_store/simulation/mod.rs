@@ -7,6 +7,7 @@ mod scenarios;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,12 +24,14 @@ use warren_metastore::migration::{Attempt, Command, Migration};
 use warren_metastore::records::Node;
 use warren_metastore::tree::Tree;
 use warren_proto::ids::MachineVersion;
+use warren_raft::defect::Defect;
 
 use super::lock::WriteLock;
 use super::messages::{Header, Request, Response, View};
 use super::round::RoundResult;
 use super::{Environment, LegacyStore, PartitionHandling, State};
-use crate::metadata::gate::{LegacyWrite, MetaResult};
+use crate::metadata::WriteError;
+use crate::metadata::gate::LegacyWrite;
 
 struct World {
     names: Vec<String>,
@@ -38,6 +41,11 @@ struct World {
     processes: Mutex<BTreeMap<String, Process>>,
     /// One side of a partition.
     isolated: Mutex<BTreeSet<String>>,
+    /// Pairs of nodes that cannot reach each other, whatever their sides.
+    cut_links: Mutex<Vec<[String; 2]>>,
+    is_upgraded: AtomicBool,
+    /// The digests of the tables that any node has shown to its clients, by the number of batches.
+    shown: Mutex<BTreeMap<u64, BTreeSet<u64>>>,
     log: watch::Sender<Vec<Bytes>>,
 }
 
@@ -60,6 +68,7 @@ struct SimEnvironment {
     name: String,
     /// What clients see; `None` while they are refused.
     tree: Mutex<Option<Tree>>,
+    attempt: watch::Receiver<Attempt>,
 }
 
 impl World {
@@ -73,6 +82,9 @@ impl World {
             disks: Mutex::new(disks.collect()),
             processes: Mutex::default(),
             isolated: Mutex::default(),
+            cut_links: Mutex::default(),
+            is_upgraded: true.into(),
+            shown: Mutex::default(),
             log: watch::Sender::default(),
             names,
         });
@@ -109,8 +121,13 @@ impl World {
         tables.load(&disk.rows.values().filter(|row| row.value.is_some()).cloned().collect::<Vec<_>>()).unwrap();
         assert_eq!(tables.digest(), disk.header.digest);
         let replica = Replica::new(tables, disk.header.position);
-        let env = Arc::new(SimEnvironment { world: Arc::clone(self), name: name.to_owned(), tree: Mutex::default() });
         let attempt = watch::Sender::default();
+        let env = Arc::new(SimEnvironment {
+            world: Arc::clone(self),
+            name: name.to_owned(),
+            tree: Mutex::default(),
+            attempt: attempt.subscribe(),
+        });
         let store = Arc::new(LegacyStore {
             name: name.to_owned(),
             cluster: 1,
@@ -142,7 +159,13 @@ impl World {
 
     fn connected(&self, a: &str, b: &str) -> bool {
         let isolated = self.isolated.lock();
-        isolated.contains(a) == isolated.contains(b)
+        let is_cut = self.cut_links.lock().iter().any(|link| *link == [a, b] || *link == [b, a]);
+        isolated.contains(a) == isolated.contains(b) && !is_cut
+    }
+
+    fn heal(&self) {
+        self.isolate(&[]);
+        self.cut_links.lock().clear();
     }
 
     fn store(&self, name: &str) -> Arc<LegacyStore> {
@@ -178,13 +201,14 @@ impl World {
         let command = Bytes::from(write.to_bytes(None));
         let log = self.log.clone();
         self.on(name, |store| async move {
-            if LegacyWrite::submit(&writes, Some(command.clone())).await.is_none() {
+            match LegacyWrite::submit(&writes, Some(command.clone())).await {
                 // The round has lost its majority between its phases.
-                if store.partition_handling == PartitionHandling::PauseMinority && !store.has_switched() {
-                    return None;
+                Some(Err(WriteError::Timeout)) => return None,
+                Some(_) => {}
+                None => {
+                    assert!(store.has_switched());
+                    log.send_modify(|log| log.push(command));
                 }
-                assert!(store.has_switched());
-                log.send_modify(|log| log.push(command));
             }
             Some(())
         })
@@ -198,6 +222,13 @@ impl World {
 }
 
 impl SimEnvironment {
+    fn show(&self, index: u64, digest: u64, tree: &Tree) {
+        self.world.shown.lock().entry(index).or_default().insert(digest);
+        if self.attempt.borrow().switch.is_none() {
+            *self.tree.lock() = Some(tree.clone());
+        }
+    }
+
     fn has_majority(&self) -> bool {
         (self.running().len() + 1) * 2 > self.world.names.len()
     }
@@ -240,7 +271,10 @@ impl Environment for SimEnvironment {
         };
         Box::pin(async move {
             travel().await?;
-            let response = self.world.on(node, |store| async move { store.handle(request).await }).await?;
+            let mut response = self.world.on(node, |store| async move { store.handle(request).await }).await?;
+            if let Some(response) = &mut response {
+                response.needs_majority &= !Defect::LegacyMinorityWrites.is_injected();
+            }
             travel().await.and(response)
         })
     }
@@ -260,31 +294,27 @@ impl Environment for SimEnvironment {
         if self.world.disks.lock()[&self.name].full { 0 } else { u64::MAX }
     }
 
-    fn publish(&self, committed: Committed, _: u64) -> Vec<MetaResult> {
-        *self.tree.lock() = committed.commands.last().map(|(.., tree)| tree.clone());
-        committed.commands.into_iter().map(|(_, outcome, _)| outcome.reply).collect()
+    fn publish(&self, committed: Committed, digest: u64) {
+        let (revision, _, tree) = committed.commands.last().unwrap();
+        self.show(revision.index(), digest, tree);
     }
-
-    fn set_side(&self, _: &View) {}
-
-    fn note_minority_change(&self) {}
 
     fn note_round(&self, _: Instant, _: &RoundResult) {}
 
+    fn note_minority(&self) {}
+
     fn resume(&self, replica: &Replica) {
-        *self.tree.lock() = Some(replica.tables().tree().clone());
+        self.show(replica.position().index, replica.tables().digest(), replica.tables().tree());
     }
 
-    fn has_majority_writes(&self) -> bool {
-        true
-    }
-
-    fn records_majorities(&self) -> bool {
-        true
+    fn is_upgraded(&self) -> bool {
+        self.world.is_upgraded.load(Ordering::Relaxed)
     }
 
     fn pause(&self) {
-        *self.tree.lock() = None;
+        if self.attempt.borrow().switch.is_none() {
+            *self.tree.lock() = None;
+        }
     }
 
     fn propose(&self, command: &Command) {

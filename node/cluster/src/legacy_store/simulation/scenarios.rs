@@ -1,5 +1,5 @@
 use futures_util::future::{join, join_all};
-use warren_metastore::records::{Policy, User, Vhost};
+use warren_metastore::records::User;
 use warren_metastore::tree::{Component, Op, Path};
 
 use super::super::progress::Phase;
@@ -28,7 +28,7 @@ fn users(world: &World, node: &str) -> Vec<String> {
 }
 
 /// Runs `faults` while a client on each of `nodes` writes. Then checks that all nodes agree and have every acknowledged
-/// write exactly once. Returns the number of writes that were not acknowledged.
+/// write exactly once, and that no client has seen a write that was undone. Returns the number of writes that were not acknowledged.
 async fn under_load(world: &World, nodes: &[String], faults: impl Future<Output = ()>) -> usize {
     let done = std::cell::Cell::new(false);
     let client = async |node: &String| {
@@ -56,6 +56,8 @@ async fn under_load(world: &World, nodes: &[String], faults: impl Future<Output 
         let applied = tree.get(path).map_or(0, |node| node.properties.payload_version);
         assert!(applied == 1 || applied == 0 && !acknowledged, "{path} was applied {applied} times");
     }
+    let shown = world.shown.lock();
+    assert_eq!(shown.iter().find(|(_, digests)| digests.len() > 1), None, "clients have seen two histories");
     writes.iter().filter(|(_, acknowledged)| !acknowledged).count()
 }
 
@@ -117,174 +119,231 @@ fn any_set_of_nodes_may_crash_in_any_phase() {
     });
 }
 
-/// Only one side writes, since the legacy store diverges otherwise.
 #[test]
 fn a_node_may_be_cut_off_in_any_phase() {
     in_each_phase(async |world, phase| {
         let cut = || world.isolate(&[world.any_node()]);
-        let client = [world.any_node().to_owned()];
-        assert_eq!(under_load(&world, &client, migrate_with(&world, world.any_node(), phase, cut)).await, 0);
+        under_load(&world, &world.names, migrate_with(&world, world.any_node(), phase, cut)).await;
     });
 }
 
-#[test]
-fn crashes_and_restarts_lose_no_acknowledged_write() {
-    crash_and_restart(PartitionHandling::Ignore);
-}
-
-#[test]
-fn majorities_that_resume_without_the_other_nodes_lose_no_acknowledged_write() {
-    crash_and_restart(PartitionHandling::PauseMinority);
-}
-
-fn crash_and_restart(partition_handling: PartitionHandling) {
+/// Runs `fault` 40 times under load, and then repairs the cluster. The seeds vary the setting, the flag and the size.
+fn with_random_faults(fault: impl Fn(&Arc<World>)) {
     for seed in seeds().flat_map(|seed| seed * 8..seed * 8 + 8) {
         println!("seed {seed}");
         simulate(async {
-            let world = World::form(seed, 3, partition_handling).await;
-            let churn = async {
-                for _ in 0..30 {
-                    world.delay(100).await;
-                    if world.below(5) < 2 { world.crash(world.any_node()) } else { world.start(world.any_node()) }
+            let handling = [PartitionHandling::Ignore, PartitionHandling::PauseMinority][seed as usize % 2];
+            let world = World::form(seed, 3 + seed as usize % 3, handling).await;
+            world.is_upgraded.store(seed % 4 < 2, Ordering::Relaxed);
+            let faults = async {
+                for _ in 0..40 {
+                    world.delay(if world.below(8) == 0 { 1000 } else { 100 }).await;
+                    fault(&world);
                 }
+                world.heal();
                 world.start_all();
             };
-            under_load(&world, &world.names, churn).await;
+            under_load(&world, &world.names, faults).await;
+            assert!(world.names.iter().all(|node| partitions(&world, node).is_empty()));
         });
     }
 }
 
-#[test]
-fn diverged_tables_block_the_migration_until_the_loser_restarts() {
-    simulate(async {
-        let world = World::form(0, 3, PartitionHandling::Ignore).await;
-        world.isolate(&["n0"]);
-        world.write("n0", add_user("minority")).await.unwrap();
-        world.write("n1", add_user("majority")).await.unwrap();
-        world.isolate(&[]);
-        sleep(SETTLE).await;
-        assert_eq!(world.store("n0").health.lock().partitions, ["n1", "n2"]);
-        assert_eq!(users(&world, "n0"), ["minority"]);
-        let error = world.migrate("n2").await.unwrap_err();
-        for word in ["legacy_store_diverged", "rabbit_user", "/minority", "/majority"] {
-            assert!(error.contains(word), "{error}");
-        }
-        world.crash("n0");
-        world.start("n0");
-        sleep(SETTLE).await;
-        world.migrate("n2").await.unwrap();
-        assert_eq!(users(&world, "n0"), ["majority"]);
-    });
+fn crash_or_start(world: &Arc<World>) {
+    if world.below(5) < 2 { world.crash(world.any_node()) } else { world.start(world.any_node()) }
 }
 
-#[test]
-fn a_node_rejoins_its_own_side_until_all_of_that_side_has_stopped() {
-    for seed in seeds() {
-        simulate(async {
-            let world = World::form(seed, 5, PartitionHandling::Ignore).await;
-            world.isolate(&["n0", "n1"]);
-            world.write("n0", add_user("smaller")).await.unwrap();
-            world.write("n2", add_user("larger")).await.unwrap();
-            world.isolate(&[]);
-            let restart = async |nodes: &[&str]| {
-                nodes.iter().for_each(|node| world.crash(node));
-                sleep(SETTLE).await;
-                nodes.iter().for_each(|node| world.start(node));
-                sleep(SETTLE).await;
-                nodes.iter().flat_map(|node| users(&world, node)).collect::<Vec<_>>()
-            };
-
-            assert_eq!(restart(&["n3", "n4"]).await, ["larger"; 2]);
-            assert_eq!(restart(&["n1"]).await, ["smaller"]);
-            assert_eq!(restart(&["n0", "n1"]).await, ["larger"; 2]);
-        });
+fn cut_or_heal(world: &Arc<World>) {
+    match world.below(4) {
+        0 => world.isolate(&[world.any_node()]),
+        1 => world.isolate(&[world.any_node(), world.any_node()]),
+        2 => world.cut_links.lock().push([world.any_node(), world.any_node()].map(str::to_owned)),
+        _ => world.heal(),
     }
 }
 
-/// Ends the nodes one by one, so that the last of them has a view of its own, and starts them again.
-async fn restart_side(world: &Arc<World>, nodes: &[&str], is_orderly: bool) {
+fn partitions(world: &World, node: &str) -> Vec<String> {
+    world.store(node).health.lock().partitions.clone()
+}
+
+async fn is_refused(world: &World, node: &str) -> bool {
+    !matches!(tokio::time::timeout(SETTLE, world.write(node, add_user("refused"))).await, Ok(Some(())))
+}
+
+/// Crashes the nodes one by one, and starts them again in the same order.
+async fn restart_side(world: &Arc<World>, nodes: &[&str]) {
     for node in nodes {
-        if is_orderly {
-            world.store(node).give_way().await;
-        }
         world.crash(node);
         sleep(SETTLE).await;
     }
-    world.isolate(&[]);
     for node in nodes {
         world.start(node);
         sleep(SETTLE).await;
     }
 }
 
+async fn force_boot(world: &Arc<World>, node: &str) {
+    world.start(node);
+    world.store(node).state.lock().is_forced = true;
+    sleep(SETTLE).await;
+}
+
 #[test]
-fn only_an_orderly_stop_discards_the_tables_of_the_later_majority() {
-    for seed in seeds() {
+fn crashes_and_restarts_lose_no_acknowledged_write() {
+    with_random_faults(crash_or_start);
+}
+
+#[test]
+fn partitions_heal_by_themselves_and_lose_no_acknowledged_write() {
+    with_random_faults(cut_or_heal);
+}
+
+#[test]
+fn crashes_during_partitions_lose_no_acknowledged_write() {
+    with_random_faults(|world| if world.below(2) == 0 { cut_or_heal(world) } else { crash_or_start(world) });
+}
+
+#[test]
+fn a_minority_refuses_writes_keeps_its_tables_and_catches_up() {
+    for is_upgraded in [true, false] {
         simulate(async {
-            let world = World::form(seed, 3, PartitionHandling::Ignore).await;
-            world.isolate(&["n0"]);
-            if seed % 2 == 0 {
-                world.write("n0", add_user("minority")).await.unwrap();
+            let world = World::form(0, 5, PartitionHandling::Ignore).await;
+            world.is_upgraded.store(is_upgraded, Ordering::Relaxed);
+            world.write("n0", add_user("before")).await.unwrap();
+            world.isolate(&["n0", "n1"]);
+            assert!(is_refused(&world, "n0").await);
+            world.write("n2", add_user("majority")).await.unwrap();
+            assert_eq!(users(&world, "n0"), ["before"]);
+
+            // The majority forgets the batches with which the others could catch up.
+            for node in ["n2", "n3", "n4"] {
+                restart_side(&world, &[node]).await;
             }
-            world.write("n1", add_user("majority")).await.unwrap();
-
-            restart_side(&world, &["n1", "n2"], false).await;
-            assert_eq!([users(&world, "n1"), users(&world, "n2")], [["majority"]; 2]);
-            assert_eq!(world.store("n1").health.lock().partitions, ["n0"]);
-
-            restart_side(&world, &["n1", "n2"], true).await;
-            assert_eq!(users(&world, "n1"), users(&world, "n0"));
-            assert!(world.store("n2").health.lock().partitions.is_empty());
+            world.heal();
+            sleep(SETTLE).await;
+            assert!(users(&world, "n1").contains(&"majority".to_owned()));
+            assert!(world.names.iter().all(|node| users(&world, node) == users(&world, "n1")));
         });
     }
 }
 
 #[test]
-fn only_an_orderly_stop_discards_a_minoritys_change_of_policy() {
+fn one_of_two_nodes_neither_writes_nor_starts_unless_it_is_forced() {
+    for handling in [PartitionHandling::Ignore, PartitionHandling::PauseMinority] {
+        simulate(async {
+            let world = World::form(0, 2, handling).await;
+            world.crash("n1");
+            assert!(is_refused(&world, "n0").await);
+            restart_side(&world, &["n0"]).await;
+            assert!(world.tree("n0").is_none());
+
+            world.crash("n0");
+            force_boot(&world, "n0").await;
+            restart_side(&world, &["n0"]).await;
+            world.write("n0", add_user("forced")).await.unwrap();
+
+            // A majority that has loaded the forced tables ends the exception.
+            world.start("n1");
+            sleep(SETTLE).await;
+            assert_eq!(users(&world, "n1"), ["forced"]);
+            world.crash("n1");
+            assert!(is_refused(&world, "n0").await);
+        });
+    }
+}
+
+#[test]
+fn any_majority_starts_with_the_newest_tables() {
+    for seed in seeds() {
+        simulate(async {
+            let world = World::form(seed, 3, PartitionHandling::Ignore).await;
+            world.crash("n0");
+            world.write("n1", add_user("kept")).await.unwrap();
+            ["n1", "n2"].into_iter().for_each(|node| world.crash(node));
+
+            ["n0", "n1"].into_iter().for_each(|node| world.start(node));
+            sleep(SETTLE).await;
+            assert_eq!([users(&world, "n0"), users(&world, "n1")], [["kept"]; 2]);
+        });
+    }
+}
+
+/// A cluster of three whose nodes write in a minority, as those of 0.9 do, until the guard is dropped.
+async fn form_as_old_release() -> (Arc<World>, impl Drop) {
+    let world = World::form(0, 3, PartitionHandling::Ignore).await;
+    world.is_upgraded.store(false, Ordering::Relaxed);
+    (world, Defect::LegacyMinorityWrites.inject_in_thread())
+}
+
+#[test]
+fn a_majority_waits_for_a_node_of_the_old_release_that_may_have_written_alone() {
     simulate(async {
-        let world = World::form(0, 5, PartitionHandling::Ignore).await;
-        let has_policy = |node| !Policy::list(&world.tree(node).unwrap(), "/").unwrap().is_empty();
-        world.write("n0", Vhost::named("/").create(None)).await.unwrap();
-        world.isolate(&["n0", "n1"]);
-        world.write("n0", Policy { vhost: "/".into(), name: "jobs".into(), ..Policy::default() }.set()).await.unwrap();
-        world.write("n2", add_user("majority")).await.unwrap();
+        let (world, old_release) = form_as_old_release().await;
+        ["n1", "n2"].into_iter().for_each(|node| world.crash(node));
+        world.write("n0", add_user("alone")).await.unwrap();
+        world.crash("n0");
+        drop(old_release);
 
-        restart_side(&world, &["n0", "n1"], false).await;
-        assert!(has_policy("n0") && has_policy("n1") && !has_policy("n2"));
-
-        restart_side(&world, &["n0", "n1"], true).await;
-        assert!(!has_policy("n0") && !has_policy("n1"));
+        restart_side(&world, &["n1", "n2"]).await;
+        assert!(world.tree("n1").is_none() && world.tree("n2").is_none());
+        world.start("n0");
+        sleep(SETTLE).await;
+        assert!(world.names.iter().all(|node| users(&world, node) == ["alone"]));
     });
 }
 
 #[test]
-fn a_node_does_not_wait_for_its_side_if_the_majority_has_its_change_of_policy() {
-    simulate(async {
-        let world = World::form(0, 5, PartitionHandling::Ignore).await;
-        let set_policy = |name: &str| Policy { vhost: "/".into(), name: name.into(), ..Policy::default() }.set();
-        world.write("n0", Vhost::named("/").create(None)).await.unwrap();
-        ["n0", "n1", "n2"].into_iter().for_each(|node| world.crash(node));
-        world.write("n3", set_policy("shared")).await.unwrap();
-        world.crash("n4");
-        world.write("n3", set_policy("missed")).await.unwrap();
+fn tables_that_the_old_release_left_diverged_are_reported_and_only_an_operator_discards_them() {
+    for order in [["n0", "n1", "n2"], ["n1", "n2", "n0"]] {
+        simulate(async {
+            let (world, old_release) = form_as_old_release().await;
+            world.isolate(&["n0"]);
+            world.write("n0", add_user("minority")).await.unwrap();
+            world.write("n1", add_user("majority")).await.unwrap();
+            world.names.iter().for_each(|node| world.crash(node));
+            drop(old_release);
 
-        // The second restart makes the majority forget the batches with which `n4` could catch up.
-        restart_side(&world, &["n0", "n1", "n2"], false).await;
-        for node in ["n0", "n1", "n2"] {
-            restart_side(&world, &[node], false).await;
-        }
-        world.crash("n3");
-        world.start("n4");
-        sleep(SETTLE).await;
-        assert_eq!(Policy::list(&world.tree("n4").unwrap(), "/").unwrap().len(), 2);
-    });
+            world.heal();
+            restart_side(&world, &order).await;
+            assert_eq!(partitions(&world, "n0"), ["n1", "n2"]);
+            assert_eq!(partitions(&world, "n1"), ["n0"]);
+            assert_eq!(users(&world, "n1"), ["majority"]);
+            assert!(is_refused(&world, "n0").await);
+
+            world.crash("n0");
+            force_boot(&world, "n0").await;
+            assert_eq!(users(&world, "n0"), ["minority"]);
+            restart_side(&world, &["n0"]).await;
+            assert_eq!(users(&world, "n0"), ["majority"]);
+        });
+    }
 }
 
-async fn force_boot(world: &Arc<World>, node: &str) {
-    world.disks.lock().get_mut(node).unwrap().header.view.nodes = vec![node.to_owned()];
-    world.start(node);
-    world.store(node).state.lock().is_forced = true;
-    sleep(SETTLE).await;
+#[test]
+fn a_forced_fork_blocks_the_migration_until_all_nodes_of_one_side_have_restarted() {
+    for (loser, kept) in [(&["n0"][..], "majority"), (&["n1", "n2"], "forced")] {
+        simulate(async {
+            let world = World::form(0, 3, PartitionHandling::Ignore).await;
+            world.crash("n0");
+            world.isolate(&["n0"]);
+            force_boot(&world, "n0").await;
+            world.write("n0", add_user("forced")).await.unwrap();
+            world.write("n1", add_user("majority")).await.unwrap();
+            world.heal();
+
+            restart_side(&world, &["n1"]).await;
+            assert_eq!([users(&world, "n0"), users(&world, "n1")], [["forced"], ["majority"]]);
+            assert_eq!(partitions(&world, "n0"), ["n1", "n2"]);
+            let error = world.migrate("n2").await.unwrap_err();
+            for word in ["legacy_store_diverged", "rabbit_user", "/forced", "/majority"] {
+                assert!(error.contains(word), "{error}");
+            }
+
+            restart_side(&world, loser).await;
+            world.migrate("n2").await.unwrap();
+            assert!(world.names.iter().all(|node| users(&world, node) == [kept]));
+        });
+    }
 }
 
 #[test]
@@ -312,7 +371,7 @@ fn a_forced_node_that_has_stopped_again_loads_the_tables_of_a_later_majority() {
 
         force_boot(&world, "n0").await;
         world.crash("n0");
-        restart_side(&world, &["n1", "n2"], false).await;
+        restart_side(&world, &["n1", "n2"]).await;
         world.start("n0");
         sleep(SETTLE).await;
         assert_eq!(users(&world, "n0"), ["kept"]);

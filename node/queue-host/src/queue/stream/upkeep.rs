@@ -1,7 +1,6 @@
 //! The leader's periodic work. A stream without sessions and without an age limit has no timer.
 
 use warren_cluster::metadata::Authority;
-use warren_cluster::policy;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{NodeId, SessionRef};
 use warren_queues::stream::Operation;
@@ -43,13 +42,11 @@ impl StreamMachine {
 
     /// Appends the configuration that the stream should have, unless it has it.
     pub(super) fn configure(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        let authority = self.leader.metadata_wait.check(&self.context, cx);
-        if authority == Authority::Keep {
+        if self.leader.metadata_wait.check(&self.context, cx) == Authority::Keep {
             return;
         }
-        let Some(own) = self.streams.metadata.stream_config(cx.group) else { return };
+        let Some(wanted) = self.streams.metadata.stream_config(cx.group) else { return };
         let latest = self.leader.config.unwrap_or(self.stream.config());
-        let wanted = if authority == Authority::Decide { own } else { policy::relaxed_stream_config(latest, own) };
 
         self.leader.config = Some(wanted);
         if latest != wanted {

@@ -1,7 +1,7 @@
 //! Reports that nodes have different legacy tables, and keeps commands from restarting or removing nodes meanwhile.
 //!
-//! The changes on one side of a partition are discarded once all nodes of that side have stopped. Only an operator may
-//! choose which side loses its changes.
+//! A forced boot can cause that, and so could a partition of 0.9. The changes on one side are discarded once all nodes
+//! of that side have stopped. Only an operator may choose which side loses its changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +43,7 @@ impl Health {
             nodes: affected().map(|node| node.name.clone()).collect(),
             queues: Vec::new(),
             queue_count: 0,
-            reason: format!("Since a partition, the sides {} have different legacy tables.", sides.join(" and ")),
+            reason: format!("The sides {} have different legacy tables.", sides.join(" and ")),
             remedy: REMEDY,
             command: COMMAND.to_owned(),
         })

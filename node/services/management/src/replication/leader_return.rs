@@ -5,7 +5,7 @@
 //! undoes what an operator did. Each node returns the queues that it leads, and calls no peer while it is the preferred
 //! leader of them all.
 //!
-//! While the legacy tables have diverged, no leader returns to another side.
+//! While the legacy tables have diverged, no leader returns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ async fn round(process: &dyn Process, waiting: &mut BTreeMap<GroupId, Displaced>
         match preferred(&queue) {
             // The executor of a move decides where its leader goes.
             _ if queue.record().replica_move().is_some() => {}
-            Some(to) if to == broker.me() || !peers::is_up(broker, to) || broker.metadata().is_on_other_side(to) => {}
+            Some(to) if to == broker.me() || !peers::is_up(broker, to) => {}
             Some(to) => {
                 let earlier = before.get(&queue.group).filter(|earlier| earlier.to == to);
                 let since = earlier.map_or_else(Instant::now, |earlier| earlier.since);

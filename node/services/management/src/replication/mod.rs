@@ -7,5 +7,4 @@ pub mod raft;
 pub mod rebalance;
 pub mod relocation;
 pub mod scrub;
-pub mod smaller_side;
 pub mod standby;

@@ -3,7 +3,7 @@
 //! All members therefore switch at the same message, whatever their own metadata says.
 
 use warren_cluster::metadata::Authority;
-use warren_cluster::policy::{self, QuorumSettings};
+use warren_cluster::policy::QuorumSettings;
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, Reference};
@@ -116,12 +116,6 @@ impl SettingsSync {
         self.due_at = cx.now_ms + if self.is_unknown { RECHECK_MS } else { CONFIGURE_MS };
         for setting in self.wanted(replica, known) {
             self.propose(replica, setting, out, cx);
-        }
-        if matches!(authority, Authority::Relax | Authority::Route)
-            && let Some(own) = replica.context.metadata.settings(cx.group)
-        {
-            let latest = self.appended_config().unwrap_or(replica.queue.config());
-            self.propose(replica, Setting::Config(policy::relaxed_quorum_config(latest, &own.config)), out, cx);
         }
 
         // An idle queue would otherwise get no command that moves these letters.
