@@ -146,17 +146,29 @@ const CONTROLS: &[(&str, &str, &str)] = &[
     (
         "legacy-diverges",
         "--workload meta-set --nemesis partition-halves --node-setting feature_flags.forced_on_init=-khepri_db \
-         --expect invalid:set-full --rate 10 --time-limit 15 --calm 0 --recovery-limit 5",
+         --node-option=--unsafe-minority-writes --expect invalid:set-full --rate 10 --time-limit 15 --calm 0 --recovery-limit 5",
         OFTEN,
     ),
     // The round in which the cut begins times out, and so does one with a quorum queue. The cut outlasts both.
     (
         "legacy-creates-twice",
         "--workload unique-create --nemesis partition-halves --node-setting feature_flags.forced_on_init=-khepri_db \
-         --expect invalid:unique-create --rate 10 --time-limit 20 --calm 0 --recovery-limit 5",
+         --node-option=--unsafe-minority-writes --expect invalid:unique-create --rate 10 --time-limit 20 --calm 0 --recovery-limit 5",
         LONG_CUTS,
     ),
-    // Quorum queues stay safe whatever the metadata does.
+    // The same two without the switch.
+    (
+        "legacy-keeps-changes",
+        "--workload meta-set --nemesis partition-halves --node-setting feature_flags.forced_on_init=-khepri_db --rate 10 \
+         --time-limit 30",
+        OFTEN,
+    ),
+    (
+        "legacy-creates-once",
+        "--workload unique-create --nemesis partition-halves --node-setting feature_flags.forced_on_init=-khepri_db \
+         --rate 10 --time-limit 40",
+        LONG_CUTS,
+    ),
     (
         "legacy-quorum-queue",
         "--workload queue --nemesis partition-halves --node-setting feature_flags.forced_on_init=-khepri_db --rate 10 \
@@ -261,8 +273,8 @@ pub fn runs(set: Set, bin: &Path, store: &Path, seed: u64) -> Vec<Options> {
         }
         Set::Nightly => {
             for (workload, nemesis, options) in NIGHTLY {
-                // The mix wipes and removes nodes, which an unreplicated queue does not survive. It also makes the
-                // legacy store diverge.
+                // The mix wipes and removes nodes, which an unreplicated queue does not survive. A migration needs
+                // all nodes.
                 let mix = (!workload.starts_with("classic") && !workload.starts_with("migrate")).then_some("all");
                 for nemesis in std::iter::once(*nemesis).chain(mix) {
                     let cuts = if options.contains("--partition-duration") { "" } else { NIGHTLY_CUTS };

@@ -66,12 +66,8 @@ impl Workload for Migrate {
         "migrate"
     }
 
-    /// Without `pause_minority` a partition makes the legacy store diverge, which is the subject of a negative control.
     fn settings(&self) -> Vec<String> {
-        vec![
-            format!("feature_flags.forced_on_init = -{FLAG}"),
-            "cluster_partition_handling = pause_minority".to_owned(),
-        ]
+        vec![format!("feature_flags.forced_on_init = -{FLAG}")]
     }
 
     fn processes(&self, _: usize) -> usize {
