@@ -15,6 +15,7 @@ fn crowds_wait_for_the_backends_and_for_exports_and_nobody_is_refused() {
         .line("auth_http.request_timeout = 120000\nauth_ldap.timeout = 120000")
         .line(&format!("auth_ldap.servers.1 = 127.0.0.1\nauth_ldap.port = {ldap_backend}"))
         .line("auth_ldap.connection_pool_size = 4\nauth_ldap.user_dn_pattern = cn=${username},ou=people,o=shop")
+        .line("auth_ldap.queries.vhost_access = {constant, true}")
         .line(r#"auth_ldap.queries.topic_access = {exists, "${user_dn}"}"#)
         .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}\nstomp.listeners.tcp.1 = 127.0.0.1:{stomp}"))
         .line("vm_memory_high_watermark.absolute = 100MB")

@@ -109,6 +109,11 @@ impl Chain {
         Err(reasons)
     }
 
+    /// Whether the internal database checks passwords.
+    pub fn has_internal_passwords(&self) -> bool {
+        self.0.iter().any(|entry| matches!(entry.authn, Backend::Internal))
+    }
+
     /// Forgets the replies that the `cache` backend holds. Open connections keep their own.
     pub fn clear_cache(&self) {
         for backend in self.backends() {

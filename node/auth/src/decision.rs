@@ -45,8 +45,13 @@ impl Inquiry {
     }
 
     /// Waits for a turn at the server, and then for its answer. A missing answer counts as a refusal.
-    #[warren_env::boxed]
     pub async fn ask(self) -> bool {
+        self.answer().await == Some(true)
+    }
+
+    /// [`ask`](Self::ask) for a caller that must not mistake an outage for a refusal. `None` is a missing answer.
+    #[warren_env::boxed]
+    pub async fn answer(self) -> Option<bool> {
         let _pause = Pause::begin();
         match self.0 {
             Request::Http(check) => check.ask().await,

@@ -12,6 +12,19 @@ pub enum AuthError {
     /// The token is not acceptable.
     #[error("invalid token: {0}")]
     Token(&'static str),
+    /// The token has a valid signature, but names another issuer than the provider's.
+    #[error(
+        "invalid token: it is from another issuer: its iss is {found}, and {prefix}.issuer is {expected:?}; \
+         {prefix}.verify_issuer = false accepts any issuer"
+    )]
+    Issuer {
+        /// The token's `iss` claim as JSON; `null` if it has none.
+        found: String,
+        /// The configured issuer.
+        expected: String,
+        /// The prefix of the provider's configuration keys.
+        prefix: String,
+    },
     /// A server gave no usable reply.
     #[error("no usable answer from {url}: {reason}")]
     Unavailable {
@@ -40,6 +53,12 @@ pub enum SettingError {
     /// A required key is not set.
     #[error("{0} must be set")]
     Missing(String),
+    /// LDAP authorises users, and nothing says which accounts of the directory may connect.
+    #[error(
+        "auth_ldap.queries.vhost_access must be set, since LDAP decides permissions; \
+         `auth_ldap.queries.vhost_access = {{constant, true}}` admits every account of the directory"
+    )]
+    NoVhostQuery,
     /// A feature or a combination is not available.
     #[error("{0} is not supported")]
     Unsupported(&'static str),

@@ -1,6 +1,7 @@
 //! The `http` backend, which asks a server, and the `cache` backend in front of it.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -25,15 +26,16 @@ const MAX_REASONS: usize = 8;
 
 #[derive(Clone, Copy, Default)]
 enum Method {
-    #[default]
     Get,
+    /// Servers and proxies log the address of each request, so by default no password is part of it.
+    #[default]
     Post,
 }
 
 /// `auth_http.*`.
 #[derive(Default)]
 pub struct HttpSettings {
-    method: Method,
+    method: Option<Method>,
     paths: BTreeMap<String, Url>,
     connection_timeout: Option<Duration>,
     request_timeout: Option<Duration>,
@@ -53,8 +55,8 @@ struct Lines {
 impl HttpSettings {
     pub fn set(&mut self, key: &[&str], text: &str) -> Result<Applied, SettingError> {
         match *key {
-            ["http_method"] if text == "get" => self.method = Method::Get,
-            ["http_method"] if text == "post" => self.method = Method::Post,
+            ["http_method"] if text == "get" => self.method = Some(Method::Get),
+            ["http_method"] if text == "post" => self.method = Some(Method::Post),
             ["http_method"] => return Err(SettingError::Expected("get or post")),
             [path @ ("user_path" | "vhost_path" | "resource_path" | "topic_path")] => {
                 self.paths.insert(path.to_owned(), value::url(text)?);
@@ -81,7 +83,8 @@ impl HttpSettings {
         let lines =
             self.lines.get_or_init(|| Lines { logins: turns(CONCURRENT_LOGINS), checks: turns(CONCURRENT_CHECKS) });
         Ok(HttpBackend {
-            method: self.method,
+            method: self.method.unwrap_or_default(),
+            is_method_untried: self.method.is_none().into(),
             paths: self.paths.clone(),
             fetcher: Fetcher::new(tls, self.connection_timeout.unwrap_or(timeout), timeout)?,
             cache: NodeCache::new(caching),
@@ -93,6 +96,8 @@ impl HttpSettings {
 
 pub struct HttpBackend {
     method: Method,
+    /// Set until the first request, if the configuration names no method.
+    is_method_untried: AtomicBool,
     paths: BTreeMap<String, Url>,
     fetcher: Fetcher,
     cache: NodeCache,
@@ -147,8 +152,16 @@ impl HttpBackend {
         let reply = match self.method {
             Method::Post => self.fetcher.fetch(url, Some(form)),
             Method::Get => self.fetcher.fetch(&with_query(url, form), None),
-        }?;
-        let allowed = starts_with_word(&reply, "allow");
+        };
+        let allowed = reply.as_ref().is_ok_and(|reply| starts_with_word(reply, "allow"));
+        // A server that reads only the query may answer with an error, or with a plain `deny`.
+        if self.is_method_untried.swap(false, Ordering::Relaxed) && !allowed {
+            tracing::warn!(
+                "HTTP backend refused its first POST; if it takes only GET, set auth_http.http_method = get"
+            );
+        }
+
+        let reply = reply?;
         if reply.len() > MAX_RESPONSE_BYTES || !(allowed || starts_with_word(&reply, "deny")) {
             return Err(unavailable(url, "the body is neither allow nor deny"));
         }
@@ -257,7 +270,8 @@ pub struct Check {
 }
 
 impl Check {
-    pub async fn ask(self) -> bool {
+    /// `None` if the server gave no usable answer.
+    pub async fn ask(self) -> Option<bool> {
         let Check { session, vhost, path, form, key } = self;
         let backend = Arc::clone(&session.backend);
         // Check the cache again: another connection may have asked the same question while this one waited.
@@ -266,7 +280,8 @@ impl Check {
         let reply = session.backend.lines.checks.run(&vhost, request).await;
         reply
             .inspect_err(|error| tracing::warn!(user = session.user, %error, "authorisation backend failed"))
-            .is_ok_and(|reply| session.accept(key, &reply))
+            .ok()
+            .map(|reply| session.accept(key, &reply))
     }
 }
 

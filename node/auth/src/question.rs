@@ -10,7 +10,7 @@ use warren_net::Socket;
 pub struct Client {
     /// Its address.
     pub ip: IpAddr,
-    /// Whether `loopback_users` may log in from there.
+    /// Whether logins that are restricted to loopback may come from there.
     pub loopback: bool,
     /// An MQTT client's identifier.
     pub client_id: Option<String>,

@@ -143,7 +143,12 @@ impl ChainSettings {
             self.http.require("vhost_path")?;
             self.http.require("resource_path")?;
         }
-        Ok(Entry { authn: self.backend(authn)?, authz: (authn != authz).then(|| self.backend(authz)).transpose()? })
+        let entry =
+            Entry { authn: self.backend(authn)?, authz: (authn != authz).then(|| self.backend(authz)).transpose()? };
+        if authz.0 == Kind::Ldap && !self.ldap.has_vhost_query {
+            return Err(SettingError::NoVhostQuery);
+        }
+        Ok(entry)
     }
 
     /// Only the HTTP and LDAP backends gain from a cache: the others decide from memory.
@@ -155,5 +160,32 @@ impl ChainSettings {
             Kind::Ldap => Ok(Backend::Ldap(Arc::new(self.ldap.build(cached.then_some(self.caching))?))),
             Kind::Cache => Err(SettingError::Unsupported("cache as auth_cache.cached_backend")),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn build(lines: &str) -> Result<Chain, SettingError> {
+        let mut settings = ChainSettings::default();
+        for (key, text) in lines.split("; ").filter_map(|line| line.split_once(" = ")) {
+            settings.set(&key.split('.').collect::<Vec<_>>(), text)?;
+        }
+        settings.build()
+    }
+
+    #[test]
+    fn ldap_needs_a_vhost_query_only_where_it_decides_permissions() {
+        let server = "auth_ldap.servers.1 = localhost";
+        for backends in [
+            "auth_backends.1 = ldap",
+            "auth_backends.1.authz = ldap",
+            "auth_backends.1 = cache; auth_cache.cached_backend = ldap",
+        ] {
+            assert!(matches!(build(&format!("{backends}; {server}")), Err(SettingError::NoVhostQuery)), "{backends}");
+            build(&format!("{backends}; {server}; auth_ldap.queries.vhost_access = {{constant, true}}")).unwrap();
+        }
+        build(&format!("auth_backends.1.authn = ldap; auth_backends.1.authz = internal; {server}")).unwrap();
     }
 }

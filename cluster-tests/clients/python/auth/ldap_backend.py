@@ -64,7 +64,8 @@ def unlike_rabbitmq(s: Scenario, what: str, holds: bool) -> None:
 
 
 def logins(s: Scenario) -> None:
-    s.equal("alice's tags", tags(s, "alice"), {"administrator", "nested", "shallow", "cook", "below"})
+    ignoring_case = set() if s.options.rabbitmq else {"upper"}
+    s.equal("alice's tags", tags(s, "alice"), {"administrator", "nested", "shallow", "cook", "below"} | ignoring_case)
     s.equal("bob's tags", tags(s, "bob"), {"owner", "nested", "shared", "below"})
     for user, password in [("alice", "wrong"), ("alice", ""), ("nobody", PASSWORD), ("*", PASSWORD)]:
         refused(s, f"{user} with {password!r}", 403, login, s, password, user)
@@ -84,12 +85,14 @@ def permissions(s: Scenario) -> None:
         ("alice", "bob-1", False),
         ("bob", "blue-1", False),
         ("bob", "negated-missing", False),
+        ("bob", "no-title", True),
+        ("alice", "no-title", False),
         ("j.r", "j.r-1", True),
     ]:
         s.equal(f"{user} declares {name}", declares(login(s, PASSWORD, user), name), expected)
     bob, outsider = login(s, PASSWORD, "bob"), login(s, PASSWORD, "j.r")
     unlike_rabbitmq(s, "a name is no pattern", not declares(outsider, "jar-1"))
-    for name in ["negated-or", "negated-hidden"]:
+    for name in ["negated-or", "negated-hidden", "hidden-members", "hidden-nested", "hidden-values"]:
         unlike_rabbitmq(s, f"an unknown answer grants nothing: {name}", not declares(bob, name))
     unlike_rabbitmq(s, "a case may be a string", declares(bob, "as-string"))
     refused(s, "what no case covers", 403, bob.channel().exchange_declare, "bob-1")
@@ -164,7 +167,7 @@ def failover(s: Scenario) -> None:
         s.equal("internal permissions count", [declares(alice, name) for name in ["own", "other"]], [True, False])
         s.check("the internal password does not", not admits(s, "alice", "internal"))
         s.check("a user needs an internal record", not admits(s, "bob"))
-        s.check("a name that is not found is taken for a DN", admits(s, "cn=broker,o=shop"))
+        unlike_rabbitmq(s, "a DN outside the base is refused", not admits(s, "cn=broker,o=shop"))
         with slapd(s, host=SECOND_HOST):
             freeze(first.pid)
             unlike_rabbitmq(s, "a silent server is passed over", admits(s, "alice"))

@@ -11,6 +11,7 @@ use url::Host;
 use warren_net::TlsConnector;
 
 use super::error::{LdapError, code};
+use super::ranges::{Rest, take_values};
 
 /// Bytes that the entries of one search may take: several thousand groups.
 pub const MAX_RESULT_BYTES: usize = 1 << 20;
@@ -53,17 +54,31 @@ impl Identity {
 pub struct Search<'a> {
     pub base: &'a str,
     pub scope: Scope,
-    /// An attribute and a value that entries must have.
-    pub having: Option<(&'a str, &'a str)>,
+    pub filter: Filter<'a>,
     /// The attribute to return.
     pub attribute: Option<&'a str>,
 }
 
+/// What entries must satisfy. A test of an attribute that is hidden from the searcher is undefined, so neither it nor
+/// its negation matches (RFC 4511, section 4.5.1.7).
+#[derive(Clone, Copy)]
+pub enum Filter<'a> {
+    Any,
+    /// The attribute has this value.
+    Equal(&'a str, &'a str),
+    /// The attribute is known not to have this value.
+    NotEqual(&'a str, &'a str),
+    /// The attribute is known to have no value.
+    Absent(&'a str),
+}
+
 impl Search<'_> {
     pub fn filter(&self) -> String {
-        match self.having {
-            Some((attribute, value)) => format!("({attribute}={})", ldap3::ldap_escape(value)),
-            None => "(objectClass=*)".to_owned(),
+        match self.filter {
+            Filter::Any => "(objectClass=*)".to_owned(),
+            Filter::Equal(attribute, value) => format!("({attribute}={})", ldap3::ldap_escape(value)),
+            Filter::NotEqual(attribute, value) => format!("(!({attribute}={}))", ldap3::ldap_escape(value)),
+            Filter::Absent(attribute) => format!("(!({attribute}=*))"),
         }
     }
 }
@@ -127,23 +142,58 @@ impl Connection {
 
     /// Follows aliases, but no referrals: credentials go to the configured servers only.
     pub async fn search(&mut self, search: &Search<'_>) -> LdapReply<Vec<Entry>> {
-        let attribute = search.attribute.unwrap_or(NO_ATTRIBUTES);
-        let ldap = self.ldap.with_search_options(SearchOptions::new().deref(DerefAliases::Always));
-        let mut stream =
-            ldap.streaming_search(search.base, search.scope, &search.filter(), vec![attribute.to_owned()]).await?;
-        let mut entries = Vec::new();
         let mut bytes = 0;
+        let found = match self.request(search, None, &mut bytes).await? {
+            Ok(found) => found,
+            Err(error) => return Ok(Err(error)),
+        };
+
+        let mut entries = Vec::new();
+        for (mut entry, mut rest) in found {
+            while let Rest::From(first) = rest {
+                let more = Search { base: &entry.dn, scope: Scope::Base, filter: Filter::Any, ..*search };
+                let range = match self.request(&more, Some(first), &mut bytes).await? {
+                    Ok(mut range) => range.pop(),
+                    Err(error) => return Ok(Err(error)),
+                };
+                rest = range.map_or(Rest::Unknown, |(range, rest)| {
+                    entry.values.extend(range.values);
+                    rest
+                });
+            }
+            if rest == Rest::Unknown {
+                let attribute = search.attribute.unwrap_or_default().to_owned();
+                return Ok(Err(LdapError::Incomplete { dn: entry.dn, attribute }));
+            }
+            entries.push(entry);
+        }
+        Ok(Ok(entries))
+    }
+
+    /// Sends one search, for the attribute's values from position `first` if that is given. `bytes` adds up the sizes
+    /// of the results, which also bounds the number of ranges.
+    async fn request(
+        &mut self,
+        search: &Search<'_>,
+        first: Option<usize>,
+        bytes: &mut usize,
+    ) -> LdapReply<Vec<(Entry, Rest)>> {
+        let attribute = search.attribute.unwrap_or(NO_ATTRIBUTES);
+        let wanted = first.map_or_else(|| attribute.to_owned(), |first| format!("{attribute};range={first}-*"));
+        let ldap = self.ldap.with_search_options(SearchOptions::new().deref(DerefAliases::Always));
+        let mut stream = ldap.streaming_search(search.base, search.scope, &search.filter(), vec![wanted]).await?;
+        let mut entries = Vec::new();
         while let Some(item) = stream.next().await? {
             if item.is_ref() || item.is_intermediate() {
                 continue;
             }
-            let SearchEntry { dn, mut attrs, .. } = SearchEntry::construct(item);
-            let values = attrs.remove(attribute).unwrap_or_default();
-            bytes += values.iter().chain([&dn]).map(|text| size_of::<String>() + text.len()).sum::<usize>();
-            if bytes > MAX_RESULT_BYTES {
+            let SearchEntry { dn, attrs, .. } = SearchEntry::construct(item);
+            let (values, rest) = take_values(attrs, attribute, first);
+            *bytes += values.iter().chain([&dn]).map(|text| size_of::<String>() + text.len()).sum::<usize>();
+            if *bytes > MAX_RESULT_BYTES {
                 return Ok(Err(LdapError::TooLarge { base: search.base.to_owned() }));
             }
-            entries.push(Entry { dn, values });
+            entries.push((Entry { dn, values }, rest));
         }
         let result = served(stream.finish().await)?;
         Ok(match result.rc {

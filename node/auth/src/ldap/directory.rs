@@ -2,7 +2,7 @@
 
 use ldap3::Scope;
 
-use super::connection::{Identity, Search};
+use super::connection::{Filter, Identity, Search};
 use super::error::{LdapError, code};
 use super::evaluation::Evaluation;
 use super::pool::{Lease, Pool};
@@ -62,7 +62,11 @@ impl Directory {
             (None, _) => self.pool.lease(&self.reader(&dn, None)?, variables.vhost()).await?,
         };
         if searcher.is_none() {
-            dn = self.look_up(&mut lease, dn).await?;
+            dn = match self.look_up(&mut lease, dn).await {
+                // A certificate or another backend has identified this user, who need not have an entry.
+                Err(LdapError::NoSingleEntry { name, entries: 0 }) if password.is_none() => name,
+                found => found?,
+            };
         }
         if let (Some(other), Some(_)) = (&self.other_bind, password) {
             lease.bind(other).await?;
@@ -92,15 +96,19 @@ impl Directory {
         Evaluation { lease, variables, user_dn, group_base: &self.group_base }.holds(query).await
     }
 
-    /// The DN of the one entry with this name. Failing that, RabbitMQ takes the name for the DN.
+    /// The DN of the one entry with this name. Failing that, RabbitMQ takes the name for the DN, which admits accounts
+    /// outside the base.
     async fn look_up(&self, lease: &mut Lease<'_>, name: String) -> Result<String, LdapError> {
         let Some(Lookup { base, attribute, .. }) = &self.lookup else { return Ok(name) };
-        let search = Search { base, scope: Scope::Subtree, having: Some((attribute, &name)), attribute: None };
+        let search = Search { base, scope: Scope::Subtree, filter: Filter::Equal(attribute, &name), attribute: None };
         let entries = lease.search(search).await?;
         if entries.len() > 1 {
             tracing::warn!(?name, entries = entries.len(), "LDAP user lookup is ambiguous");
         }
-        Ok(if let [only] = &entries[..] { only.dn.clone() } else { name })
+        match &entries[..] {
+            [only] => Ok(only.dn.clone()),
+            _ => Err(LdapError::NoSingleEntry { name, entries: entries.len() }),
+        }
     }
 
     async fn tags(&self, mut evaluation: Evaluation<'_>) -> Result<Vec<String>, LdapError> {

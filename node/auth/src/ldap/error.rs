@@ -14,6 +14,10 @@ pub enum LdapError {
     Search { base: String, code: u32, result: String },
     #[error("the results under {base:?} are too large")]
     TooLarge { base: String },
+    #[error("the server sent only some of the values of {attribute} in {dn:?}")]
+    Incomplete { dn: String, attribute: String },
+    #[error("{entries} entries under auth_ldap.dn_lookup_base have the name {name:?}, and a login needs exactly one")]
+    NoSingleEntry { name: String, entries: usize },
     #[error("a login without a password needs auth_ldap.other_bind")]
     NoPassword,
     #[error("the regular expression {pattern:?} is invalid or too costly")]

@@ -6,13 +6,14 @@ use std::pin::Pin;
 use ldap3::Scope;
 use warren_metastore::projections::ResourcePattern;
 
-use super::connection::{Entry, MAX_RESULT_BYTES, Search};
+use super::connection::{Entry, Filter, MAX_RESULT_BYTES, Search};
 use super::error::{LdapError, code};
 use super::pool::Lease;
 use super::query::{Case, Operand, Query};
 use super::template::{Syntax, Template, Variables};
 
-/// `None` is unknown: the entry is missing, or no case of a `for` applies. That denies, negated or not.
+/// `None` is unknown: an entry is missing, an attribute is hidden, or no case of a `for` applies. That denies, negated
+/// or not.
 type Answer = Result<Option<bool>, LdapError>;
 
 pub struct Evaluation<'a> {
@@ -24,29 +25,34 @@ pub struct Evaluation<'a> {
 
 impl Evaluation<'_> {
     pub async fn holds(&mut self, query: &Query) -> Result<bool, LdapError> {
-        Ok(self.answer(query).await? == Some(true))
+        Ok(self.answer(query, false).await? == Some(true))
     }
 
-    /// The parser of terms bounds the recursion.
-    fn answer<'s>(&'s mut self, query: &'s Query) -> Pin<Box<dyn Future<Output = Answer> + Send + 's>> {
+    /// Only in a negated query does a "no" differ from an unknown answer, so only there is a further search spent on
+    /// telling them apart. The parser of terms bounds the recursion.
+    fn answer<'s>(
+        &'s mut self,
+        query: &'s Query,
+        is_negated: bool,
+    ) -> Pin<Box<dyn Future<Output = Answer> + Send + 's>> {
         Box::pin(async move {
             match query {
                 Query::Constant(value) => Ok(Some(*value)),
-                Query::Exists(entry) => self.exists(entry, None).await,
-                Query::InGroup { group, attribute } => self.exists(group, Some((attribute, self.user_dn))).await,
+                Query::Exists(entry) => self.exists(entry, Filter::Any).await,
+                Query::InGroup { group, attribute } => self.is_member(group, attribute, is_negated).await,
                 Query::InGroupNested { group, attribute, scope } => self.reaches(group, attribute, *scope).await,
-                Query::For(cases) => self.select(cases).await,
-                Query::Not(inner) => Ok(self.answer(inner).await?.map(|holds| !holds)),
-                Query::And(queries) => self.until(false, queries).await,
-                Query::Or(queries) => self.until(true, queries).await,
+                Query::For(cases) => self.select(cases, is_negated).await,
+                Query::Not(inner) => Ok(self.answer(inner, !is_negated).await?.map(|holds| !holds)),
+                Query::And(queries) => self.until(false, queries, is_negated).await,
+                Query::Or(queries) => self.until(true, queries, is_negated).await,
                 Query::Equals(left, right) => {
-                    let left = self.values(left, Syntax::Text).await?;
-                    let right = self.values(right, Syntax::Text).await?;
+                    let left = self.values(left, Syntax::Text, is_negated).await?;
+                    let right = self.values(right, Syntax::Text, is_negated).await?;
                     Ok(left.zip(right).map(|(left, right)| equals(&left, &right)))
                 }
                 Query::Match { text, pattern } => {
-                    let texts = self.values(text, Syntax::Text).await?;
-                    let patterns = self.values(pattern, Syntax::Regex).await?;
+                    let texts = self.values(text, Syntax::Text, is_negated).await?;
+                    let patterns = self.values(pattern, Syntax::Regex, is_negated).await?;
                     texts.zip(patterns).map(|(texts, patterns)| any_matches(&texts, &patterns)).transpose()
                 }
             }
@@ -54,10 +60,10 @@ impl Evaluation<'_> {
     }
 
     /// Stops at the first `decisive` answer. Without one, an unknown answer might have been it.
-    async fn until(&mut self, decisive: bool, queries: &[Query]) -> Answer {
+    async fn until(&mut self, decisive: bool, queries: &[Query], is_negated: bool) -> Answer {
         let mut result = Some(!decisive);
         for query in queries {
-            match self.answer(query).await? {
+            match self.answer(query, is_negated).await? {
                 Some(answer) if answer == decisive => return Ok(Some(decisive)),
                 Some(_) => {}
                 None => result = None,
@@ -66,20 +72,33 @@ impl Evaluation<'_> {
         Ok(result)
     }
 
-    async fn select(&mut self, cases: &[Case]) -> Answer {
+    async fn select(&mut self, cases: &[Case], is_negated: bool) -> Answer {
         for case in cases {
             let Some(value) = self.variables.get(&case.variable) else { break };
             if value == case.value {
-                return self.answer(&case.query).await;
+                return self.answer(&case.query, is_negated).await;
             }
         }
         Ok(None)
     }
 
-    async fn exists(&mut self, entry: &Template, having: Option<(&str, &str)>) -> Answer {
+    async fn exists(&mut self, entry: &Template, filter: Filter<'_>) -> Answer {
         let base = &entry.fill(self.variables, Syntax::Dn);
-        let found = self.search(Search { base, scope: Scope::Base, having, attribute: None }).await?;
+        let found = self.search(Search { base, scope: Scope::Base, filter, attribute: None }).await?;
         Ok(found.map(|entries| !entries.is_empty()))
+    }
+
+    async fn is_member(&mut self, group: &Template, attribute: &str, is_negated: bool) -> Answer {
+        let user = self.user_dn;
+        let answer = self.exists(group, Filter::Equal(attribute, user)).await?;
+        if answer != Some(false) || !is_negated {
+            return Ok(answer);
+        }
+        let is_outsider = self.exists(group, Filter::NotEqual(attribute, user)).await? == Some(true);
+        if !is_outsider {
+            report_hidden(&group.fill(self.variables, Syntax::Dn), attribute);
+        }
+        Ok(is_outsider.then_some(false))
     }
 
     /// Walks up from the user, breadth first. Each group is searched once, so cycles end.
@@ -90,7 +109,7 @@ impl Evaluation<'_> {
         let mut seen = HashSet::new();
         let mut bytes = 0;
         while let Some(member) = members.pop_front() {
-            let search = Search { base, scope, having: Some((attribute, &member)), attribute: None };
+            let search = Search { base, scope, filter: Filter::Equal(attribute, &member), attribute: None };
             let Some(parents) = self.search(search).await? else { return Ok(None) };
             for parent in parents {
                 let name = comparable(&parent.dn);
@@ -107,24 +126,34 @@ impl Evaluation<'_> {
             }
         }
 
-        // Answer "not a member" only if the group exists and the searches above covered it. Otherwise the answer is
-        // unknown. Compare the group's name as the server spells it, which may differ from the query.
+        // Answer "not a member" only if the group exists, its members are visible, and the searches above covered it.
+        // Otherwise the answer is unknown. Compare the group's name as the server spells it, which may differ from the
+        // query.
+        let filter = Filter::NotEqual(attribute, self.user_dn);
         let base_of_group = &group.fill(self.variables, Syntax::Dn);
-        let found =
-            self.search(Search { base: base_of_group, scope: Scope::Base, having: None, attribute: None }).await?;
+        let found = self.search(Search { base: base_of_group, scope: Scope::Base, filter, attribute: None }).await?;
         let Some(name) = found.into_iter().flatten().next().map(|entry| comparable(&entry.dn)) else { return Ok(None) };
         Ok((!seen.contains(&name) && is_within(&name, &comparable(base), scope)).then_some(false))
     }
 
-    async fn values(&mut self, operand: &Operand, syntax: Syntax) -> Result<Option<Vec<String>>, LdapError> {
+    async fn values(
+        &mut self,
+        operand: &Operand,
+        syntax: Syntax,
+        is_negated: bool,
+    ) -> Result<Option<Vec<String>>, LdapError> {
         match operand {
             Operand::String(text) => Ok(Some(vec![text.fill(self.variables, syntax)])),
             Operand::Attribute { entry, name } => {
                 let base = &entry.fill(self.variables, Syntax::Dn);
                 // RabbitMQ takes the first entry at or below the DN that has the attribute.
-                let search = Search { base, scope: Scope::Subtree, having: None, attribute: Some(name) };
+                let search = Search { base, scope: Scope::Subtree, filter: Filter::Any, attribute: Some(name) };
                 let Some(entries) = self.search(search).await? else { return Ok(None) };
                 let values = entries.into_iter().map(|entry| entry.values).find(|values| !values.is_empty());
+                if values.is_none() && is_negated && self.exists(entry, Filter::Absent(name)).await? != Some(true) {
+                    report_hidden(base, name);
+                    return Ok(None);
+                }
                 Ok(Some(values.unwrap_or_default()))
             }
         }
@@ -140,6 +169,14 @@ impl Evaluation<'_> {
             result => result.map(Some),
         }
     }
+}
+
+fn report_hidden(dn: &str, attribute: &str) {
+    tracing::warn!(
+        ?dn,
+        attribute,
+        "LDAP attribute is hidden, so `not` denies; set auth_ldap.other_bind to an account that may read it"
+    );
 }
 
 /// A DN in lower case and with one form of escapes: OpenLDAP writes `\2C` where Active Directory writes `\,`.

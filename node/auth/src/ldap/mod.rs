@@ -9,6 +9,7 @@ mod error;
 mod evaluation;
 mod pool;
 pub(crate) mod query;
+mod ranges;
 mod session;
 mod settings;
 pub(crate) mod template;
@@ -76,7 +77,9 @@ impl LdapBackend {
         let result = login.await.map_err(|_| LdapError::Aborted)?;
         match &result {
             Ok(profile) => self.cache.insert(key, &encode(profile), true),
-            Err(AuthError::Credentials) => self.cache.insert(key, "deny", false),
+            Err(AuthError::Credentials | AuthError::Ldap(LdapError::NoSingleEntry { .. })) => {
+                self.cache.insert(key, "deny", false)
+            }
             Err(_) => {}
         }
         result

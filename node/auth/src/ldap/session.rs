@@ -99,15 +99,16 @@ pub struct Check {
 }
 
 impl Check {
-    pub async fn ask(self) -> bool {
+    /// `None` if the directory gave no answer.
+    pub async fn ask(self) -> Option<bool> {
         // Spawned, so that a panic of ldap3 does not unwind through the caller.
         let asking = tokio::spawn(async move {
             let answer = self.evaluate().await;
             let user = &self.session.user;
             let answer = answer.inspect_err(|error| tracing::warn!(user, %error, "authorisation backend failed"));
-            self.conclude(answer.unwrap_or(false))
+            answer.ok().map(|allowed| self.conclude(allowed))
         });
-        asking.await.unwrap_or(false)
+        asking.await.ok().flatten()
     }
 
     async fn evaluate(&self) -> Result<bool, AuthError> {

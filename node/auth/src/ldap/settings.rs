@@ -42,6 +42,8 @@ pub struct LdapSettings {
     tls: TlsOptions,
     server_name: Option<Host>,
     queries: Queries,
+    /// Whether `queries.vhost_access` was set.
+    pub has_vhost_query: bool,
     /// Shared by all entries of both chains, so that the pool's size holds for the node.
     built: OnceLock<Arc<Directory>>,
 }
@@ -75,7 +77,10 @@ impl LdapSettings {
             }
             ["ssl_options", "sni"] => self.server_name = optional.as_deref().map(host).transpose()?,
             ["ssl_options", ..] => return tls::set_option(&mut self.tls, &key[1..], text),
-            ["queries", "vhost_access"] => self.queries.vhost = query::parse(text)?,
+            ["queries", "vhost_access"] => {
+                self.queries.vhost = query::parse(text)?;
+                self.has_vhost_query = true;
+            }
             ["queries", "resource_access"] => self.queries.resource = query::parse(text)?,
             ["queries", "topic_access"] => self.queries.topic = query::parse(text)?,
             ["queries", "tags"] => self.queries.tags = query::parse_tags(text)?,

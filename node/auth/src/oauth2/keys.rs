@@ -36,6 +36,8 @@ pub struct KeySet {
     location: Location,
     fetcher: Fetcher,
     keys: RwLock<(Instant, Vec<Arc<SigningKey>>)>,
+    /// The issuer that the latest discovery document named.
+    issuer: RwLock<Option<String>>,
     /// Locked during a download.
     last_download: Mutex<Option<(Instant, Result<(), AuthError>)>>,
     /// Whether the last download failed.
@@ -50,6 +52,7 @@ impl KeySet {
             location,
             fetcher,
             keys: RwLock::new((Instant::now(), Vec::new())),
+            issuer: RwLock::new(None),
             last_download: Mutex::new(None),
             failing: false.into(),
             skipped: Mutex::default(),
@@ -65,6 +68,16 @@ impl KeySet {
         }
         let refreshed = self.refresh();
         self.cached(id, algorithm, MAX_AGE).ok_or(refreshed.err().unwrap_or(UNKNOWN_KEY))
+    }
+
+    /// Whether the discovery document names this issuer. May block the thread.
+    pub fn has_issuer(&self, issuer: &str) -> bool {
+        // Nothing has been downloaded yet if the token's key is a configured one. `refresh` logs its own failure.
+        let is_unknown = self.issuer.read().is_none();
+        if is_unknown && matches!(self.location, Location::Discovery(..)) {
+            let _ = self.refresh();
+        }
+        self.issuer.read().as_deref() == Some(issuer)
     }
 
     fn cached(&self, id: Option<&str>, algorithm: Algorithm, max_age: Duration) -> Option<Arc<SigningKey>> {
@@ -97,6 +110,7 @@ impl KeySet {
             Location::Discovery(url, checks) => {
                 let document = self.json(url)?;
                 checks.check(url, &document)?;
+                *self.issuer.write() = document["issuer"].as_str().map(str::to_owned);
                 value::secure_url(document["jwks_uri"].as_str().unwrap_or_default())
                     .ok()
                     .filter(|jwks| jwks.scheme() == url.scheme())
@@ -182,6 +196,24 @@ mod tests {
         let request = seen.join().unwrap();
         assert_eq!(request[0], "CONNECT login.invalid:443 HTTP/1.1");
         assert!(request.contains(&"Proxy-Authorization: Basic dXNlcjp6eg==".to_owned()), "{request:?}");
+    }
+
+    #[test]
+    fn the_issuer_of_the_discovery_document_is_accepted() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = value::url(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        std::thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            BufReader::new(&socket).lines().map(Result::unwrap).take_while(|line| !line.is_empty()).for_each(drop);
+            let body = r#"{"issuer": "https://login.invalid/ours"}"#;
+            write!(socket, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
+        });
+
+        let timeout = Duration::from_secs(60);
+        let location = Location::Discovery(url, DiscoveryChecks::default());
+        let keys = KeySet::new(location, Fetcher::new(None, timeout, timeout).unwrap());
+        assert!(keys.has_issuer("https://login.invalid/ours"));
+        assert!(!keys.has_issuer("https://login.invalid/theirs"));
     }
 
     #[test]

@@ -22,7 +22,8 @@ use crate::{AuthError, SettingError, tls, value};
 pub struct ProviderSettings {
     /// As it was written, which is how tokens name it.
     pub(super) issuer: Option<String>,
-    verify_issuer: bool,
+    /// Unless it is set, tokens are checked whenever there is an `issuer`.
+    verify_issuer: Option<bool>,
     pub(super) discovery: DiscoveryChecks,
     discovery_params: BTreeMap<String, String>,
     jwks_uri: Option<url::Url>,
@@ -38,7 +39,7 @@ impl ProviderSettings {
     pub fn set(&mut self, key: &[&str], text: &str) -> Result<Applied, SettingError> {
         match *key {
             ["issuer"] => self.issuer = Some(value::secure_url(text).map(|_| text.to_owned())?),
-            ["verify_issuer"] => self.verify_issuer = value::boolean(text)?,
+            ["verify_issuer"] => self.verify_issuer = Some(value::boolean(text)?),
             ["discovery_endpoint_path"] => self.discovery.path = Some(text.to_owned()),
             ["discovery", "verify_issuer"] => self.discovery.issuer = value::boolean(text)?,
             ["discovery", "verify_https_endpoints"] => self.discovery.https_endpoints = value::boolean(text)?,
@@ -76,13 +77,18 @@ impl ProviderSettings {
         self.issuer.is_some() || self.jwks_uri.is_some() || !self.keys.is_empty()
     }
 
+    /// The issuer that tokens must name, if any.
+    fn required_issuer(&self) -> Option<&str> {
+        self.issuer.as_deref().filter(|_| self.verify_issuer != Some(false))
+    }
+
     /// Why the check of tokens makes no use of one of its keys, given the others.
     pub fn ignores(&self, option: &str) -> Option<&'static str> {
         let discovers = self.jwks_uri.is_none() && self.issuer.is_some();
         let downloads = self.jwks_uri.is_some();
         match option {
-            "issuer" if downloads && !self.verify_issuer => {
-                Some("jwks_uri names the keys, and tokens of any issuer are accepted unless verify_issuer is true")
+            "issuer" if downloads && self.required_issuer().is_none() => {
+                Some("jwks_uri names the keys, and verify_issuer is false")
             }
             "discovery" | "discovery_endpoint_path" | "discovery_endpoint_params" if !discovers => {
                 Some("discovery needs issuer, and jwks_uri replaces it")
@@ -95,7 +101,7 @@ impl ProviderSettings {
 
     /// `prefix` is that of this provider's keys.
     pub fn build(&self, prefix: &str) -> Result<Provider, SettingError> {
-        if self.verify_issuer && self.issuer.is_none() {
+        if self.verify_issuer == Some(true) && self.issuer.is_none() {
             return Err(SettingError::Missing(format!("for verify_issuer, {prefix}.issuer")));
         }
         let location = match (&self.jwks_uri, &self.issuer) {
@@ -142,9 +148,9 @@ pub struct Provider {
 /// Shows no URL, since one may hold credentials.
 impl fmt::Debug for Provider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ProviderSettings { verify_issuer, discovery, algorithms, keys, default_key, .. } = &self.settings;
+        let ProviderSettings { discovery, algorithms, keys, default_key, .. } = &self.settings;
         f.debug_struct("Provider")
-            .field("verify_issuer", verify_issuer)
+            .field("verify_issuer", &self.settings.required_issuer().is_some())
             .field("discovery", discovery)
             .field("algorithms", &algorithms.values())
             .field("signing_keys", &keys.keys())
@@ -156,7 +162,7 @@ impl fmt::Debug for Provider {
 impl Provider {
     /// Returns the claims of a token that this provider signed. The caller checks audience and lifetime.
     pub fn verify(&self, token: &[u8]) -> Result<Value, AuthError> {
-        let ProviderSettings { algorithms, default_key, issuer, verify_issuer, .. } = &self.settings;
+        let ProviderSettings { algorithms, default_key, .. } = &self.settings;
         let header = jsonwebtoken::decode_header(token).map_err(|_| MALFORMED)?;
         if !algorithms.is_empty() && !algorithms.values().any(|algorithm| *algorithm == header.alg) {
             return Err(AuthError::Token("its algorithm is not permitted"));
@@ -167,10 +173,19 @@ impl Provider {
         }
         let claims = super::signature::verified_claims(token, &key.key, header.alg)
             .ok_or(AuthError::Token("its signature does not verify"))?;
-        if *verify_issuer && claims["iss"].as_str() != issuer.as_deref() {
-            return Err(AuthError::Token("it is from another issuer"));
-        }
+        self.check_issuer(&claims["iss"])?;
         Ok(claims)
+    }
+
+    /// A provider's tenants may share their signing keys, so only `iss` tells their tokens apart. The discovery
+    /// document may spell the issuer differently from the address at which it is found.
+    fn check_issuer(&self, claim: &Value) -> Result<(), AuthError> {
+        let Some(expected) = self.settings.required_issuer() else { return Ok(()) };
+        let is_discovered = |named: &str| self.published.as_ref().is_some_and(|keys| keys.has_issuer(named));
+        if claim.as_str().is_some_and(|named| named == expected || is_discovered(named)) {
+            return Ok(());
+        }
+        Err(AuthError::Issuer { found: claim.to_string(), expected: expected.to_owned(), prefix: self.prefix.clone() })
     }
 
     fn new(settings: &ProviderSettings, prefix: &str, published: Option<KeySet>) -> Self {

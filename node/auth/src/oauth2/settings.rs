@@ -225,14 +225,25 @@ mod tests {
     fn restrictions_at_the_root_bind_named_providers() {
         let by_server = "resource_servers.mq.oauth_provider_id = p\noauth_providers.p.signing_keys.default = KEY";
         for base in [NAMED, by_server] {
-            let lines =
-                format!("{base}\noauth_providers.p.issuer = {OURS}\nverify_issuer = true\nalgorithms.1 = HS512");
+            let provider = format!("oauth_providers.p.issuer = {OURS}\noauth_providers.p.jwks_uri = {OURS}");
+            let lines = format!("{base}\n{provider}\nverify_issuer = true\nalgorithms.1 = HS512");
             assert!(admits(&lines, Algorithm::HS512, OURS));
             assert!(!admits(&lines, Algorithm::HS512, "https://login.invalid/theirs"));
             assert!(!admits(&lines, Algorithm::HS256, OURS));
             let own =
                 format!("{lines}\noauth_providers.p.verify_issuer = false\noauth_providers.p.algorithms.2 = HS256");
             assert!(admits(&own, Algorithm::HS256, "any") && !admits(&own, Algorithm::HS512, OURS));
+        }
+    }
+
+    #[test]
+    fn a_token_must_name_the_configured_issuer_unless_that_is_turned_off() {
+        let root = format!("resource_server_id = mq\nsigning_keys.default = KEY\nissuer = {OURS}\njwks_uri = {OURS}");
+        let named = format!("{NAMED}\noauth_providers.p.issuer = {OURS}\noauth_providers.p.jwks_uri = {OURS}");
+        for lines in [root, named] {
+            assert!(admits(&lines, Algorithm::HS256, OURS));
+            assert!(!admits(&lines, Algorithm::HS256, "https://login.invalid/theirs"));
+            assert!(admits(&format!("{lines}\nverify_issuer = false"), Algorithm::HS256, "any"));
         }
     }
 
@@ -292,6 +303,7 @@ mod tests {
         let settings = settings(&format!(
             "{NAMED}\nissuer = {OURS}\ndefault_key = k\nalgorithms.1 = RS256\nhttps.depth = 1\nscope_prefix = x
             oauth_providers.p.issuer = {OURS}\noauth_providers.p.jwks_uri = {OURS}\noauth_providers.p.https.depth = 2
+            oauth_providers.p.verify_issuer = false
             oauth_providers.p.discovery_endpoint_path = x\noauth_providers.spare.issuer = {OURS}"
         ));
         let ignores = |key: &str| settings.ignores(&key.split('.').collect::<Vec<_>>()).is_some();

@@ -29,6 +29,7 @@ suffix o=shop
 directory {folder}
 access to attrs=userPassword by * auth
 access to dn.exact=cn=auditors,ou=groups,o=shop by dn.exact=cn=broker,o=shop read
+access to dn.exact=cn=private,ou=groups,o=shop attrs=member by * none
 access to * by * read
 """
 
@@ -57,6 +58,7 @@ GROUPS = {
     "admins": [person("alice")],
     "auditors": [person("bob")],
     "banned": [person("carol")],
+    "private": [person("bob")],
     "staff": [person("alice"), person("client"), group("it")],
     "it": [group("night,ou=teams"), group("staff")],
     "night,ou=teams": [person("bob")],
