@@ -19,6 +19,7 @@ pub mod examples;
 mod exit_watch;
 mod failures;
 mod format;
+mod hidden_input;
 mod input;
 mod jobs;
 mod limits;

@@ -111,7 +111,6 @@ impl Call {
         match (self.command.banner_style, self.text("file")) {
             (BannerStyle::WritesFile, "-") => {}
             (BannerStyle::ReadsFile(from_stdin), "" | "-") => say!("{from_stdin}"),
-            (BannerStyle::UncheckedUris, _) => say!("{}", warren_client::redact_unchecked(&text)),
             _ => say!("{}", warren_client::redact(&text)),
         }
     }

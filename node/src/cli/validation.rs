@@ -9,6 +9,7 @@ use warren_arguments::{self as arguments, Arguments};
 use super::commands::{Command, Kind};
 use super::error::{InputError, UsageError};
 use super::format::Formatter;
+use super::hidden_input::HiddenInput;
 use super::input::Input;
 use super::target::Target;
 use super::{Call, FOREVER, Tool, document};
@@ -82,6 +83,7 @@ impl Call {
         for name in missing {
             let label = if name == "url" { "URL" } else { "Password" };
             let stdin = std::io::stdin();
+            let _hidden = HiddenInput::begin();
             if stdin.is_terminal() {
                 let mut prompt = std::io::stderr();
                 let _ = write!(prompt, "{label}: ").and_then(|()| prompt.flush());

@@ -3,7 +3,7 @@
 use warren_broker::policy;
 use warren_management::{self as management, Code};
 
-use super::{BannerStyle, Command, DIAGNOSTICS, DryRun, Kind, command, query};
+use super::{Command, DIAGNOSTICS, DryRun, Kind, command, query};
 use crate::admin::response::{reply, rows_with_json_text};
 use crate::admin::{OPERATOR, policies};
 use crate::process::exit::Exit;
@@ -147,12 +147,12 @@ pub const COMMANDS: &[Command] = &[
     command(
         "set_parameter",
         &["component", "name", "value"],
-        "Setting runtime parameter \"{name}\" for component \"{component}\" to \"{value}\" in vhost \"{vhost}\" ...",
+        // The value is left out: it may have a malformed URI, in which no password can be recognised.
+        "Setting runtime parameter \"{name}\" for component \"{component}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
     .dry_run(DryRun::Validate(policies::validate_parameter))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
-    .banner_style(BannerStyle::UncheckedUris)
     .own_entries()
     .about("Sets a runtime parameter of the virtual host")
     .example(r#"federation-upstream east '{"uri": "amqp://east.example.com"}'"#)
@@ -190,7 +190,7 @@ pub const COMMANDS: &[Command] = &[
     command(
         "set_global_parameter",
         &["name", "value"],
-        "Setting global runtime parameter \"{name}\" to \"{value}\" ...",
+        "Setting global runtime parameter \"{name}\" ...",
         Kind::Done(""),
     )
     .dry_run(DryRun::Validate(|request| request.document("value").map(drop)))

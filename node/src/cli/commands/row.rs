@@ -177,8 +177,6 @@ pub enum DryRun {
 pub enum BannerStyle {
     /// Passwords in URIs are hidden.
     Plain,
-    /// An argument may have malformed URIs, whose passwords are hidden too.
-    UncheckedUris,
     /// There is no banner if the argument `file` selects standard output, which must have only the document.
     WritesFile,
     /// This text is the banner if the argument `file` selects standard input.

@@ -22,7 +22,7 @@ mod wire;
 
 pub use ledger::{Departure, Ledger};
 pub use receipt::{Loss, Receipt, Removed};
-pub use redact::{redact, redact_unchecked, redact_uri};
+pub use redact::{redact, redact_uri};
 pub use tally::Tally;
 pub use uri::{AMBIGUOUS_URI, Given, Tls, Uri, UriError};
 

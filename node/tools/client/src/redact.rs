@@ -19,15 +19,6 @@ pub fn redact(mut text: &str) -> String {
     out + text
 }
 
-/// [`redact`] for a parameter that was not checked yet: a URI whose `://` is mistyped has credentials all the same.
-pub fn redact_unchecked(text: &str) -> String {
-    let hide = |part: &str| match part.rsplit_once('@') {
-        Some((credentials, address)) if credentials.contains(':') => format!("[hidden]@{address}"),
-        _ => part.to_owned(),
-    };
-    redact(text).split('"').map(hide).collect::<Vec<_>>().join("\"")
-}
-
 /// The same for a text that is one URI. Other text is returned as it is.
 pub fn redact_uri(text: &str) -> String {
     match text.split_once("://") {
@@ -59,12 +50,6 @@ mod tests {
         assert_eq!(redact_uri(r#"amqp://u:a"b@h/v"#), "amqp://h/v");
         assert_eq!(redact_uri("AMQP://u:p@h"), "AMQP://h");
         assert_eq!(redact("https://h/?page=1"), "https://h/?page=1");
-    }
-
-    #[test]
-    fn a_mistyped_scheme_reveals_no_password() {
-        let shown = redact_unchecked(r#"{"a": "amqp:/u:x@h", "b": "u:x@h", "c": "amqp://u:x@h", "d": "n@h"}"#);
-        assert_eq!(shown, r#"{"a": "[hidden]@h", "b": "[hidden]@h", "c": "amqp://h", "d": "n@h"}"#);
     }
 
     #[test]
