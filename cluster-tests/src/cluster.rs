@@ -104,6 +104,8 @@ impl Setup {
         }
         let _ = writeln!(peers, "shovel.enabled = {0}\nfederation.enabled = {0}", self.shovels);
         let _ = writeln!(peers, "queue_leader_return.enabled = {}", self.returning_leaders);
+        // PBKDF2 is slow in an unoptimised build, and RabbitMQ's side of a comparison cannot read it.
+        let _ = writeln!(peers, "password_hashing_module = rabbit_password_hashing_sha256");
         let library = self.faulty_disks.then(|| disk::compile_preload("src/faults/disk.c", directory.path()));
         let secret = format!("secret-of-{}", directory.path().display());
         let nodes: Vec<Node> = names

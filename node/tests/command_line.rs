@@ -156,12 +156,12 @@ fn a_password_is_hashed_with_a_new_salt_each_time() {
     let first = hashed();
     let second = hashed();
     assert_eq!(first.code, Some(0), "{}", first.stderr);
-    // Salt of 4 bytes and SHA-256 of 32, in base64.
-    assert_eq!(first.stdout.trim().len(), 48, "{}", first.stdout);
+    // Salt of 16 bytes and a PBKDF2 key of 32, in base64.
+    assert_eq!(first.stdout.trim().len(), 64, "{}", first.stdout);
     assert_ne!(first.stdout, second.stdout);
     let mut command = Command::cargo_bin("warren").unwrap();
     let read = run(command.args(["ctl", "-s", "hash_password"]).write_stdin("secret\n"));
-    assert_eq!((read.code, read.stdout.trim().len()), (Some(0), 48), "{}", read.stderr);
+    assert_eq!((read.code, read.stdout.trim().len()), (Some(0), 64), "{}", read.stderr);
     assert_eq!(warren(&["ctl", "hash_password", "x", "--hashing-algorithm", "sha1"]).code, Some(65));
     let mut command = Command::cargo_bin("warren").unwrap();
     assert_eq!(run(command.args(["ctl", "hash_password"]).write_stdin("")).code, Some(65));

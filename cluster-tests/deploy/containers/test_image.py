@@ -24,7 +24,7 @@ def volume(site, name, owner):
 class Image(unittest.TestCase):
     def test_it_runs_as_999_on_a_read_only_root_and_keeps_its_data_in_the_volume(self):
         with Site() as site:
-            spec = Spec("mq", mounts={HOME: volume(site, "data", RABBITMQ)}, user=RABBITMQ)
+            spec = Spec("mq", {"RABBITMQ_DEFAULT_PASS": "guest"}, {HOME: volume(site, "data", RABBITMQ)}, user=RABBITMQ)
             node = Container(site, spec)
             until("the last line of a start", lambda: "Server startup complete" in node.log())
             self.assertRegex(node.log(), r"started TCP listener on \S+:5672")
@@ -38,6 +38,12 @@ class Image(unittest.TestCase):
             self.assertEqual(sorted(path.name for path in (site.directory / "data").iterdir()), [".erlang.cookie", "mnesia"])
             Container(site, spec).await_healthy()
             self.assertEqual(traffic.lost(), set())
+
+    def test_guest_is_told_which_variable_admits_it_from_other_hosts(self):
+        with Site() as site:
+            Container(site, Spec("mq", mounts={HOME: volume(site, "data", RABBITMQ)})).await_healthy()
+            with self.assertRaisesRegex(pika.exceptions.ProbableAuthenticationError, "RABBITMQ_DEFAULT_PASS"):
+                pika.BlockingConnection(pika.ConnectionParameters(site.addresses["mq"]))
 
     def test_the_entry_point_takes_over_the_volume_and_drops_root(self):
         with Site() as site:
@@ -107,8 +113,8 @@ class Image(unittest.TestCase):
                 mounts = {}
                 for source, target, *_ in (mount.split(":") for mount in service["volumes"]):
                     mounts[target] = (directory / source, True) if source.startswith(".") else volume(site, source, RABBITMQ)
-                self.assertEqual(list(service["environment"]), ["RABBITMQ_ERLANG_COOKIE"])
-                specs.append(Spec(service["hostname"], {"RABBITMQ_ERLANG_COOKIE": "s" * 32}, mounts))
+                self.assertEqual(list(service["environment"]), ["RABBITMQ_ERLANG_COOKIE", "RABBITMQ_DEFAULT_PASS"])
+                specs.append(Spec(service["hostname"], service["environment"] | {"RABBITMQ_ERLANG_COOKIE": "s" * 32}, mounts))
             for _ in ["up", "down and up"]:
                 nodes = [Container(site, spec) for spec in specs]
                 for node in nodes:

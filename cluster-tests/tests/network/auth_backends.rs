@@ -2,8 +2,8 @@
 
 use warren_cluster_tests::{PortBlock, Program, Setup};
 
-use super::TIMEOUT;
 use super::pki::Pki;
+use super::{TIMEOUT, assert_exit};
 
 #[test]
 fn tokens_and_an_http_server_decide_who_may_do_what() {
@@ -15,12 +15,12 @@ fn tokens_and_an_http_server_decide_who_may_do_what() {
         .http()
         .line("auth_backends.1 = oauth2\nauth_backends.2 = cache\nauth_backends.10 = internal")
         .line("auth_failure_delay = 10")
-        .line("auth_oauth2.resource_server_id = mq\nauth_oauth2.verify_issuer = true")
+        .line("auth_oauth2.resource_server_id = mq")
         .line(&format!("auth_oauth2.issuer = {server}"))
         .line(&pki.options("auth_oauth2.https", "client"))
         .line("auth_cache.cached_backend = http\nauth_cache.cache_ttl = 600000")
         .line("auth_http.authorization_failure_disclosure = true")
-        .line("auth_http.http_method = post\nauth_http.request_timeout = 60000")
+        .line("auth_http.request_timeout = 60000")
         .line(&paths.concat())
         .line(&format!("stream.listeners.tcp.1 = 127.0.0.1:{}", claim.amqp(1)))
         .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", claim.amqp(2)))
@@ -34,7 +34,12 @@ fn tokens_and_an_http_server_decide_who_may_do_what() {
         program.arg("--listen", claim.amqp(0)).pass();
     }
     let log = cluster[0].log();
-    for reason in ["it has expired", "its audience is not", "no usable answer from https://127.0.0.1"] {
+    for reason in [
+        "it has expired",
+        "it is from another issuer",
+        "its audience is not",
+        "no usable answer from https://127.0.0.1",
+    ] {
         assert!(log.contains(reason), "{reason}");
     }
     assert_eq!(log.matches("published key skipped").count(), 1, "{log}");
@@ -66,7 +71,7 @@ fn one_backend_authenticates_and_another_authorises() {
         .line("auth_backends.1.authn = http\nauth_backends.1.authz = internal\ndefault_permissions.configure = ^own")
         .line(&format!("auth_http.user_path = https://127.0.0.1:{}/user?realm=r", claim.amqp(0)))
         .line(&pki.options("auth_http.ssl_options", "client"))
-        .line("auth_http.request_timeout = 2000")
+        .line("auth_http.http_method = get\nauth_http.request_timeout = 2000")
         .start(1);
     let program = Program::python("auth/split.py").arg("--ports", cluster.ports()).arg("--pki", pki.path(""));
     program.arg("--listen", claim.amqp(0)).pass();
@@ -100,6 +105,7 @@ fn a_chain_that_cannot_work_stops_the_start() {
     for (lines, expected) in [
         ("amqp", "one of internal, oauth2, http, ldap, cache"),
         ("ldap", "auth_ldap.servers.1 must be set"),
+        ("ldap\nauth_ldap.servers.1 = 127.0.0.1", "auth_ldap.queries.vhost_access must be set"),
         ("http", "auth_http.vhost_path must be set"),
         ("oauth2", "auth_oauth2.resource_server_id must be set"),
         ("oauth2\nauth_oauth2.resource_server_id = mq", "issuer, jwks_uri or signing_keys must be set"),
@@ -114,9 +120,13 @@ fn a_chain_that_cannot_work_stops_the_start() {
 }
 
 #[test]
-fn users_with_pbkdf2_hashes_log_in() {
-    let cluster = Setup::new().http().line("password_hashing_module = rabbit_password_hashing_pbkdf2_sha256").start(1);
+fn passwords_get_pbkdf2_hashes_by_default() {
+    let mut cluster = Setup::new().http().lay_out(1);
+    cluster[0].configure(|text| text.replace("password_hashing_module", "# password_hashing_module"));
+    cluster.start_all();
+    cluster[0].ctl_ok(&["await_startup"]);
     Program::python("auth/pbkdf2.py").arg("--ports", cluster.ports()).arg("--http", cluster.http_port(0)).pass();
+    assert_exit(&cluster[0].ctl(&["export_definitions", "-"]), 0, "RabbitMQ before 4.4 cannot read");
 }
 
 #[test]
@@ -126,4 +136,19 @@ fn a_user_logs_in_with_a_pbkdf2_hash_that_was_made_beforehand() {
     let hash = node.ctl_ok(&["-s", "hash_password", "secret", "--hashing-algorithm", "pbkdf2-sha256"]);
     node.ctl_ok(&["add_user", "shop", hash.trim(), "--pre-hashed-password"]);
     node.ctl_ok(&["authenticate_user", "shop", "secret"]);
+}
+
+#[test]
+fn a_first_boot_needs_the_password_of_a_named_default_user() {
+    let mut cluster = Setup::new().line("default_user = admin").lay_out(1);
+    let (status, output) = cluster[0].refused_start(TIMEOUT);
+    assert!(status == Some(78) && output.contains("set default_pass"), "{output}");
+}
+
+#[test]
+fn a_banner_does_not_show_the_password_of_a_malformed_uri() {
+    let cluster = Setup::new().start(1);
+    let output = cluster[0].ctl(&["set_parameter", "federation-upstream", "east", r#"{"uri": "amqp://app:s3cret"}"#]);
+    let banner = String::from_utf8_lossy(&output.stdout);
+    assert!(!banner.contains("s3cret"), "{banner}");
 }

@@ -174,7 +174,10 @@ fn certificates_are_reloaded_and_health_checks_follow() {
 #[test]
 fn amqp10_shares_the_tls_port_and_logs_in_by_certificate() {
     let pki = Pki::new();
-    let cluster = start(&pki, &format!("{MUTUAL}ssl_cert_login_from = common_name\ndefault_user = client\n"));
+    let cluster = start(
+        &pki,
+        &format!("{MUTUAL}ssl_cert_login_from = common_name\ndefault_user = client\ndefault_pass = guest\n"),
+    );
     Program::python("tls/over_amqp10.py").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
 }
 
@@ -227,7 +230,10 @@ fn an_accepted_certificate_never_counts_as_absent() {
     pki.issue("client", "ca", 90, LOCALHOST);
     let signer = format!("-CA ca.pem -CAkey ca.key -set_serial 0x{}", "5a".repeat(32));
     pki.openssl(&format!("x509 -req -in request {signer} -extfile extensions -out client.pem"));
-    let cluster = start(&pki, &format!("{MUTUAL}ssl_cert_login_from = common_name\ndefault_user = client\n"));
+    let cluster = start(
+        &pki,
+        &format!("{MUTUAL}ssl_cert_login_from = common_name\ndefault_user = client\ndefault_pass = guest\n"),
+    );
     Program::python("tls/over_amqp10.py").arg("--ports", cluster.ports()).arg("--pki", pki.path("")).pass();
 }
 

@@ -33,9 +33,31 @@ fn behind_a_proxy_the_client_has_the_address_in_the_header() {
     assert_eq!(row["name"], "192.0.2.7:4711 -> 192.0.2.1:5672");
     assert!(connect("guest", proxy).is_err());
     await_log(node, "can only connect via localhost");
+    node.ctl_ok(&["change_password", "app", "guest"]);
+    let uri = format!("amqp://app:guest@127.0.0.1:{proxy}/%2f");
+    assert!(runtime.block_on(async { Connection::connect(&uri, ConnectionProperties::default()).await }).is_err());
+    await_log(node, "or set loopback_users.app = false");
     assert_exit(&pki.s_client(tap.relay(ports.amqp(0), header), ""), 0, "AMQP");
     assert!(!pki.s_client(ports.amqp(0), "").status.success());
     await_log(node, "invalid PROXY header");
+}
+
+#[test]
+fn a_tls_listener_replaces_the_plain_port_only_if_the_file_requires_certificates() {
+    let pki = Pki::new();
+    let cluster = Setup::new().lay_out(1);
+    let file = pki.path("checked.conf");
+    let closed_ports = |more: &str| {
+        let listeners = "listeners.ssl.1 = 5671\nmqtt.listeners.ssl.1 = 8883\nssl_options.verify = verify_peer";
+        std::fs::write(&file, format!("{listeners}\n{}\n{more}", pki.options("ssl_options", "server"))).unwrap();
+        let report = cluster[0].ctl_ok(&["check_config", &file]);
+        ["5672 (amqp)", "1883 (mqtt)"].map(|port| report.contains(&format!("port {port} is closed")))
+    };
+
+    // The cluster operator writes only `verify_peer`, and probes the plain port.
+    assert_eq!(closed_ports(""), [false, false]);
+    assert_eq!(closed_ports("ssl_options.fail_if_no_peer_cert = true"), [true, true]);
+    assert_eq!(closed_ports("ssl_options.fail_if_no_peer_cert = true\nlisteners.tcp.default = 5672"), [false, true]);
 }
 
 #[test]

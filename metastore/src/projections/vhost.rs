@@ -84,6 +84,16 @@ impl VhostView {
         self.topic_permissions.get(user)?.get(exchange)
     }
 
+    /// All topic permissions of a user, in no order.
+    pub fn topic_permissions_of(&self, user: &str) -> impl Iterator<Item = &Arc<TopicPermissionView>> {
+        self.topic_permissions.get(user).into_iter().flat_map(|of_user| of_user.values())
+    }
+
+    /// The exchange and the key of each binding to a queue.
+    pub fn bindings_of_queue(&self, queue: &str) -> impl Iterator<Item = (&str, &[u8])> {
+        self.bindings.of(DestinationKind::Queue, queue).map(|(source, key)| (&**source, &**key))
+    }
+
     /// The policies and operator policies. Another one after every change of them.
     pub fn policies(&self) -> &Arc<Policies> {
         &self.policies

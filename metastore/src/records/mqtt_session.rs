@@ -53,6 +53,12 @@ pub struct MqttSession {
     /// How many queues of its own it has, to notice one that was deleted.
     #[prost(uint32, tag = "12")]
     pub queues: u32,
+    /// The user of its latest connection. Empty if that connection began before `warren_0.10.0` was enabled.
+    #[prost(string, tag = "13")]
+    pub user: String,
+    /// Whether that user's permissions are those in the metadata, which any node can check later.
+    #[prost(bool, tag = "14")]
+    pub is_internal_user: bool,
 }
 
 /// A session's membership in a shared subscription.
@@ -78,7 +84,7 @@ impl Record for MqttSession {
     }
 
     fn decode(payload: &Payload) -> Result<Self, Invalid> {
-        Ok(stored::decode::<Self, Self>(payload, 12)?.0)
+        Ok(stored::decode::<Self, Self>(payload, 14)?.0)
     }
 }
 

@@ -175,6 +175,8 @@ fn session(entry: &Entry<'_>) -> Option<Value> {
         "shares": shares.collect::<Value>(),
         "flows_bytes": session.flows.len(),
         "queues": session.queues,
+        "user": session.user,
+        "is_internal_user": session.is_internal_user,
     }))
 }
 

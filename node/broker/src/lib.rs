@@ -44,8 +44,9 @@ pub mod test_service;
 pub mod uri_cipher;
 
 pub use announce::log_exchange;
+pub use config::loopback::{Exempt, LoopbackPolicy};
 pub use config::passwords::{PasswordPolicy, WeakPassword};
-pub use config::{Defaults, Limits, MetadataSettings, NodeConfig, QueueSettings};
+pub use config::{DEFAULT_PASSWORD, Defaults, Limits, MetadataSettings, NodeConfig, QueueSettings};
 pub use connections::{Channel, ChannelStats, Connection, ConnectionInfo, HoldReason, ProtocolState, Traffic};
 pub use interceptors::Interceptors;
 pub use node::Broker;

@@ -26,7 +26,7 @@ mod unix;
 pub use descriptors::{ConnectionLimit, reserved_descriptors};
 pub use dispatch::AmqpDispatch;
 pub use listener::{Handler, Listener, ListenerOptions, TcpOptions};
-pub use socket::{Socket, UNIX_ADDRESS, is_reset};
+pub use socket::{PROXY_HEADERS, Socket, UNIX_ADDRESS, is_reset};
 pub use tls::{
     Applied, Certificate, CertificateFile, HandshakeError, LoginFrom, PeerTls, SanType, TlsAcceptor, TlsConnector,
     TlsError, TlsInfo, TlsOptions, forward_proxy, http_agent,

@@ -8,6 +8,8 @@ x-node: &node
   stop_grace_period: 70s
   environment:
     RABBITMQ_ERLANG_COOKIE: ${WARREN_ERLANG_COOKIE:?set it to a long random secret}
+    # The password of the user guest. The ports below are open to this machine only.
+    RABBITMQ_DEFAULT_PASS: guest
 
 # A node is named after its host, and finds its data under that name, so each has a fixed one.
 services:

@@ -22,6 +22,9 @@ pub enum FirstBootError {
     /// It had data before.
     #[error("the node has lost its data, and prevent_startup_if_node_was_reset is set: restore it, or delete {}", .0.display())]
     WasReset(PathBuf),
+    /// It could create an administrator with a password that nobody chose.
+    #[error("the default user `{0}` has no password: set default_pass or RABBITMQ_DEFAULT_PASS")]
+    NoDefaultPassword(String),
     /// It could create a user that the credential validator rejects.
     #[error("default_pass: {0}")]
     DefaultPassword(#[from] WeakPassword),
@@ -94,6 +97,11 @@ pub fn check(configuration: &Configuration) -> Result<(), FirstBootError> {
         return Err(FirstBootError::WasReset(marker));
     }
     if settings.definitions.paths.is_empty() {
+        // A node that waits for another one to form the cluster never creates the default user.
+        let only_joins = settings.cluster.pods.first().is_some_and(|seed| seed.node != configuration.node);
+        if settings.defaults.user != "guest" && !configuration.has_default_pass && !only_joins {
+            return Err(FirstBootError::NoDefaultPassword(settings.defaults.user.clone()));
+        }
         settings.passwords.check(&settings.defaults.pass)?;
     }
     Ok(())

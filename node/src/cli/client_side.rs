@@ -430,9 +430,9 @@ async fn wait_for_end(pid: Pid, timeout: Duration) -> Exit {
 /// Prints what `add_user` would store, for definition files.
 fn hash_password(call: &Call) -> Exit {
     let algorithm = match call.text("hashing-algorithm") {
-        "" | "sha256" => HashingAlgorithm::Sha256,
+        "sha256" => HashingAlgorithm::Sha256,
         "sha512" => HashingAlgorithm::Sha512,
-        "pbkdf2_sha256" | "pbkdf2-sha256" => HashingAlgorithm::PBKDF2_SHA256,
+        "" | "pbkdf2_sha256" | "pbkdf2-sha256" => HashingAlgorithm::PBKDF2_SHA256,
         "md5" => HashingAlgorithm::Md5,
         name => match HashingAlgorithm::from_name(name) {
             Some(algorithm) => algorithm,
@@ -499,6 +499,9 @@ fn check_config(call: &Call) -> Exit {
         true => "There is no configuration file: the defaults are valid.".to_owned(),
         false => format!("The configuration is valid: {}", files.join(", ")),
     };
+    for port in crate::server::exposure::narrowed_ports(&configuration) {
+        text += &format!("\nNote: {port}");
+    }
     if !configuration.translation.is_empty() {
         text += &format!("\n\nThe Erlang terms are read as:\n\n{}", configuration.translation.join("\n"));
     }

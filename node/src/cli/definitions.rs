@@ -5,8 +5,10 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use warren_broker::definitions::export::PBKDF2_WARNING;
 use warren_broker::definitions::{Document, Rehearsal};
 use warren_management::{Code, Error};
+use warren_metastore::records::HashingAlgorithm;
 
 use super::Call;
 use super::format::Formatter;
@@ -34,6 +36,9 @@ pub async fn export(call: &Call) -> Exit {
     };
     if let Some(refusal) = &reply.refusal {
         return call.refused(refusal);
+    }
+    if reply.text.contains(&format!("\"{}\"", HashingAlgorithm::PBKDF2_SHA256.name())) {
+        complain!("Warning: {PBKDF2_WARNING}");
     }
     if file == "-" {
         print(&reply.text);

@@ -26,7 +26,7 @@ const SHARED: &[(&str, &str)] = &[
     ("format", "Format of the definitions; the only one is `json`"),
     ("global", "Covers all virtual hosts instead of the one that `--vhost` names"),
     ("hash", "Hash that derives the key: `sha224`, `sha256`, `sha384` or `sha512` (default: sha256)"),
-    ("hashing-algorithm", "`sha256`, `sha512`, `pbkdf2_sha256` or `md5` (default: sha256)"),
+    ("hashing-algorithm", "`sha256`, `sha512`, `pbkdf2_sha256` or `md5` (default: pbkdf2_sha256)"),
     ("i-accept-data-loss", "Confirms the loss of the data that only other nodes hold (required)"),
     ("idempotent", "Succeeds if the node is unreachable or the pid file is unreadable"),
     ("if-empty", "Fails if the queue has ready messages"),

@@ -88,7 +88,7 @@ pub fn node_config_of(node: &NodeName, settings: &Settings, node_dir: &Path, sec
         auth_backends: settings.auth.backends.clone(),
         http_auth_backends: settings.auth.http_backends.clone(),
         track_login_sources: settings.auth.track_sources,
-        loopback_users: settings.auth.loopback_users.clone(),
+        loopback: settings.auth.loopback.clone(),
         shards: 0,
         max_connections: count(settings.limits.max_connections),
         alarms: AlarmSettings {

@@ -21,6 +21,7 @@ pub mod inert;
 pub mod keys;
 pub mod listener_list;
 pub mod log_style;
+pub mod loopback;
 pub mod management;
 mod new_vhosts;
 mod outgoing_tls;
@@ -70,6 +71,8 @@ pub struct Configuration {
     pub translation: Vec<String>,
     /// RabbitMQ's default data directory, if the node has neither a configuration nor a data directory of its own.
     pub rabbitmq_data_dir: Option<PathBuf>,
+    /// Whether a line or a variable gives the default user's password.
+    pub has_default_pass: bool,
     /// What Bitnami's variables ask for beside settings.
     pub bitnami: bitnami::Provisions,
     /// Where the enabled plugins are listed.
@@ -124,9 +127,15 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     let misspelt = std::mem::take(&mut draft.misspelt);
     let ports_in_files = draft.listeners.is_set();
     let tls = std::mem::take(&mut draft.tls);
+    let loopback = std::mem::take(&mut draft.loopback);
+    draft.settings.listeners.requires_certificates =
+        tls.clients.as_ref().is_some_and(|tls| tls.fails_without_certificate());
     let mut settings = finish(draft, problems, warnings);
     let from_environment = identity::apply_environment(&mut settings, ports_in_files, environment, problems, warnings);
     peer_port_given |= from_environment;
+    let has_default_pass =
+        environment.value("DEFAULT_PASS").is_some() || assignments.iter().any(|line| line.name() == "default_pass");
+    settings.auth.loopback = loopback.finish(&settings.defaults, has_default_pass);
     settings.log.syslog.check(problems, warnings);
     if let Some(node) = &node {
         if let Some(kubernetes) = kubernetes {
@@ -178,6 +187,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         files,
         translation: twins.iter().map(|twin| format!("{}  # {}", twin.redacted(), twin.origin)).collect(),
         rabbitmq_data_dir: is_in_place.then(|| "/var/lib/rabbitmq".into()),
+        has_default_pass,
         bitnami,
         plugin_source,
         settings,
@@ -379,9 +389,6 @@ fn finish(mut draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Prob
     problems.extend(
         settings.shovel.problems().into_iter().map(|text| Problem::new(Origin::File("configuration".into()), text)),
     );
-    if let Some(users) = draft.loopback {
-        settings.auth.loopback_users = users;
-    }
     if let Some(tags) = draft.tags {
         settings.defaults.tags = tags;
     }
@@ -419,6 +426,6 @@ mod file_tests;
 #[cfg(test)]
 mod protective_tests;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 #[cfg(test)]
 mod variable_tests;

@@ -47,11 +47,10 @@ impl Binding {
 }
 
 impl Prometheus {
-    /// The HTTP listener. Without keys of its own it is on `default_ip`, and only if there is no HTTPS listener.
-    pub fn http(&self, default_ip: Option<IpAddr>) -> Option<Listen> {
-        let ip = if self.tcp.is_requested() { self.tcp.ip } else { default_ip };
+    /// The HTTP listener. Without keys of its own it exists only if there is no HTTPS listener.
+    pub fn http(&self) -> Option<Listen> {
         let wanted = !self.without_tcp && (self.tcp.is_requested() || self.tls.is_none());
-        wanted.then(|| Listen::Tcp { ip, port: self.tcp.port.unwrap_or(HTTP_PORT) })
+        wanted.then(|| Listen::Tcp { ip: self.tcp.ip, port: self.tcp.port.unwrap_or(HTTP_PORT) })
     }
 
     /// The HTTPS listener.

@@ -22,7 +22,7 @@ const RESTRICTIONS: &str = r#"
     auth_oauth2.algorithms.1 = HS512
     auth_oauth2.discovery.verify_https_endpoints = true
     auth_oauth2.discovery.verify_issuer = true
-    auth_oauth2.verify_issuer = true
+    auth_oauth2.verify_issuer = false
     channel_max = 5 | max_channels_per_connection = 5
     channel_max_per_node = 5
     channel_tx_message_max = 5
@@ -193,7 +193,7 @@ const OTHERS: &str = "
     mqtt.star_is_wildcard peer.accept_previous_secret
     prometheus.path prometheus.return_per_object_metrics prometheus.ssl. prometheus.tcp.compress
     prometheus.tcp.idle_timeout prometheus.tcp.port queue_leader_locator queue_master_locator quorum_queue.
-    queue_leader_return. rabbitmq_compatibility
+    queue_leader_return. rabbitmq_compatibility restrict_guest_user
     raft.disk_stall_timeout scrub. server_properties. shovel. shutdown. ssl_cert_login_san_ ssl_options statistics.
     stomp.default_nack_requeue stomp.default_topic_exchange stomp.default_vhost stomp.hide_server_info
     stomp.implicit_connect stomp.listeners.ssl stomp.ssl_cert_login stomp.tcp_listen_options. stomp.trailing_lf

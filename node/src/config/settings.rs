@@ -1,7 +1,7 @@
 //! The typed settings: read once at boot, then passed to whoever needs a part of them.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -93,6 +93,10 @@ pub struct Listeners {
     pub tcp: Option<Vec<Listen>>,
     /// AMQP over TLS.
     pub ssl: Vec<Listen>,
+    /// `ssl_options.fail_if_no_peer_cert = true`, with which a TLS listener replaces its protocol's default plain one.
+    pub requires_certificates: bool,
+    /// The protocols other than AMQP whose default plain listener was so replaced.
+    pub replaced: Vec<&'static str>,
     /// Whether AMQP connections begin with a PROXY header.
     pub proxy_protocol: bool,
     /// Length of the accept queue.
@@ -119,8 +123,50 @@ impl Listeners {
     pub fn amqp(&self) -> Vec<Listen> {
         match &self.tcp {
             Some(listeners) => listeners.clone(),
-            None => vec![Listen::Tcp { ip: None, port: AMQP_PORT }],
+            None if self.requires_certificates && !self.ssl.is_empty() => Vec::new(),
+            None => on_each(&ips_of(&self.ssl), Listen::Tcp { ip: None, port: AMQP_PORT }),
         }
+    }
+
+    /// The addresses to which AMQP is confined. Empty if it listens on all addresses, or nowhere.
+    pub fn amqp_ips(&self) -> Vec<IpAddr> {
+        ips_of(&[self.amqp(), self.ssl.clone()].concat())
+    }
+
+    /// Puts each listener that has no address on those of AMQP, so that no port is open wider than was asked for.
+    pub fn confine(&self, listeners: impl IntoIterator<Item = Listen>) -> Vec<Listen> {
+        let ips = self.amqp_ips();
+        listeners.into_iter().flat_map(|listen| on_each(&ips, listen)).collect()
+    }
+}
+
+/// The distinct addresses of `listeners`; empty if one of them is on all addresses. Unix sockets alone mean loopback.
+fn ips_of(listeners: &[Listen]) -> Vec<IpAddr> {
+    let mut ips = Vec::new();
+    for listen in listeners {
+        match listen {
+            // A socket on `::` also covers all IPv4 addresses.
+            Listen::Tcp { ip, .. } if ip.is_none_or(|ip| ip == Ipv6Addr::UNSPECIFIED) => return Vec::new(),
+            Listen::Tcp { ip: Some(ip), .. } if !ips.contains(ip) => ips.push(*ip),
+            Listen::Tcp { .. } | Listen::Unix(_) => {}
+        }
+    }
+    // A port on `0.0.0.0` would collide with the same port on any other IPv4 address.
+    if ips.contains(&Ipv4Addr::UNSPECIFIED.into()) {
+        ips.retain(|ip| ip.is_ipv6() || ip.is_unspecified());
+    }
+    if ips.is_empty() && !listeners.is_empty() {
+        ips.push(Ipv4Addr::LOCALHOST.into());
+    }
+    ips
+}
+
+fn on_each(ips: &[IpAddr], listen: Listen) -> Vec<Listen> {
+    match listen {
+        Listen::Tcp { ip: None, port } if !ips.is_empty() => {
+            ips.iter().map(|ip| Listen::Tcp { ip: Some(*ip), port }).collect()
+        }
+        listen => vec![listen],
     }
 }
 
@@ -214,8 +260,8 @@ pub struct Auth {
     pub backends: warren_auth::Chain,
     /// `http_dispatch.auth_backends`.
     pub http_backends: Option<warren_auth::Chain>,
-    /// Users who may log in from loopback addresses only.
-    pub loopback_users: Vec<String>,
+    /// Who may log in from loopback addresses only.
+    pub loopback: warren_broker::LoopbackPolicy,
     /// `track_auth_attempt_source`.
     pub track_sources: bool,
     /// The user of anonymous logins and its password; `None`: no anonymous logins.
@@ -340,7 +386,7 @@ pub struct Flags {
 /// The node's own peer and admin listener.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// The address to bind; `None`: all.
+    /// The address to bind; `None`: all, unless the node is [alone](crate::server::exposure::peer_ip).
     pub ip: Option<IpAddr>,
     /// The port to bind.
     pub port: u16,
@@ -477,7 +523,7 @@ impl Default for Settings {
                 backends: warren_auth::Chain::default(),
                 http_backends: None,
                 track_sources: false,
-                loopback_users: vec!["guest".to_owned()],
+                loopback: Default::default(),
                 anonymous: None,
                 mechanisms: vec![Mechanism::Plain, Mechanism::AmqPlain, Mechanism::Anonymous],
             },

@@ -9,7 +9,7 @@ use warren_broker::operations::policy::PolicySpec;
 use warren_broker::operations::vhost::{DefaultLimits, DefaultPolicy};
 use warren_metastore::records::QueueKind;
 
-pub(super) fn load_text(text: &str, variables: &[(&str, &str)]) -> Result<Configuration, Vec<String>> {
+pub(crate) fn load_text(text: &str, variables: &[(&str, &str)]) -> Result<Configuration, Vec<String>> {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("w.conf");
     std::fs::write(&file, text).unwrap();
@@ -33,7 +33,7 @@ fn an_empty_file_gives_the_defaults() {
     let found = load_text("", &[]).unwrap();
     assert_eq!(found.settings.listeners.amqp()[0].to_string(), "[::]:5672");
     assert_eq!(found.settings.peer.port, 25672);
-    assert_eq!(found.settings.auth.loopback_users, ["guest"]);
+    assert_eq!(found.settings.auth.loopback.users, ["guest"]);
     assert_eq!(found.node.as_str(), "w1@localhost");
 }
 
@@ -68,7 +68,7 @@ fn a_cluster_of_three_on_one_host_is_read() {
     assert_eq!(found.log.console.format, LogFormat::Json);
     assert_eq!(found.log.categories, [("queue".to_owned(), LogLevel::Debug)]);
     assert_eq!(found.defaults.tags, ["monitoring"]);
-    assert!(found.auth.loopback_users.is_empty());
+    assert!(found.auth.loopback.users.is_empty());
 }
 
 #[test]
@@ -443,11 +443,10 @@ fn environment_lists_the_lines_that_take_effect_without_their_secrets() {
 #[test]
 fn none_for_one_loopback_user_counts_as_false_with_a_warning() {
     let alone = load_text("loopback_users.app = none", &[]).unwrap();
-    assert!(alone.settings.auth.loopback_users.is_empty());
-    assert!(alone.warnings.iter().any(|warning| warning.text.contains("guest may log in from any address")));
+    assert_eq!(alone.settings.auth.loopback.users, ["guest"]);
+    assert!(alone.warnings.iter().any(|warning| warning.text.contains("this user may log in from any address")));
 
-    let beside_guest = load_text("loopback_users.guest = true\nloopback_users.app = none", &[]).unwrap();
-    assert_eq!(beside_guest.settings.auth.loopback_users, ["guest"]);
+    assert!(load_text("loopback_users.guest = none", &[]).unwrap().settings.auth.loopback.users.is_empty());
     assert!(load_text("loopback_users.guest = ture", &[]).is_err());
 }
 

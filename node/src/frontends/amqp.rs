@@ -51,6 +51,7 @@ const PLAIN: ListenerKind = ListenerKind {
     plugin: None,
     default_port: Some(AMQP_PORT),
     uses_ssl_options: false,
+    key: "listeners.tcp.default",
     addresses: |settings| settings.listeners.amqp(),
     local: None,
 };
@@ -62,6 +63,7 @@ const SECURE: ListenerKind = ListenerKind {
     plugin: None,
     default_port: None,
     uses_ssl_options: true,
+    key: "listeners.ssl.default",
     addresses: |settings| settings.listeners.ssl.clone(),
     local: None,
 };

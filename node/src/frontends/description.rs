@@ -15,7 +15,7 @@ use crate::config::keys::Key;
 use crate::config::overlay::ProtectiveTerm;
 use crate::config::protective::ProtectiveKey;
 use crate::config::section::Section;
-use crate::config::settings::Settings;
+use crate::config::settings::{Listeners, Settings};
 use crate::config::value::Listen;
 use crate::server::listeners::Service;
 
@@ -78,16 +78,33 @@ pub struct ListenerKind {
     pub default_port: Option<u16>,
     /// Whether it has TLS with the certificates of `ssl_options`.
     pub uses_ssl_options: bool,
-    /// The addresses that the configuration comes to.
+    /// A key that sets its address and port, for messages to operators.
+    pub key: &'static str,
+    /// The listeners as they are configured, some perhaps without an address.
     pub addresses: fn(&Settings) -> Vec<Listen>,
     /// How `local-cluster` sets it up, if any free port will do.
     pub local: Option<LocalListener>,
 }
 
 impl ListenerKind {
-    /// The default port on all interfaces, if there is one.
-    pub fn default_addresses(&self) -> Vec<Listen> {
+    /// The listeners of a plain protocol that has no lines of its own. It has none if its TLS twin requires client
+    /// certificates, since a password would be enough on the plain port.
+    pub fn default_addresses(&self, twin_requires_certificates: bool, listeners: &mut Listeners) -> Vec<Listen> {
+        if twin_requires_certificates {
+            listeners.replaced.push(self.protocol);
+            return Vec::new();
+        }
         self.default_port.map(|port| Listen::Tcp { ip: None, port }).into_iter().collect()
+    }
+
+    /// The addresses to bind. AMQP's own listeners are on all addresses unless they name one.
+    pub fn bound_addresses(&self, settings: &Settings) -> Vec<Listen> {
+        settings.listeners.confine((self.addresses)(settings))
+    }
+
+    /// Whether the node opens it at boot.
+    pub fn is_enabled(&self, settings: &Settings) -> bool {
+        self.plugin.is_none_or(|plugin| settings.plugins.contains(plugin))
     }
 
     /// Its listeners, not open yet.
@@ -96,7 +113,7 @@ impl ListenerKind {
             options.tls = settings.tls.clients.clone();
         }
         let ListenerKind { protocol, purpose, plugin, .. } = *self;
-        Service { addresses: (self.addresses)(settings), protocol, purpose, plugin, options, handler }
+        Service { addresses: self.bound_addresses(settings), protocol, purpose, plugin, options, handler }
     }
 }
 

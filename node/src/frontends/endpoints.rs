@@ -7,6 +7,7 @@ use warren_connection::websocket::{ALPN, RequestLimits, SAME_ORIGIN, WebSocketSe
 use warren_net::{ListenerOptions, TcpOptions, TlsAcceptor, TlsOptions};
 
 use super::ListenerKind;
+use crate::config::settings::Listeners;
 use crate::config::value::{self, Listen, ValueError};
 use crate::config::{Origin, Problem};
 
@@ -63,6 +64,10 @@ struct WebListener {
 }
 
 impl WebListener {
+    fn is_set(&self) -> bool {
+        self.off || self.ip.is_some() || self.port.is_some()
+    }
+
     fn addresses(&self, default_port: Option<u16>) -> Vec<Listen> {
         let port = self.port.or(default_port).filter(|_| !self.off);
         port.map(|port| Listen::Tcp { ip: self.ip, port }).into_iter().collect()
@@ -101,10 +106,17 @@ impl WebDraft {
         prefix: &str,
         [plain, secure]: [&ListenerKind; 2],
         web: &mut Endpoints,
+        listeners: &mut Listeners,
         problems: &mut Vec<Problem>,
     ) -> Option<TlsAcceptor> {
-        web.plain = self.plain.addresses(plain.default_port);
         web.secure = self.secure.addresses(self.tls.as_ref().and(secure.default_port));
+        web.plain = if self.plain.is_set() {
+            self.plain.addresses(plain.default_port)
+        } else {
+            let is_mutual =
+                !web.secure.is_empty() && self.tls.as_ref().is_some_and(TlsOptions::fails_without_certificate);
+            plain.default_addresses(is_mutual, listeners)
+        };
         if web.secure.is_empty() {
             return None;
         }

@@ -56,6 +56,7 @@ const PLAIN: ListenerKind = ListenerKind {
     plugin: Some(PLUGIN),
     default_port: Some(PORT),
     uses_ssl_options: false,
+    key: "mqtt.listeners.tcp.default",
     addresses: |settings| settings.frontends.mqtt.native.plain.clone(),
     local: Some(LocalListener {
         heading: "MQTT",
@@ -74,6 +75,7 @@ const SECURE: ListenerKind = ListenerKind {
     plugin: Some(PLUGIN),
     default_port: None,
     uses_ssl_options: true,
+    key: "mqtt.listeners.ssl.default",
     addresses: |settings| settings.frontends.mqtt.native.secure.clone(),
     local: None,
 };
@@ -85,6 +87,7 @@ const WEB: ListenerKind = ListenerKind {
     plugin: Some(WEB_PLUGIN),
     default_port: Some(15675),
     uses_ssl_options: false,
+    key: "web_mqtt.tcp.listener",
     addresses: |settings| settings.frontends.mqtt.web.plain.clone(),
     local: Some(LocalListener {
         heading: "Web MQTT",
@@ -105,6 +108,7 @@ const WEB_SECURE: ListenerKind = ListenerKind {
     plugin: Some(WEB_PLUGIN),
     default_port: Some(15676),
     uses_ssl_options: false,
+    key: "web_mqtt.ssl.listener",
     addresses: |settings| settings.frontends.mqtt.web.secure.clone(),
     local: None,
 };
@@ -453,9 +457,12 @@ impl Draft {
     /// Combines the keys with those of the core.
     fn finish(self, settings: &mut NodeSettings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
         let Settings { frontend, native, web, web_tls } = &mut settings.frontends.mqtt;
-        native.plain = self.plain.finish("mqtt.listeners.tcp", warnings).unwrap_or_else(|| PLAIN.default_addresses());
+        let listeners = &mut settings.listeners;
         native.secure = self.secure.finish("mqtt.listeners.ssl", warnings).unwrap_or_default();
-        *web_tls = self.web.finish("web_mqtt", [&WEB, &WEB_SECURE], web, problems);
+        let is_mutual = listeners.requires_certificates && !native.secure.is_empty();
+        let plain = self.plain.finish("mqtt.listeners.tcp", warnings);
+        native.plain = plain.unwrap_or_else(|| PLAIN.default_addresses(is_mutual, listeners));
+        *web_tls = self.web.finish("web_mqtt", [&WEB, &WEB_SECURE], web, listeners, problems);
         let mut refuse = |text: String| problems.push(Problem::new(Origin::File("configuration".into()), text));
         let max_message_size = settings.limits.max_message_size as usize;
         frontend.max_packet_size = self.max_packet_size.unwrap_or(frontend.max_packet_size.min(max_message_size));

@@ -49,6 +49,7 @@ const PLAIN: ListenerKind = ListenerKind {
     plugin: Some(PLUGIN),
     default_port: Some(PORT),
     uses_ssl_options: false,
+    key: "stomp.listeners.tcp.default",
     addresses: |settings| settings.frontends.stomp.native.plain.clone(),
     local: Some(LocalListener {
         heading: "STOMP",
@@ -67,6 +68,7 @@ const SECURE: ListenerKind = ListenerKind {
     plugin: Some(PLUGIN),
     default_port: None,
     uses_ssl_options: true,
+    key: "stomp.listeners.ssl.default",
     addresses: |settings| settings.frontends.stomp.native.secure.clone(),
     local: None,
 };
@@ -78,6 +80,7 @@ const WEB: ListenerKind = ListenerKind {
     plugin: Some(WEB_PLUGIN),
     default_port: Some(WEB_PORT),
     uses_ssl_options: false,
+    key: "web_stomp.tcp.listener",
     addresses: |settings| settings.frontends.stomp.web.plain.clone(),
     local: Some(LocalListener {
         heading: "Web STOMP",
@@ -98,6 +101,7 @@ const WEB_SECURE: ListenerKind = ListenerKind {
     plugin: Some(WEB_PLUGIN),
     default_port: Some(15673),
     uses_ssl_options: false,
+    key: "web_stomp.ssl.listener",
     addresses: |settings| settings.frontends.stomp.web.secure.clone(),
     local: None,
 };
@@ -372,9 +376,12 @@ fn web_request(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), Va
 fn finish(drafts: &mut Drafts, settings: &mut NodeSettings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
     let Draft { plain, secure, web } = std::mem::take(&mut drafts.stomp);
     let own = &mut settings.frontends.stomp;
-    own.native.plain = plain.finish("stomp.listeners.tcp", warnings).unwrap_or_else(|| PLAIN.default_addresses());
+    let listeners = &mut settings.listeners;
     own.native.secure = secure.finish("stomp.listeners.ssl", warnings).unwrap_or_default();
-    own.web_tls = web.finish("web_stomp", [&WEB, &WEB_SECURE], &mut own.web, problems);
+    let is_mutual = listeners.requires_certificates && !own.native.secure.is_empty();
+    let plain = plain.finish("stomp.listeners.tcp", warnings);
+    own.native.plain = plain.unwrap_or_else(|| PLAIN.default_addresses(is_mutual, listeners));
+    own.web_tls = web.finish("web_stomp", [&WEB, &WEB_SECURE], &mut own.web, listeners, problems);
 }
 
 #[cfg(test)]

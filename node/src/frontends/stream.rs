@@ -55,6 +55,7 @@ const PLAIN: ListenerKind = ListenerKind {
     plugin: Some(PLUGIN),
     default_port: Some(PORT),
     uses_ssl_options: false,
+    key: "stream.listeners.tcp.default",
     addresses: |settings| settings.frontends.stream.tcp.addresses.clone(),
     local: Some(LocalListener {
         heading: "streams",
@@ -75,6 +76,7 @@ const SECURE: ListenerKind = ListenerKind {
     plugin: Some(PLUGIN),
     default_port: None,
     uses_ssl_options: true,
+    key: "stream.listeners.ssl.default",
     addresses: |settings| settings.frontends.stream.ssl.addresses.clone(),
     local: None,
 };
@@ -173,8 +175,11 @@ pub struct Draft {
 fn finish(drafts: &mut Drafts, settings: &mut NodeSettings, _: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
     let Draft { tcp, ssl } = take(&mut drafts.stream);
     let own = &mut settings.frontends.stream;
-    own.tcp.addresses = tcp.finish("stream.listeners.tcp", warnings).unwrap_or_else(|| PLAIN.default_addresses());
+    let listeners = &mut settings.listeners;
     own.ssl.addresses = ssl.finish("stream.listeners.ssl", warnings).unwrap_or_default();
+    let is_mutual = listeners.requires_certificates && !own.ssl.addresses.is_empty();
+    let plain = tcp.finish("stream.listeners.tcp", warnings);
+    own.tcp.addresses = plain.unwrap_or_else(|| PLAIN.default_addresses(is_mutual, listeners));
 }
 
 fn start(context: &Context<'_>) -> Vec<Service> {

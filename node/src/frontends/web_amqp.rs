@@ -64,6 +64,7 @@ const PLAIN: ListenerKind = ListenerKind {
     plugin: Some(PLUGIN),
     default_port: Some(15678),
     uses_ssl_options: false,
+    key: "web_amqp.tcp.listener",
     addresses: |settings| settings.frontends.web_amqp.endpoints.plain.clone(),
     local: None,
 };
@@ -76,6 +77,7 @@ const SECURE: ListenerKind = ListenerKind {
     plugin: Some(PLUGIN),
     default_port: Some(15677),
     uses_ssl_options: false,
+    key: "web_amqp.ssl.listener",
     addresses: |settings| settings.frontends.web_amqp.endpoints.secure.clone(),
     local: None,
 };
@@ -111,7 +113,8 @@ fn websocket(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), Valu
 
 fn finish(drafts: &mut Drafts, settings: &mut NodeSettings, problems: &mut Vec<Problem>, _: &mut Vec<Problem>) {
     let own = &mut settings.frontends.web_amqp;
-    own.tls = std::mem::take(&mut drafts.web_amqp).finish("web_amqp", [&PLAIN, &SECURE], &mut own.endpoints, problems);
+    let draft = std::mem::take(&mut drafts.web_amqp);
+    own.tls = draft.finish("web_amqp", [&PLAIN, &SECURE], &mut own.endpoints, &mut settings.listeners, problems);
 }
 
 fn start(&Context { broker, settings, shared, plain }: &Context<'_>) -> Vec<Service> {

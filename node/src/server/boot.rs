@@ -17,7 +17,7 @@ use warren_management::history::Recorder;
 use warren_management::{App, Listening, Process, Transition};
 
 use super::stop::{Signals, listen};
-use super::{Server, app, notify};
+use super::{Server, app, exposure, notify};
 use crate::admin::Admin;
 use crate::admin::state::NodeState;
 use crate::boot::definitions::Definitions;
@@ -90,6 +90,13 @@ impl Server {
             "starting"
         );
 
+        // Decide only now: a pending join or reset has just changed the node's peers.
+        if let Some(ip) = exposure::peer_ip(&self.configuration) {
+            node_config.peer_listen.set_ip(ip);
+        }
+        for port in exposure::narrowed_ports(&self.configuration) {
+            tracing::info!("{port}");
+        }
         let purpose = "inter-node and CLI tool communication";
         let tls = settings.tls.peers.as_ref().map(|tls| tls.acceptor().clone());
         state.add_listener(Listening { tls, ..Listening::new(node_config.peer_listen, "clustering", purpose) });

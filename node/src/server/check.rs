@@ -20,7 +20,7 @@ use crate::boot::error::BootError;
 use crate::config::Configuration;
 use crate::config::components::node_config;
 use crate::process::exit::Exit;
-use crate::server::{app, boot, listeners};
+use crate::server::{app, boot, exposure, listeners};
 use crate::{data_dir, logging};
 
 /// How long the installed binary may take. Large definitions need seconds.
@@ -39,7 +39,7 @@ pub struct NextBoot {
     pub uri_secrets: Option<Fingerprints>,
     /// As [`directories`] gives them.
     pub directories: Vec<String>,
-    /// What could not be checked.
+    /// What could not be checked, and the ports that would close.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The newest machine version that the node would offer.
@@ -86,13 +86,18 @@ async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError>
     }
     check_definitions(configuration, running.as_ref(), &mut warnings).await?;
     listeners::check(settings)?;
+    let mut narrowed = exposure::narrowed_ports(configuration);
     // Without a running node, the ports may belong to a broker that this node is going to replace.
     if let Some(running) = &running {
         match running.addresses().await {
-            Ok(held) => listeners::check_free(settings, &held)?,
+            Ok(held) => {
+                listeners::check_free(settings, &held)?;
+                narrowed.retain(|port| port.is_wider_in(&held));
+            }
             Err(error) => warnings.push(format!("the ports of {node} were not checked: {error}")),
         }
     }
+    warnings.extend(narrowed.iter().map(|port| format!("after the next boot of {node}, {port}")));
     logging::check(&settings.log, &dir.join("log"), node.as_str()).map_err(BootError::LogFile)?;
     boot::check_streams(configuration, &data_dir::node_dir(dir, node))?;
 

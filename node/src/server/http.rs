@@ -1,6 +1,5 @@
 //! The HTTP listeners. They stay open while the node is drained.
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use warren_broker::Broker;
@@ -29,14 +28,21 @@ pub fn add_listeners(
     let plain =
         ListenerOptions { limit, handshake_timeout: settings.tls.handshake_timeout, ..ListenerOptions::default() };
     for (protocol, purpose, address, endpoint, tls) in [
-        ("http", "HTTP API", management.http(default_ip(settings)), &management.tcp, None),
+        ("http", "HTTP API", management.http(), &management.tcp, None),
         ("https", "HTTP API over TLS", management.https(), &management.ssl, management.tls.clone()),
     ] {
         let Some(address) = address else { continue };
         let handler = warren_http::handler(state.clone(), Arc::clone(broker), api.clone(), endpoint.options, routes());
         let options = listener_options(&plain, tls, endpoint.max_connections);
         let plugin = Some(Plugin::Management.name());
-        listeners.add(Service { addresses: vec![address], protocol, purpose, plugin, options, handler });
+        listeners.add(Service {
+            addresses: settings.listeners.confine([address]),
+            protocol,
+            purpose,
+            plugin,
+            options,
+            handler,
+        });
     }
     if !management.names_http_port() {
         listeners.make_optional("http");
@@ -50,13 +56,7 @@ fn add_metrics_listeners(listeners: &mut ClientListeners, state: &Arc<NodeState>
     // The metrics endpoint has its own connection limit too, so that a busy API cannot block scrapes.
     let limit = ConnectionLimit::new(reserved_descriptors() / 8);
     for (protocol, purpose, address, binding, tls) in [
-        (
-            "http/prometheus",
-            "Prometheus exporter API over HTTP",
-            metrics.http(default_ip(settings)),
-            &metrics.tcp,
-            None,
-        ),
+        ("http/prometheus", "Prometheus exporter API over HTTP", metrics.http(), &metrics.tcp, None),
         ("https/prometheus", "Prometheus exporter API over TLS", metrics.https(), &metrics.ssl, metrics.tls.clone()),
     ] {
         let Some(address) = address else { continue };
@@ -64,7 +64,14 @@ fn add_metrics_listeners(listeners: &mut ClientListeners, state: &Arc<NodeState>
             warren_http::serve(warren_prometheus::router(state.clone(), metrics.endpoint.clone()), binding.options);
         let options = ListenerOptions { limit: limit.clone(), ..listener_options(plain, tls, binding.max_connections) };
         let plugin = Some(Plugin::Prometheus.name());
-        listeners.add(Service { addresses: vec![address], protocol, purpose, plugin, options, handler });
+        listeners.add(Service {
+            addresses: settings.listeners.confine([address]),
+            protocol,
+            purpose,
+            plugin,
+            options,
+            handler,
+        });
         if binding.port.is_none() {
             listeners.make_optional(protocol);
         }
@@ -76,14 +83,14 @@ pub fn required_addresses(settings: &Settings) -> Vec<Listen> {
     let Settings { management, prometheus, plugins, .. } = settings;
     let mut addresses = Vec::new();
     if plugins.contains(Plugin::Management.name()) {
-        addresses.extend(management.http(default_ip(settings)).filter(|_| management.names_http_port()));
+        addresses.extend(management.http().filter(|_| management.names_http_port()));
         addresses.extend(management.https());
     }
     if plugins.contains(Plugin::Prometheus.name()) {
-        addresses.extend(prometheus.http(default_ip(settings)).filter(|_| prometheus.tcp.port.is_some()));
+        addresses.extend(prometheus.http().filter(|_| prometheus.tcp.port.is_some()));
         addresses.extend(prometheus.https().filter(|_| prometheus.ssl.port.is_some()));
     }
-    addresses
+    settings.listeners.confine(addresses)
 }
 
 fn listener_options(
@@ -96,15 +103,4 @@ fn listener_options(
         max_connections: max_connections.map(|max| ConnectionLimit::new(max.try_into().unwrap_or(usize::MAX))),
         ..plain.clone()
     }
-}
-
-/// A node that serves AMQP only on loopback or on Unix sockets opens no wider port unasked.
-fn default_ip(settings: &Settings) -> Option<IpAddr> {
-    let loopback = |listen: &Listen| match listen {
-        Listen::Tcp { ip, .. } => ip.filter(IpAddr::is_loopback),
-        Listen::Unix(_) => Some(Ipv4Addr::LOCALHOST.into()),
-    };
-    let ips: Option<Vec<IpAddr>> =
-        settings.listeners.amqp().iter().chain(&settings.listeners.ssl).map(loopback).collect();
-    ips?.first().copied()
 }

@@ -280,9 +280,8 @@ pub fn check_free(settings: &Settings, held: &[SocketAddr]) -> Result<(), Listen
 
 /// The addresses without which the node does not start.
 fn required_addresses(settings: &Settings) -> Vec<Listen> {
-    let enabled =
-        frontends::listeners().filter(|kind| kind.plugin.is_none_or(|plugin| settings.plugins.contains(plugin)));
-    let mut all: Vec<Listen> = enabled.flat_map(|kind| (kind.addresses)(settings)).collect();
+    let enabled = frontends::listeners().filter(|kind| kind.is_enabled(settings));
+    let mut all: Vec<Listen> = enabled.flat_map(|kind| kind.bound_addresses(settings)).collect();
     all.extend(crate::server::http::required_addresses(settings));
     all.push(Listen::Tcp { ip: settings.peer.ip, port: settings.peer.port });
     all

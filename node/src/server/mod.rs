@@ -4,6 +4,7 @@ pub mod app;
 mod boot;
 pub mod check;
 pub mod detach;
+pub mod exposure;
 mod http;
 mod leaving;
 pub mod listeners;
@@ -171,7 +172,8 @@ impl Server {
     /// Leaves the node to a process in the background. What stops a start early has been reported to the caller by now.
     fn detach(self) -> Exit {
         let peer = &self.configuration.settings.peer;
-        let address = SocketAddr::new(peer.ip.unwrap_or(std::net::Ipv4Addr::LOCALHOST.into()), peer.port);
+        let ip = exposure::peer_ip(&self.configuration).unwrap_or(std::net::Ipv4Addr::LOCALHOST.into());
+        let address = SocketAddr::new(ip, peer.port);
         self.data.close();
         match detach::spawn() {
             Ok(mut node) => {

@@ -12,9 +12,10 @@ use warren_broker::membership::discovery::Discovery;
 use warren_broker::membership::formation::Peer;
 use warren_broker::plugins::Plugins;
 use warren_broker::start::simulation::{CheckpointConfig, Tuning};
-use warren_broker::{MetadataSettings, NodeConfig, QueueSettings};
+use warren_broker::{Exempt, LoopbackPolicy, MetadataSettings, NodeConfig, PasswordPolicy, QueueSettings};
 use warren_classic_store::StoreConfig;
 use warren_env::simulation::Host;
+use warren_metastore::records::HashingAlgorithm;
 use warren_raft::runtime::HostConfig;
 
 use super::{DATA, HOSTS, PEER_PORT, name};
@@ -138,13 +139,14 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         defaults: Default::default(),
         loads_definitions: false,
         target_cluster_size: 1,
-        passwords: Default::default(),
+        // PBKDF2 would cost every login real processor time.
+        passwords: PasswordPolicy { hashing: HashingAlgorithm::Sha256, ..Default::default() },
         interceptors: Default::default(),
         event_vhost: "/".into(),
         statistics: Default::default(),
         auth_backends: Default::default(),
         http_auth_backends: None,
-        loopback_users: Vec::new(),
+        loopback: LoopbackPolicy { users: Vec::new(), exempt: Exempt::All },
         track_login_sources: false,
         shards: 0,
         max_connections: None,

@@ -37,6 +37,8 @@ def body(s: Scenario) -> None:
     shop = expect(http, "GET", "users/shop").json()
     s.check("clear text is hashed", shop["hashing_algorithm"] == MODULE and is_hash_of(shop["password_hash"], "clear text"))
 
+    s.check("an export warns", "RabbitMQ before 4.4" in expect(http, "GET", "definitions").headers["warning"])
+
     hashed = expect(http, "POST", "auth/hash_password", {"password": "new"}).json()["ok"]
     s.check("the API hashes", is_hash_of(hashed, "new"))
     for wrong in [{}, {"password": 5}]:

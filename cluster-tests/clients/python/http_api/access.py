@@ -114,11 +114,20 @@ def test_the_initial_data_show_only_what_the_user_may_see(case: Case) -> None:
     equal(len(case.get("init")["nodes"]), len(case.nodes))
 
 
-def test_a_user_put_without_a_password_has_none(case: Case) -> None:
+def test_a_password_stays_unless_the_request_clears_it(case: Case) -> None:
     user = case.user("u", "management")
-    user.expect(200, "GET whoami")
-    case.expect(204, "PUT users/$-u", {"tags": "management"})
+    case.expect(204, "PUT users/$-u", {"tags": "monitoring"})
+    has(user.get("whoami"), tags=["monitoring"])
+    case.expect(204, "POST definitions", {"users": [{"name": f"{case.vhost}-u", "tags": ["management"]}]})
+    has(user.get("whoami"), tags=["management"])
+    case.expect(204, "PUT users/$-u", {"tags": "management", "password_hash": ""})
     user.expect(401, "GET whoami")
+
+
+def test_a_request_through_a_proxy_is_not_from_loopback(case: Case) -> None:
+    for header in ["Forwarded", "X-Forwarded-For"]:
+        assert "loopback_users.guest" in case.expect(401, "GET whoami", **{header: "127.0.0.1"})["reason"]
+    case.user("u", "management").expect(200, "GET whoami", Forwarded="for=192.0.2.1")
 
 
 def test_only_the_command_line_changes_a_protected_user(case: Case) -> None:

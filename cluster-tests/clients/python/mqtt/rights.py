@@ -1,4 +1,7 @@
-"""A user who connects with another's client identifier."""
+"""Users who connect with another's client identifier, or whose permissions change."""
+
+import pika
+import pytest
 
 from mqtt.case import Case, becomes, equal
 from mqtt.raw import packet, text
@@ -42,3 +45,73 @@ def test_cancelling_a_delayed_will_takes_the_right_to_publish_it(case: Case) -> 
     for clean in [True, False]:
         case.raw("device", user=nobody, clean=clean, reason=0x87)
     case.raw("device", user=writer)
+
+
+def confined(case: Case, name: str, topics: str) -> str:
+    user = visitor(case, name, configure=".*", write=".*", read=".*")
+    confine(case, name, topics)
+    return user
+
+
+def confine(case: Case, name: str, topics: str) -> None:
+    case.ctl("set_topic_permissions", "-p", case.vhost, name, "amq.topic", topics, topics)
+
+
+@pytest.mark.parametrize("topic_filter", ["ada/#", "$share/g/ada/#"])
+def test_a_session_is_only_for_users_who_may_read_its_topics(case: Case, topic_filter: str) -> None:
+    suffix = len(topic_filter)
+    ada, ben = confined(case, f"ada{suffix}", "^ada"), confined(case, f"ben{suffix}", "^ben")
+    phone = case.session("phone", user=ada)
+    phone.subscribe(topic_filter)
+    phone.disconnect()
+    case.paho().publish("ada/mail", "private")
+
+    case.session("phone", user=ben, reason=0x87)
+    [queue] = case.queues()
+    credentials = pika.PlainCredentials(f"ben{suffix}", "guest")
+    channel = case.scenario.connect(1, virtual_host=case.vhost, credentials=credentials).channel()
+    case.callback(case.scenario.close)
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="403"):
+        channel.basic_get(queue)
+
+    equal(case.session("phone", user=ada).message().payload, b"private")
+
+
+def test_a_revoked_topic_ends_its_subscription_and_withholds_its_queued_messages(case: Case) -> None:
+    user = confined(case, "cleo", "^(secret|public)")
+    device = case.session("device", user=user)
+    device.subscribe("secret/#", "public/#")
+    device.disconnect()
+    sender = case.paho()
+    sender.publish("secret/1", "queued")
+    confine(case, "cleo", "^public")
+    sender.publish("public/1", "first")
+
+    device = case.session("device", user=user)
+    equal(device.message().payload, b"first")
+    bindings = case.rows("list_bindings", "-p", case.vhost, "source_name", "routing_key")
+    equal([row["routing_key"] for row in bindings if row["source_name"]], ["public.#"])
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_a_revoked_topic_ends_the_subscription_of_a_connected_client(case: Case, qos: int) -> None:
+    device = case.raw("device", user=confined(case, f"dora{qos}", "^(secret|public)"))
+    device.subscribe("secret/#", "public/#", options=qos)
+    confine(case, f"dora{qos}", "^public")
+    sender = case.paho()
+    sender.publish("secret/1", "hidden")
+    sender.publish("public/1", "shown")
+    equal(device.message().payload, b"shown")
+
+
+def test_the_delayed_will_of_a_deleted_user_is_not_published(case: Case) -> None:
+    watcher = case.raw("watcher")
+    watcher.subscribe("will/#")
+    # The second will is due later, so the first would arrive before it.
+    for name, delay in [("dismissed", 5), ("employed", 7)]:
+        device = case.session(name, user=confined(case, name, ".*"), will={"WillDelayInterval": delay})
+        device.send(packet(0xE0, b"\4"))
+        device.closed()
+        if name == "dismissed":
+            case.ctl("delete_user", name)
+    equal(watcher.message().topic, "will/employed")

@@ -73,6 +73,18 @@ def test_revoked_rights_end_a_subscription_and_a_deleted_user_its_connection(cas
     client.fails("connection_forced")
 
 
+def test_a_revoked_topic_permission_ends_only_its_subscription(case: Case) -> None:
+    client = case.raw(**case.add_user("narrowed"))
+    client.call("SUBSCRIBE", destination="/topic/secret", id=1)
+    client.call("SUBSCRIBE", destination="/topic/public", id=2)
+    case.api("PUT", "topic-permissions/{}/narrowed", {"exchange": "amq.topic", "read": "^public$", "write": "^$"})
+    sender = case.raw()
+    sender.call("SEND", destination="/topic/secret")
+    client.expect("ERROR", message="Server cancelled subscription", subscription=1)
+    sender.call("SEND", destination="/topic/public")
+    client.expect("MESSAGE", subscription=2)
+
+
 def test_connections_are_listed_and_limited(case: Case) -> None:
     case.api("PUT", "vhost-limits/{}/max-connections", {"value": 1})
     session = case.dial(1).connect(host=case.vhost).headers["session"]

@@ -87,19 +87,30 @@ impl Access {
     ) -> Result<Arc<Principal>, BrokerError> {
         // Box the login future, so that it does not enlarge the connection's task for the connection's whole life.
         let login = Box::pin(chain.login(name, password, &client, self)).await;
-        let login = login.map_err(|reasons| {
-            let user = name.to_owned();
-            let reasons = reasons.iter().map(ToString::to_string).collect();
-            match password {
-                Some(_) => Refusal::Login { user, reasons },
-                None => Refusal::UnknownUser { user, reasons },
-            }
-        })?;
+        let is_remote = !client.loopback;
+        let rule_for =
+            |name: &str, password: Option<&[u8]>| self.config.loopback.rule_for(name, password).filter(|_| is_remote);
 
-        if !client.loopback && self.config.loopback_users.contains(&login.name) {
-            return Err(Refusal::LoopbackOnly { user: login.name.to_string() }.into());
+        let reasons = match login {
+            // Only the internal database has a default password.
+            Ok(login) => match rule_for(&login.name, password.filter(|_| login.has_record)) {
+                None => return Ok(Principal::new(login, client)),
+                Some(rule) => return Err(Refusal::LoopbackOnly { rule, reasons: Vec::new() }.into()),
+            },
+            Err(reasons) => reasons.iter().map(ToString::to_string).collect(),
+        };
+
+        if let Some(password) = password.filter(|_| chain.has_internal_passwords()) {
+            Box::pin(self.check_decoy(name, password)).await;
         }
-        Ok(Principal::new(login, client))
+        // Name the rule for a wrong password too, so that the reply does not confirm a guess.
+        let user = name.to_owned();
+        let refusal = match (rule_for(clipped(name), password), password) {
+            (Some(rule), _) => Refusal::LoopbackOnly { rule, reasons },
+            (None, Some(_)) => Refusal::Login { user, reasons },
+            (None, None) => Refusal::UnknownUser { user, reasons },
+        };
+        Err(refusal.into())
     }
 
     /// Replaces the token of a connection to `vhost`; without effect if it logged in by other means. Fails with

@@ -8,13 +8,14 @@ mod lag;
 mod login;
 mod passwords;
 mod principal;
+mod subscriptions;
 mod verdicts;
 mod watch;
 
 use std::sync::Arc;
 pub use warren_auth::{Client, PasswordHash, Resource, handshake_until};
 
-use warren_auth::{Passwords, Question, permission_name};
+use warren_auth::{Decision, Passwords, Question, permission_name};
 pub use warren_metastore::projections::Access as Permission;
 use warren_metastore::records::{ExchangeKind, User};
 
@@ -23,6 +24,7 @@ pub use account::{Account, AccountRevoked};
 pub(crate) use inquiries::Inquiries;
 pub use lag::BackendLag;
 pub use principal::Principal;
+pub use subscriptions::NoAnswer;
 use warren_cluster::metadata::Metadata;
 use warren_queue_host::error::{BrokerError, Refusal, Restriction};
 use warren_queue_host::stats::Stats;
@@ -84,19 +86,20 @@ impl Access {
         exchange: &str,
         key: &[u8],
     ) -> Result<(), BrokerError> {
-        let decision = {
-            let view = self.metadata.projections().peek();
-            let Some(vhost) = view.vhost(vhost) else { return Ok(()) };
-            let exchange = vhost.exchange(exchange).map(|exchange| exchange.record());
-            let Some(exchange) = exchange.filter(|exchange| exchange.kind == ExchangeKind::Topic) else {
-                return Ok(());
-            };
-            user.may_use_topic(vhost, exchange, Permission::Read, key)
-        };
-        if user.resolve(decision).await {
+        if user.resolve(self.may_bind(user, vhost, exchange, key)).await {
             Ok(())
         } else {
             Err(topic_refused(user, vhost, exchange, Permission::Read, key))
+        }
+    }
+
+    fn may_bind(&self, user: &Principal, vhost: &str, exchange: &str, key: &[u8]) -> Decision {
+        let view = self.metadata.projections().peek();
+        let Some(vhost) = view.vhost(vhost) else { return Decision::Known(true) };
+        let exchange = vhost.exchange(exchange).map(|exchange| exchange.record());
+        match exchange.filter(|exchange| exchange.kind == ExchangeKind::Topic) {
+            Some(exchange) => user.may_use_topic(vhost, exchange, Permission::Read, key),
+            None => Decision::Known(true),
         }
     }
 

@@ -10,10 +10,7 @@ impl UserDatabase for Access {
         Box::pin(async move {
             loop {
                 let Some(password) = password else { return self.metadata.user(name).map(|user| user.tags.clone()) };
-                let Some(checked) = self.metadata.user(name) else {
-                    self.check_decoy(name, password).await;
-                    return None;
-                };
+                let checked = self.metadata.user(name)?;
                 let is_right = self.has_password(&checked.record, password).await;
 
                 // The check may have waited, so the user may have been deleted or changed meanwhile.
@@ -32,15 +29,23 @@ impl Access {
         self.passwords.verify(user, password, || self.line_of(user)).await
     }
 
-    /// Takes as long as the check of a password that this node has hashed, so that timing does not reveal which users
-    /// exist.
-    async fn check_decoy(&self, name: &str, password: &[u8]) {
+    /// Makes a failed login take as long as the check of a password that this node has hashed, so that timing does not
+    /// reveal which users exist. It runs only once all backends have refused: the users of a later backend would
+    /// otherwise cost a hash each.
+    pub(super) async fn check_decoy(&self, name: &str, password: &[u8]) {
+        let is_slow =
+            |user: &User| user.hashing_algorithm == HashingAlgorithm::PBKDF2_SHA256 && !user.password_hash.is_empty();
+        let user = self.metadata.user(name);
+        if user.as_ref().is_some_and(|user| is_slow(&user.record)) {
+            return;
+        }
+
         let hashing_algorithm = self.config.passwords.hashing;
         // No user has the empty name, which comes with the tokens for a later backend.
         if hashing_algorithm == HashingAlgorithm::PBKDF2_SHA256 && !name.is_empty() {
             let decoy = User { name: name.into(), password_hash: vec![0; 48], hashing_algorithm, ..User::default() };
             self.has_password(&decoy, password).await;
-        } else {
+        } else if user.is_none() {
             std::hint::black_box(self.decoy_user.verify(password));
         }
     }

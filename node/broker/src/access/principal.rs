@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -34,6 +34,8 @@ pub struct Principal {
     /// The rights that were rechecked with a server since the token was replaced, and whether each is still allowed.
     rechecks: Mutex<HashMap<InquiryId, bool>>,
     lag: Option<Arc<BackendLag>>,
+    /// Set once it reads a queue to which its access depends on the queue's bindings.
+    watches_bindings: AtomicBool,
 }
 
 impl fmt::Debug for Principal {
@@ -55,15 +57,25 @@ impl Principal {
             client,
             verdicts: Verdicts::default(),
             rechecks: Mutex::default(),
+            watches_bindings: AtomicBool::new(false),
         })
     }
 
     /// A user of the internal database whom the caller has authenticated.
     pub fn internal(user: &User) -> Arc<Self> {
+        Principal::internal_at(user, Client::local())
+    }
+
+    /// The same on behalf of an MQTT client, whose identifier topic permissions may refer to.
+    pub fn internal_mqtt(user: &User, client_id: &str) -> Arc<Self> {
+        Principal::internal_at(user, Client { client_id: Some(client_id.to_owned()), ..Client::local() })
+    }
+
+    fn internal_at(user: &User, client: Client) -> Arc<Self> {
         let name = user.name.to_string();
         let tags = user.tags.clone();
         let authority = Authority::Internal;
-        Principal::new(Login { name, tags, token: None, authority, has_record: true }, Client::local())
+        Principal::new(Login { name, tags, token: None, authority, has_record: true }, client)
     }
 
     /// The node itself, which may do everything. The name is for logs and listings.
@@ -118,6 +130,26 @@ impl Principal {
     pub(super) async fn resolve(&self, decision: Decision) -> bool {
         let _wait = if matches!(decision, Decision::Open(_)) { self.begin_wait() } else { None };
         decision.resolve().await
+    }
+
+    /// As [`resolve`](Self::resolve), but `None` if the backend gave no answer.
+    pub(super) async fn answer(&self, decision: Decision) -> Option<bool> {
+        match decision {
+            Decision::Known(allowed) => Some(allowed),
+            Decision::Open(inquiry) => {
+                let _wait = self.begin_wait();
+                inquiry.answer().await
+            }
+        }
+    }
+
+    /// Makes its [`Watch`](super::Watch) report every change of the metadata, and not only those of its permissions.
+    pub(super) fn watch_bindings(&self) {
+        self.watches_bindings.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn watches_bindings(&self) -> bool {
+        self.watches_bindings.load(Ordering::Relaxed)
     }
 
     /// A counter that grows when the token is replaced, and when a server then refuses a right that is in use.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use warren_auth::Authority;
 use warren_env::time::Instant;
-use warren_metastore::projections::PermissionView;
+use warren_metastore::projections::{PermissionView, TopicPermissionView};
 use warren_queue_host::session::registry::CloseReason;
 
 use super::Principal;
@@ -27,6 +27,7 @@ pub struct Watch {
     generation: u64,
     revision: Option<u64>,
     permission: Option<Arc<PermissionView>>,
+    topic_permissions: Vec<Arc<TopicPermissionView>>,
     deadline: Option<Instant>,
 }
 
@@ -51,14 +52,22 @@ impl Watch {
         if user.has_record && view.user(&user.name).is_none() {
             return Err(Revoked::Closed(CloseReason::Operator(format!("user '{}' is deleted", user.name))));
         }
-        if view.vhost(vhost).is_none() {
+        let Some(vhost) = view.vhost(vhost) else {
             return Err(Revoked::Closed(CloseReason::VhostDeleted(vhost.to_owned())));
-        }
-        let permission = view.permission(vhost, &user.name).filter(|_| matches!(user.authority, Authority::Internal));
-        let changed = permission.map(Arc::as_ptr) != self.permission.as_ref().map(Arc::as_ptr);
+        };
+
+        // A change makes a new view, which cannot get the address of the old one while that is held here.
+        let is_internal = matches!(user.authority, Authority::Internal);
+        let permission = vhost.permission(&user.name).filter(|_| is_internal);
+        let topics = || vhost.topic_permissions_of(&user.name).filter(|_| is_internal);
+        let changed = permission.map(Arc::as_ptr) != self.permission.as_ref().map(Arc::as_ptr)
+            || !topics().map(Arc::as_ptr).eq(self.topic_permissions.iter().map(Arc::as_ptr));
         self.generation = view.generation();
-        self.permission = permission.cloned();
-        Ok(refreshed || changed)
+        if changed {
+            self.permission = permission.cloned();
+            self.topic_permissions = topics().cloned().collect();
+        }
+        Ok(refreshed || changed || user.watches_bindings())
     }
 
     /// When the token expires, as of the last [`poll`](Self::poll).

@@ -2,6 +2,9 @@
 
 use super::vhost_defaults::VhostDefaults;
 
+/// The password of the default user unless the operator chooses one. Everybody knows it.
+pub const DEFAULT_PASSWORD: &str = "guest";
+
 /// The user and the virtual host that the first boot of a cluster creates.
 #[derive(Debug, Clone)]
 pub struct Defaults {
@@ -23,7 +26,7 @@ impl Default for Defaults {
     fn default() -> Self {
         Defaults {
             user: "guest".to_owned(),
-            pass: "guest".to_owned(),
+            pass: DEFAULT_PASSWORD.to_owned(),
             tags: vec!["administrator".to_owned()],
             vhost: "/".to_owned(),
             permissions: [".*"; 3].map(str::to_owned),

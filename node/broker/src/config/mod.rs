@@ -4,6 +4,7 @@
 //! which a test of the binary compares with the defaults of the keys.
 
 mod defaults;
+pub(crate) mod loopback;
 mod metadata;
 pub(crate) mod passwords;
 mod queues;
@@ -19,7 +20,7 @@ use warren_cluster::alarms::AlarmSettings;
 use warren_cluster::feature_flags::FlagSettings;
 use warren_cluster::membership::formation::Peer;
 
-pub use defaults::Defaults;
+pub use defaults::{DEFAULT_PASSWORD, Defaults};
 pub use metadata::MetadataSettings;
 pub use queues::{QueueSettings, Reconciliation};
 
@@ -119,8 +120,8 @@ pub struct NodeConfig {
     pub auth_backends: warren_auth::Chain,
     /// Replaces `auth_backends` for the HTTP API and metrics.
     pub http_auth_backends: Option<warren_auth::Chain>,
-    /// Users who may log in from loopback addresses only.
-    pub loopback_users: Vec<String>,
+    /// Who may log in from loopback addresses only.
+    pub loopback: loopback::LoopbackPolicy,
     /// Whether authentication attempts are also counted by address and user.
     pub track_login_sources: bool,
     /// Raft shards for queue groups; 0 = one per core, as far as the memory budget allows.

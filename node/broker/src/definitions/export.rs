@@ -10,8 +10,8 @@ use warren_cluster::field_json::{clipped, encoded};
 use warren_cluster::identity;
 use warren_metastore::projections::View;
 use warren_metastore::records::{
-    Binding, Cluster, DestinationKind, Exchange, GlobalParameter, Invalid, OperatorPolicy, Parameter, Permission,
-    Policy, TopicPermission, User, Vhost,
+    Binding, Cluster, DestinationKind, Exchange, GlobalParameter, HashingAlgorithm, Invalid, OperatorPolicy, Parameter,
+    Permission, Policy, TopicPermission, User, Vhost,
 };
 
 use super::exact_binding;
@@ -25,6 +25,15 @@ const PIECE: usize = 256 << 10;
 const INTERNAL: &str = "internal";
 /// The global parameter with the hash of the definitions that were last imported at boot. It is not exported.
 pub const IMPORTED_HASH: &str = "imported_definition_hash_value";
+
+/// What the user of an export with PBKDF2 hashes is told.
+pub const PBKDF2_WARNING: &str = "some users have PBKDF2 password hashes, which RabbitMQ before 4.4 cannot read; \
+    for such a broker, set password_hashing_module = rabbit_password_hashing_sha256 and set their passwords again";
+
+/// Whether [`PBKDF2_WARNING`] applies to an export of all definitions.
+pub fn has_pbkdf2_hashes(view: &View) -> bool {
+    view.users().any(|user| user.hashing_algorithm == HashingAlgorithm::PBKDF2_SHA256)
+}
 
 #[derive(Serialize)]
 struct UserOut<'a> {

@@ -130,13 +130,16 @@ impl Topology {
     }
 
     /// A holding queue needs the permission on its exchange too, since many users have rights to all names that begin
-    /// with `amq.`.
+    /// with `amq.`. Reading a subscriber's queue needs the permissions on its topics.
     pub(super) async fn check_holder(
         &self,
         user: &Principal,
         permission: Permission,
         queue: &Queue,
     ) -> Result<(), BrokerError> {
+        if permission == Permission::Read {
+            self.access.check_subscriptions(user, queue).await?;
+        }
         let Some(exchange) = queue.holds_for() else { return Ok(()) };
         self.access.check(user, &queue.vhost, permission, Resource::Exchange(exchange)).await?;
 

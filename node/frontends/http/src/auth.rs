@@ -126,12 +126,10 @@ pub async fn login(api: &Api, peer: Peer, name: &str, password: &str) -> Result<
         .authenticate_http(name, password.as_bytes(), Client::new(peer.address.ip(), peer.loopback))
         .await;
     result.map_err(|error| {
+        let refusal = error.loopback_rule().map(|rule| ApiError::refused(rule.to_string()));
         let error = ApiError::from(error);
         tracing::warn!(peer = %peer.address, error = error.reason, "HTTP login refused");
-        if !peer.loopback && api.broker.config().loopback_users.iter().any(|user| user == name) {
-            return ApiError::refused("User can only log in via localhost");
-        }
-        unauthenticated("Login failed")
+        refusal.unwrap_or_else(|| unauthenticated("Login failed"))
     })
 }
 

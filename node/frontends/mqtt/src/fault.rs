@@ -3,6 +3,7 @@
 use std::io;
 
 use warren_broker::BrokerError;
+use warren_broker::access::NoAnswer;
 use warren_broker::metadata::WriteError;
 use warren_metastore::records::Invalid;
 use warren_metastore::tree::{AbortCode, MetaError};
@@ -51,6 +52,12 @@ impl From<BrokerError> for Fault {
     fn from(error: BrokerError) -> Self {
         let refused = matches!(error, BrokerError::AccessRefused(_));
         Fault::new(if refused { Reason::NOT_AUTHORIZED } else { Reason::IMPLEMENTATION_SPECIFIC_ERROR }, error)
+    }
+}
+
+impl From<NoAnswer> for Fault {
+    fn from(error: NoAnswer) -> Self {
+        Fault::new(Reason::IMPLEMENTATION_SPECIFIC_ERROR, error)
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use warren_broker::access::{Client, Principal};
+use warren_broker::error::LoopbackRule;
 use warren_broker::stats::Protocol;
 use warren_connection::{LoginAttempt, Peer, Transport};
 use warren_metastore::records::GlobalParameter;
@@ -27,6 +28,12 @@ pub struct Login {
     pub certificate_name: Option<String>,
 }
 
+/// A failed login. The text of `fault` is only for the log.
+struct Refused {
+    fault: Fault,
+    rule: Option<LoopbackRule>,
+}
+
 pub fn protocol(version: Version) -> Protocol {
     match version {
         Version::V31 => Protocol::Mqtt310,
@@ -36,7 +43,7 @@ pub fn protocol(version: Version) -> Protocol {
 }
 
 impl Mqtt {
-    /// A client whose credentials fail is kept waiting, and is not told why.
+    /// A client whose credentials fail is kept waiting, and is not told why, unless they work only on loopback.
     pub(crate) async fn login(&self, connect: &Connect<'_>, transport: &Transport) -> Result<Login, Fault> {
         if connect.properties.get(id::AUTHENTICATION_METHOD).is_some() {
             return Err(Fault::new(Reason::BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported"));
@@ -50,7 +57,7 @@ impl Mqtt {
             return Err(Fault::new(Reason::QUOTA_EXCEEDED, "vhost connection limit is reached"));
         }
         let login = self.authenticate(vhost, (name, connect.password), client_id, peer).await;
-        if let Err(fault) = &login {
+        if let Err(Refused { fault, .. }) = &login {
             tracing::error!(peer = %peer.address, client_id = connect.client_id, reason = fault.text, "MQTT login failed");
         }
         let attempt = LoginAttempt {
@@ -60,7 +67,10 @@ impl Mqtt {
             failure_delay: self.settings.auth_failure_delay,
         };
         attempt.finish(&self.broker, transport).await;
-        login.map_err(|fault| Fault::new(fault.reason, "login refused; the broker's log has the reason"))
+        login.map_err(|Refused { fault, rule }| match rule {
+            Some(rule) => Fault::new(fault.reason, rule),
+            None => Fault::new(fault.reason, "login refused; the broker's log has the reason"),
+        })
     }
 
     fn client_id(&self, connect: &Connect<'_>, certificate: Option<&Certificate>) -> Result<Arc<str>, Fault> {
@@ -89,8 +99,8 @@ impl Mqtt {
         (name, password): (Option<&str>, Option<&[u8]>),
         client_id: Arc<str>,
         peer: &Peer,
-    ) -> Result<Login, Fault> {
-        let bad = |text: String| Fault::new(Reason::BAD_USER_NAME_OR_PASSWORD, text);
+    ) -> Result<Login, Refused> {
+        let bad = |text: String| Refused { fault: Fault::new(Reason::BAD_USER_NAME_OR_PASSWORD, text), rule: None };
         if self.broker.metadata().vhost(&vhost).is_none() {
             return Err(bad(format!("vhost '{vhost}' not found")));
         }
@@ -111,20 +121,17 @@ impl Mqtt {
             _ => return Err(bad("the user name or the password is missing".into())),
         };
 
-        let anonymous = self.settings.anonymous.as_ref().map(|(name, _)| name.as_str());
-        let claimed = name.or(certificate_name.as_deref()).or(anonymous);
-        // Give a loopback-only user who connects from elsewhere the same reason code for any password, so that the code
-        // does not confirm a guessed password.
-        let barred =
-            !peer.loopback && self.broker.config().loopback_users.iter().any(|user| Some(user.as_str()) == claimed);
-        let reason = if barred { Reason::NOT_AUTHORIZED } else { Reason::BAD_USER_NAME_OR_PASSWORD };
-        let user = user.map_err(|error| Fault::new(reason, error))?;
+        let user = user.map_err(|error| {
+            let rule = error.loopback_rule().cloned();
+            let reason = if rule.is_some() { Reason::NOT_AUTHORIZED } else { Reason::BAD_USER_NAME_OR_PASSWORD };
+            Refused { fault: Fault::new(reason, error), rule }
+        })?;
 
         self.broker
             .access()
             .check_vhost_login(&user, &vhost)
             .await
-            .map_err(|error| Fault::new(Reason::NOT_AUTHORIZED, error))?;
+            .map_err(|error| Refused { fault: Fault::new(Reason::NOT_AUTHORIZED, error), rule: None })?;
         Ok(Login { user, vhost, client_id, mechanism, certificate_name })
     }
 

@@ -127,6 +127,10 @@ impl Subscriptions {
         self.lists[list_of(pattern)].get(pattern).map(Box::as_ref)
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = &Bound> {
+        self.lists.iter().flat_map(BTreeMap::values).map(Box::as_ref)
+    }
+
     pub fn insert(&mut self, subscription: Subscription, arguments: Arc<[u8]>) {
         let pattern = Arc::clone(&subscription.pattern);
         self.lists[list_of(&pattern)].insert(pattern, Box::new((subscription, arguments)));

@@ -12,11 +12,12 @@ use warren_broker::access::Principal;
 use warren_broker::clock::now_ms;
 use warren_broker::metadata::WriteError;
 use warren_broker::queue_rpc::registry::Sessions;
-use warren_broker::{PublishOptions, Publisher, Session};
+use warren_broker::{BrokerError, PublishOptions, Publisher, Session};
 use warren_metastore::machine::Write;
 use warren_metastore::records::{Invalid, MqttAssignment, MqttSession, Stored};
 use warren_metastore::tree::Tree;
 use warren_proto::message::Message;
+use warren_proto::mqtt::Reason;
 
 use crate::connection::queued;
 use crate::expiry::Expiry;
@@ -155,7 +156,8 @@ impl Mqtt {
             // Make the remaining writes conditional on this being the same session. If this node stalls now, the client
             // may reconnect before the will is retained.
             guard = record.require_created(create_revision);
-            match self.publish_stored_will(vhost.into(), std::mem::take(&mut record.will), &guard, turn.take()).await {
+            let will = std::mem::take(&mut record.will);
+            match self.publish_stored_will(&record, will, &guard, turn.take()).await {
                 // This cluster has become a standby meanwhile, and its frozen queues accept no messages. The record has
                 // the only copy of the will, so it stays for the next primary.
                 Ok(false) if self.broker.metadata().is_standby_vhost(vhost) => return Ok(()),
@@ -174,16 +176,18 @@ impl Mqtt {
         self.write(vhost, writes).await
     }
 
-    /// Publishes a stored will, and returns whether its queues have replied within [`WILL_TIMEOUT`]. The will was
-    /// authorised when it was stored.
+    /// Publishes a stored will, and returns whether its queues have replied within [`WILL_TIMEOUT`].
     async fn publish_stored_will(
         &self,
-        vhost: Arc<str>,
+        record: &MqttSession,
         stored: Vec<u8>,
         guard: &Write,
         turn: Turn<'_>,
     ) -> Result<bool, Fault> {
         let will = Message::parse(stored.into()).map_err(|_| Invalid { what: "MQTT will" })?;
+        let vhost: Arc<str> = record.vhost.as_str().into();
+        self.check_will(record, &vhost, &will)?;
+
         // Retain the will before routing it, so that a new subscriber gets either the retained or the live message.
         let will = will.with_received_at(now_ms());
         self.retain_will(&vhost, &will, guard).await?;
@@ -196,6 +200,23 @@ impl Mqtt {
         let mut session = Session::open(self.broker.router(), Sessions::channel(self.broker.entry_reader()).0);
         session.submit(&route, queued(&will), PublishOptions { token: None, mandatory: false })?;
         Ok(tokio::time::timeout(WILL_TIMEOUT, session.close()).await.is_ok())
+    }
+
+    /// Checks that the user who left a will still exists and may publish it. The rights that came from a token or a
+    /// server cannot be checked without the client, so the check at the time of its disconnect stands for those.
+    fn check_will(&self, record: &MqttSession, vhost: &Arc<str>, will: &Message) -> Result<(), Fault> {
+        if !record.is_internal_user {
+            return Ok(());
+        }
+        let Some(user) = self.broker.metadata().user(&record.user) else {
+            return Err(Fault::new(Reason::NOT_AUTHORIZED, format!("user '{}' is deleted", record.user)));
+        };
+        let user = Principal::internal_mqtt(&user.record, &record.client_id);
+        let mut publisher = Publisher::new(Arc::clone(&self.broker), user, Arc::clone(vhost));
+        match publisher.route(will.exchange(), &[will.routing_key()], Some(will)) {
+            Err(refused @ BrokerError::AccessRefused(_)) => Err(refused.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Retains a will if it asks for that. Fails only if `guard` finds that the client is back.

@@ -30,4 +30,5 @@ pub struct Warnings {
     pub retained_limit: Warning,
     pub retain_failed: Warning,
     pub takeover_limit: Warning,
+    pub withheld: Warning,
 }

@@ -23,6 +23,8 @@ pub enum Fault {
     VersionMismatch,
     #[error("Access refused for user '{user}'")]
     LoginRefused { user: String },
+    #[error("Access refused: {0}")]
+    LoopbackOnly(warren_broker::error::LoopbackRule),
     #[error("Virtual host '{vhost}' access denied")]
     VhostRefused { vhost: String },
     #[error(transparent)]
@@ -95,7 +97,10 @@ impl Fault {
             Fault::Frame(_) => "Malformed frame",
             Fault::NotConnected | Fault::AlreadyConnected => "Illegal command",
             Fault::VersionMismatch => "Version mismatch",
-            Fault::LoginRefused { .. } | Fault::VhostRefused { .. } | Fault::NotAdmitted(_) => "Bad CONNECT",
+            Fault::LoginRefused { .. }
+            | Fault::LoopbackOnly(_)
+            | Fault::VhostRefused { .. }
+            | Fault::NotAdmitted(_) => "Bad CONNECT",
             Fault::UnknownCommand { .. } => "Bad command",
             Fault::MissingHeader { name: "destination" } => "Missing destination",
             Fault::MissingHeader { name: "transaction" } => "Missing transaction",

@@ -176,7 +176,10 @@ impl Stomp {
         let attempt =
             LoginAttempt { protocol: Protocol::Stomp, claimed: &claimed, user: user.as_deref().ok(), failure_delay };
         attempt.finish(&self.broker, transport).await;
-        user.map(|user| (user, mechanism)).map_err(|_| Fault::LoginRefused { user: claimed })
+        user.map(|user| (user, mechanism)).map_err(|error| match error.loopback_rule() {
+            Some(rule) => Fault::LoopbackOnly(rule.clone()),
+            None => Fault::LoginRefused { user: claimed },
+        })
     }
 
     fn send_connected(&self, socket: &mut FramedSocket, state: &StompState) {

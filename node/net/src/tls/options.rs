@@ -142,6 +142,11 @@ impl TlsOptions {
         self.verify_peer == Some(true)
     }
 
+    /// Whether `fail_if_no_peer_cert = true` was written. `verify_peer` alone implies it, but does not count here.
+    pub fn fails_without_certificate(&self) -> bool {
+        self.fail_if_no_peer_cert == Some(true)
+    }
+
     pub(super) fn files(&self) -> impl Iterator<Item = &PathBuf> {
         [&self.cacertfile, &self.certfile, &self.keyfile, &self.crlfile].into_iter().flatten()
     }

@@ -4,6 +4,25 @@
 
 use thiserror::Error;
 
+/// Why a login is accepted only on loopback. A client may be told, because a rule follows from the name and password
+/// that the client sent, whether or not they are right.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum LoopbackRule {
+    #[error("user '{user}' can only connect via localhost, without a proxy, unless {}", exemption(user))]
+    User { user: String },
+    #[error(
+        "user '{user}' can only connect via localhost with the default password. Set RABBITMQ_DEFAULT_PASS, change the \
+         password, or set {}",
+        exemption(user)
+    )]
+    DefaultPassword { user: String },
+}
+
+/// The configuration line that lets a user log in from anywhere.
+fn exemption(user: &str) -> String {
+    format!("loopback_users.{} = false", user.replace('.', "\\."))
+}
+
 /// Why a login or an access is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refusal {
@@ -13,8 +32,9 @@ pub enum Refusal {
     Login { user: String, reasons: Vec<String> },
     #[error("user '{user}' does not exist: {}", reasons.join("; "))]
     UnknownUser { user: String, reasons: Vec<String> },
-    #[error("user '{user}' can only connect via localhost")]
-    LoopbackOnly { user: String },
+    /// `reasons` are those of the backends, if they refused the login too.
+    #[error("{rule}{}", reasons.iter().flat_map(|reason| ["; ", reason.as_str()]).collect::<String>())]
+    LoopbackOnly { rule: LoopbackRule, reasons: Vec<String> },
     #[error("{permission} access to {kind} '{name}' in vhost '{vhost}' refused for user '{user}'")]
     Resource { permission: &'static str, kind: &'static str, name: String, vhost: String, user: String },
     #[error(

@@ -9,7 +9,7 @@ use thiserror::Error;
 use warren_cluster::feature_flags::{FeatureDenied, FlagRequired};
 use warren_cluster::field_json::TooDeep;
 
-pub use access::{Lock, Refusal, Restriction};
+pub use access::{Lock, LoopbackRule, Refusal, Restriction};
 pub use availability::{Failure, Missing, Unavailable};
 pub use precondition::{CommitRefusal, Precondition, Unsupported};
 
@@ -48,6 +48,12 @@ pub enum BrokerError {
 }
 
 impl BrokerError {
+    /// The rule that has barred a remote login. It is the only reason for a failed login that its client may be told.
+    pub fn loopback_rule(&self) -> Option<&LoopbackRule> {
+        let BrokerError::AccessRefused(refusal) = self else { return None };
+        if let Refusal::LoopbackOnly { rule, .. } = &**refusal { Some(rule) } else { None }
+    }
+
     /// The AMQP 0.9.1 reply code, and whether it closes the connection rather than the channel.
     pub fn reply_code(&self) -> (u16, bool) {
         match self {

@@ -98,7 +98,7 @@ impl Lines<'_> {
 
     fn user(&mut self) -> bool {
         // Leave the password variable to the application only if no default user or password is configured. A
-        // `default_user` would otherwise get the password `guest`, and could log in with it from any host.
+        // `default_user` would otherwise have no password, which stops a first boot.
         let is_application = self.bitnami.has_application_login()
             && self.rival("default_user", &["DEFAULT_USER"]).is_none()
             && self.rival("default_pass", &["DEFAULT_PASS"]).is_none();
@@ -139,11 +139,6 @@ impl Lines<'_> {
     /// Says whether the user `name` may log in from other hosts.
     fn web_access(&mut self, name: String) {
         if let Some((is_open, origin)) = self.bitnami.switch("MANAGEMENT_ALLOW_WEB_ACCESS", self.findings) {
-            // Any `loopback_users` line replaces the default list. Add `guest` again, since an older node may still
-            // have that user.
-            if self.rival("loopback_users", &["loopback_users"]).is_none() {
-                self.push("loopback_users.guest", "true", &origin);
-            }
             // Build the key from its parts, since a user's name may have dots. A file's line for the same user comes
             // later, and so wins.
             let key = vec!["loopback_users".to_owned(), name];

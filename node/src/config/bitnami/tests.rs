@@ -44,7 +44,7 @@ fn an_applications_password_makes_no_account() {
     assert_eq!(boot(&[volume], &[application, PASSWORD]).unwrap().settings.defaults.user, "user");
 
     let open = [application, PASSWORD, ("RABBITMQ_MANAGEMENT_ALLOW_WEB_ACCESS", "yes")];
-    assert_eq!(load_text("", &open).unwrap().settings.auth.loopback_users, ["guest"]);
+    assert_eq!(load_text("", &open).unwrap().settings.auth.loopback.users, ["guest"]);
 }
 
 #[test]
@@ -70,10 +70,11 @@ fn variables_become_keys_and_what_has_no_effect_is_named() {
         ("RABBITMQ_VHOST", "outranked"),
         ("RABBITMQ_FORCE_BOOT", "yes"),
     ];
-    let Configuration { settings, warnings, in_force, .. } = load_text("default_vhost = own", &variables).unwrap();
+    let Configuration { settings, warnings, in_force, .. } =
+        load_text("default_vhost = own\nauth_ldap.queries.vhost_access = {constant, true}", &variables).unwrap();
     assert_eq!(settings.listeners.amqp()[0].to_string(), "[::]:5673");
     assert!(matches!(settings.alarms.memory, MemoryLimit::Relative(0.5)));
-    assert_eq!(settings.auth.loopback_users, ["guest", "user"]);
+    assert_eq!(settings.auth.loopback.users, ["guest", "user"]);
     assert!(settings.plugins.contains("rabbitmq_mqtt") && in_force["auth_ldap.servers.2"] == "b");
     assert_eq!(settings.defaults.vhost, "own");
 

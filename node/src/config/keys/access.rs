@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Key, key, put, set, toggle};
+use super::{Key, key, put, set};
 use crate::config::settings::Mechanism;
 use crate::config::{auth, passwords, value};
 
@@ -39,25 +39,27 @@ pub(super) const LOGIN: &[Key] = &[
         .shown(|s| s.auth.anonymous.as_ref().map_or("none", |(user, _)| user.as_str()).into()),
     key("anonymous_login_pass", "guest", "that user's password")
         .parsed(|d, _, v| set(&mut d.anonymous_pass, Ok(Some(v.to_owned())))),
-    key("loopback_users.*", "", "`true` restricts the named user to loopback; any such key replaces the default list")
-        .parsed(|d, key, v| {
-            // People derive this form from `loopback_users = none`, and RabbitMQ reads it as false.
-            let is_none = v == "none";
-            d.caution = is_none.then_some(
-                "is `none`, which counts as `false`: guest may log in from any address, \
-                 unless loopback_users.guest is `true`",
-            );
-            let on = !is_none && value::boolean(v)?;
-            toggle(d.loopback.get_or_insert_default(), key, on);
-            Ok(())
-        })
-        .unset("guest")
-        .shown(|s| json!(s.auth.loopback_users)),
-    key("loopback_users", "", "`none` restricts nobody").parsed(|d, _, v| {
+    key(
+        "loopback_users.*",
+        "",
+        "`true` restricts the named user to [loopback](access-rules.md#loopback); `false` exempts it",
+    )
+    .parsed(|d, key, v| {
+        // People derive this form from `loopback_users = none`, and RabbitMQ reads it as false.
+        let is_none = v == "none";
+        d.caution = is_none.then_some("is `none`, which counts as `false`: this user may log in from any address");
+        d.loopback.set_user(key[0], !is_none && value::boolean(v)?);
+        Ok(())
+    })
+    .unset("guest")
+    .shown(|s| json!(s.auth.loopback.users)),
+    key("loopback_users", "", "`none` exempts all users").parsed(|d, _, v| {
         value::word(v, &[("none", ())])?;
-        d.loopback = Some(Vec::new());
+        d.loopback.exempt_all();
         Ok(())
     }),
+    key("restrict_guest_user", "true", "`false` lets `guest` log in from anywhere once its password is chosen")
+        .parsed(|d, _, v| set(&mut d.loopback.frees_guest, value::boolean(v).map(|restricts| !restricts))),
     key("track_auth_attempt_source", "false", "also [counts logins](http-api.md#login-attempts) by address and user")
         .boolean(|s| &mut s.auth.track_sources)
         .shown_parsed(),
@@ -76,8 +78,8 @@ pub(super) const PASSWORDS: &[Key] = &[
     .parsed(|d, _, v| d.validator.set(&["validation_backend"], v)),
     key(
         "password_hashing_module",
-        "rabbit_password_hashing_sha256",
-        "or `rabbit_password_hashing_sha512`, or [`rabbit_password_hashing_pbkdf2_sha256`](access-rules.md#pbkdf2)",
+        "rabbit_password_hashing_pbkdf2_sha256",
+        "[PBKDF2](access-rules.md#pbkdf2), or the fast `rabbit_password_hashing_sha256` or `rabbit_password_hashing_sha512`",
     )
     .parsed(passwords::hashing),
 ];

@@ -16,7 +16,7 @@ pub(super) const FORMATION: &[Key] = &[
     key("peer.ip", "", "address for peers and remote command line tools")
         .parsed(|d, _, v| set(&mut d.settings.peer.ip, value::ip(v).map(Some)))
         .also(&["distribution.listener.interface"])
-        .unset("all addresses")
+        .unset("all addresses, or [that of AMQP](access-rules.md#addresses-of-listeners) on a lone node")
         .shown(|s| json!(s.peer.ip)),
     key("peer.port", "", "its port; if unset, the node's own entry in the node list counts")
         .parsed(|d, _, v| set(&mut d.settings.peer.port, value::port(v)))

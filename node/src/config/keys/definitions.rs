@@ -9,7 +9,8 @@ use crate::config::value::{self, ValueError};
 
 pub(super) const FIRST_BOOT: &[Key] = &[
     key("default_user", "guest", "the user of a new cluster").name(|s| &mut s.defaults.user).shown_parsed(),
-    key("default_pass", "guest", "its password").text(|s| &mut s.defaults.pass),
+    key("default_pass", "guest", "its password; a first boot needs it for any user but `guest`")
+        .text(|s| &mut s.defaults.pass),
     key("default_user_tags.*", "", "`true` gives it the named tag")
         .parsed(|d, key, v| {
             let on = value::boolean(v)?;

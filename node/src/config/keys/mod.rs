@@ -73,8 +73,8 @@ pub struct Draft {
     pub dns_hostname: Option<String>,
     /// Mechanisms by their key.
     pub mechanisms: Vec<(String, Mechanism)>,
-    /// Users limited to loopback; `None`: the default list.
-    pub loopback: Option<Vec<String>>,
+    /// `loopback_users` and `restrict_guest_user`.
+    pub loopback: super::loopback::LoopbackDraft,
     /// What new virtual hosts get.
     pub new_vhosts: NewVhosts,
     /// `credential_validator`.

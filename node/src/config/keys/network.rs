@@ -13,7 +13,7 @@ pub(super) const LISTENERS: &[Key] = &[
         "an AMQP listener: `5672`, `127.0.0.1:5672`, `[::1]:5672` or a [Unix socket](#unix-sockets)",
     )
     .parsed(|d, key, v| d.listeners.set(key, v))
-    .unset("port 5672, all addresses"),
+    .unset("port 5672, [all addresses](access-rules.md#addresses-of-listeners)"),
     key("listeners.tcp", "", "`none` opens no TCP listener, whatever other lines say")
         .parsed(|d, key, v| d.listeners.set(key, v))
         .shown(|s| addresses(&s.listeners.amqp())),

@@ -52,11 +52,19 @@ impl Run<'_> {
                         .ok_or_else(|| Rejection::HashingAlgorithm { name: name.to_owned() })?,
                     None => HashingAlgorithm::of_hash(&hash).unwrap_or(HashingAlgorithm::Sha256),
                 };
+                // A template may still name SHA-256 beside a hash that `hash_password` has made with its default.
+                let is_pbkdf2 = HashingAlgorithm::of_hash(&hash) == Some(HashingAlgorithm::PBKDF2_SHA256);
+                user.hashing_algorithm = if is_pbkdf2 { HashingAlgorithm::PBKDF2_SHA256 } else { algorithm };
                 user.password_hash = hash;
-                user.hashing_algorithm = algorithm;
             }
             (None, Some(hash)) => hash.give_to(&mut user),
-            (None, None) => {}
+            // A document that does not mention the password keeps the user's current one.
+            (None, None) => {
+                if let Some(known) = self.target.metadata.user(&of.name).filter(|_| of.password.is_none()) {
+                    user.password_hash.clone_from(&known.password_hash);
+                    user.hashing_algorithm = known.hashing_algorithm;
+                }
+            }
         }
 
         // Accept a protected user if the document leaves it unchanged, so that the cluster's own export can be

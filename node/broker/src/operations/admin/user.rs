@@ -24,6 +24,8 @@ pub enum Password<'a> {
     Hashed(&'a str),
     /// The user cannot log in by password.
     None,
+    /// An existing user keeps its password, and a new one has none.
+    Unchanged,
 }
 
 /// Reads salt and hash in base64.
@@ -32,9 +34,11 @@ fn decode(hash: &str) -> Result<PasswordHash, Invalid> {
     Ok(PasswordHash { algorithm: HashingAlgorithm::of_hash(&bytes).ok_or(Invalid::PasswordHash)?, bytes })
 }
 
-fn set_hash(user: &mut User, hash: Option<&PasswordHash>) {
+/// `hash` is the [stored form](Accounts::stored_form) of `password`.
+fn set_hash(user: &mut User, password: Password<'_>, hash: Option<&PasswordHash>) {
     match hash {
         Some(hash) => hash.give_to(user),
+        None if matches!(password, Password::Unchanged) => {}
         None => user.password_hash.clear(),
     }
 }
@@ -54,7 +58,7 @@ impl Accounts {
                 Ok(Some(self.hash_password(text).await))
             }
             Password::Hashed(text) => decode(text).map(Some),
-            Password::None => Ok(None),
+            Password::None | Password::Unchanged => Ok(None),
         }
     }
 
@@ -81,7 +85,7 @@ impl Accounts {
 
         let mut user = User { name: name.into(), ..User::default() };
         let hash = self.stored_form(password).await?;
-        set_hash(&mut user, hash.as_ref());
+        set_hash(&mut user, password, hash.as_ref());
         match self.metadata.write(user.create()).by(actor.name()).await {
             Ok(_) => tracing::info!(%actor, user = name, "user created"),
             Err(WriteError::Refused(MetaError::MismatchingNode { .. })) => return Err(exists()),
@@ -109,7 +113,7 @@ impl Accounts {
         let hash = self.stored_form(password).await?;
         let change = |user: &mut User| {
             user.tags = tags.to_vec();
-            set_hash(user, hash.as_ref());
+            set_hash(user, password, hash.as_ref());
         };
 
         if self.metadata.user(name).is_none() {
@@ -137,7 +141,7 @@ impl Accounts {
         actor.require_administrator()?;
         self.user_to_change(actor, name)?;
         let hash = self.stored_form(password).await?;
-        self.update_user(actor, name, |user| set_hash(user, hash.as_ref())).by(actor.name()).await?;
+        self.update_user(actor, name, |user| set_hash(user, password, hash.as_ref())).by(actor.name()).await?;
         tracing::info!(%actor, user = name, "password changed");
         Ok(())
     }

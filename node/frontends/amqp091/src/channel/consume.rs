@@ -3,7 +3,6 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use warren_broker::ConsumerSpec;
-use warren_broker::access::{Permission, Resource};
 use warren_broker::direct_reply::REPLY_TO;
 use warren_proto::amqp091::{
     BasicCancel, BasicConsume, BasicConsumeOk, BasicGet, BasicGetEmpty, Egress, FieldTable, ProtocolError, ReplyCode,
@@ -78,10 +77,8 @@ impl Channel {
     /// gets a channel error instead.
     pub fn revoke_consumers(&mut self, context: &Context, egress: &mut Egress) -> Result<(), ProtocolError> {
         let user = &context.caller.user;
-        let vhost = &context.caller.vhost;
         let refused = self.session.consumed().filter_map(|(tag, queue)| {
-            let error =
-                context.broker.access().recheck(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
+            let error = context.broker.access().recheck_queue(user, queue).err()?;
             Some((ShortStr::from_raw(tag.clone()).ok()?, error))
         });
 

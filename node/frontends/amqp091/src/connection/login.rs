@@ -88,8 +88,15 @@ pub(super) async fn login(
     match user {
         Some(user) => Ok((mechanism, Arc::clone(user))),
         None if is_told => {
-            let text =
-                format!("Login was refused using authentication mechanism {name}. For details see the broker logfile.");
+            let rule = checked.as_ref().and_then(|(_, result)| result.as_ref().err()?.loopback_rule());
+            let text = match rule {
+                Some(rule) => format!("Login was refused using authentication mechanism {name}: {rule}"),
+                None => {
+                    format!(
+                        "Login was refused using authentication mechanism {name}. For details see the broker logfile."
+                    )
+                }
+            };
             Err(ProtocolError::new(ReplyCode::AccessRefused, text).on_connection().into())
         }
         None => Err(Failed::Login),

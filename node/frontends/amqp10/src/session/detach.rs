@@ -103,7 +103,7 @@ impl Session {
                     Err(Fault::new(condition::ILLEGAL_STATE, text))
                 }
                 Origin::Queue(queue) if permissions_changed => {
-                    self.cx.recheck(Permission::Read, Resource::Queue(&queue.name))
+                    broker.access().recheck_queue(&self.cx.caller.user, queue).map_err(|error| self.cx.fault(error))
                 }
                 _ => Ok(()),
             },

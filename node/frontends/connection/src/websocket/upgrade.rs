@@ -76,6 +76,7 @@ pub(super) fn accept(
     websocket.accepts_text = accepts_text;
     let foreign = request.headers().get(header::ORIGIN).filter(|origin| is_foreign(origin, &settings.allowed_origins));
     websocket.foreign_page = foreign.map(|origin| Box::new(ForeignPage { origin: loggable(origin), origins_key }));
+    websocket.is_proxied = warren_net::PROXY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
     websocket.authorization =
         request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()).map(Box::from);
     Ok((response, websocket))

@@ -88,7 +88,7 @@ pub async fn serve(io: Io, peer: Peer, router: Router, idle_timeout: Duration) -
             // Store the slot in the request, so that it stays taken for as long as the handler keeps the request's
             // head.
             request.extensions_mut().insert(Arc::clone(&slot));
-            request.extensions_mut().insert(peer);
+            peer.attach_to(&mut request);
             let response = router.oneshot(request).await;
             activity.progress.notify_one();
             let advanced = activity.responses.add();

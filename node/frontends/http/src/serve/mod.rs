@@ -31,10 +31,18 @@ type Io = TokioIo<Pin<Box<TimeoutWriter<Socket>>>>;
 pub struct Peer {
     /// Its address.
     pub address: SocketAddr,
-    /// Whether it is on this machine.
+    /// Whether it is on this machine, and not behind a reverse proxy.
     pub loopback: bool,
     /// Whether it connected with TLS.
     pub tls: bool,
+}
+
+impl Peer {
+    /// Adds the connection's peer to one of its requests.
+    fn attach_to(self, request: &mut Request<Incoming>) {
+        let is_proxied = warren_net::PROXY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
+        request.extensions_mut().insert(Peer { loopback: self.loopback && !is_proxied, ..self });
+    }
 }
 
 /// How a listener treats its connections.
@@ -77,7 +85,7 @@ async fn connection(socket: Socket, router: Router, idle_timeout: Duration) {
 
 async fn serve_http1(io: Io, peer: Peer, router: Router, idle_timeout: Duration) -> hyper::Result<()> {
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(peer);
+        peer.attach_to(&mut request);
         router.clone().oneshot(request)
     });
     let mut builder = http1::Builder::new();

@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use warren_broker::definitions::Document;
+use warren_broker::definitions::export::{PBKDF2_WARNING, has_pbkdf2_hashes};
 use warren_broker::identity;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_management::{Error, Progress, definitions, prune, vhost_definitions};
@@ -72,6 +73,9 @@ async fn export(call: Call) -> Result {
     };
     if let Some(name) = download {
         response = with_header(response, "content-disposition", &format!("attachment; filename={name}"));
+    }
+    if call.optional_param("vhost").is_none() && has_pbkdf2_hashes(&call.broker.metadata().projections().peek()) {
+        response = with_header(response, "warning", &format!("299 - \"{PBKDF2_WARNING}\""));
     }
     Ok(with_header(response, "etag", &etag))
 }

@@ -80,7 +80,7 @@ async fn put(call: Call) -> Result {
     }
 }
 
-/// The password or hash in the body. A body with neither disables the user's logins by password, as in RabbitMQ.
+/// The password or hash in the body. An empty one disables the user's logins by password.
 fn password(body: &Json) -> Result<Password<'_>> {
     // `hashing_algorithm` is only validated here. The algorithm is derived from the hash's length.
     if body
@@ -90,6 +90,7 @@ fn password(body: &Json) -> Result<Password<'_>> {
         return Err(ApiError::bad_request("hashing_algorithm is not supported"));
     }
     Ok(match (body.optional_text("password")?, body.optional_text("password_hash")?) {
+        (None, None) => Password::Unchanged,
         (None | Some(""), None | Some("")) => Password::None,
         (Some(plain), None | Some("")) => Password::Plain(plain),
         (None | Some(""), Some(hash)) => Password::Hashed(hash),

@@ -93,6 +93,10 @@ impl Connection {
     /// `None` if this connection cannot take the message.
     fn resend(&mut self, packet_id: u16, fingerprint: u64, container: Bytes) -> Option<()> {
         let message = Message::parse(container).ok()?.into_amqp091();
+        if !self.is_subscribed(&message, SessionQueue::Qos1) && self.may_read_topic(message.routing_key()) != Some(true)
+        {
+            return None;
+        }
         let share = self
             .shares()
             .iter()
@@ -142,7 +146,7 @@ impl Connection {
             own.or_else(|| self.shares().iter().position(|share| delivery.tag == share.queue).map(Source::Shared));
         let settlement =
             match source.map(|source| self.send(source, &delivery.container, &delivery.container, Some(delivery))) {
-                Some(Ok(SendStatus::Blocked)) => return false,
+                Some(Ok(SendStatus::Blocked) | Err(Unsendable::Undecided)) => return false,
                 Some(Ok(SendStatus::InFlight)) => return true,
                 Some(Ok(SendStatus::Done) | Err(Unsendable::Unmatched)) => Settlement::Ack,
                 Some(Err(Unsendable::Expired)) => {
@@ -156,7 +160,9 @@ impl Connection {
                     self.hold_oversized(delivery, size);
                     return true;
                 }
-                Some(Err(Unsendable::TooLarge(_) | Unsendable::Unfit)) => Settlement::Discard { failed: true },
+                Some(Err(Unsendable::TooLarge(_) | Unsendable::Unfit | Unsendable::Forbidden)) => {
+                    Settlement::Discard { failed: true }
+                }
                 // The client has left that shared subscription.
                 None => Settlement::Requeue { failed: false },
             };
@@ -260,13 +266,20 @@ impl Connection {
     }
 
     /// Also returns the payload.
-    fn prepare_delivery(&self, source: Source, container: Bytes) -> Result<(Box<Prepared>, Bytes), Unsendable> {
+    fn prepare_delivery(&mut self, source: Source, container: Bytes) -> Result<(Box<Prepared>, Bytes), Unsendable> {
         let message = Message::parse(container).map_err(|error| {
             tracing::error!(client_id = &*self.client_id, %error, "rejected an unreadable message");
             Unsendable::Unfit
         })?;
         let reusable = matches!(message.content(), Content::Amqp091(_)) && message.received_at_ms().is_none();
         let message = message.into_amqp091();
+        if let Source::Own(queue) = source
+            && !self.is_subscribed(&message, queue)
+        {
+            // A mailbox cannot wait for a server. It belongs to this connection, so it has no other user's messages.
+            let can_wait = queue == SessionQueue::Qos1 || self.mailbox.is_none();
+            self.admit_unsubscribed(message.routing_key(), can_wait)?;
+        }
 
         let settings = &self.mqtt.settings;
         let of_share = |share| {

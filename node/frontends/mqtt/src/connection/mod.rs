@@ -17,6 +17,7 @@ mod queues;
 mod replay;
 mod resume;
 mod retain_only;
+mod revocation;
 mod rights;
 mod run;
 mod shares;
@@ -107,6 +108,8 @@ struct Connection {
     /// The queue of a shared subscription has cancelled its consumer.
     detached: bool,
     last_delivery: Option<Box<deliver::Prepared>>,
+    /// The latest topic about which a delivery had to ask a server.
+    topic_check: Option<Box<revocation::TopicCheck>>,
     replay: Option<Box<replay::Replay>>,
     queued_replays: Option<Box<QueuedReplays>>,
 }

@@ -317,6 +317,7 @@ impl Connection {
             assignments: None,
             detached: false,
             last_delivery: None,
+            topic_check: None,
             replay: None,
             queued_replays: None,
             mqtt,

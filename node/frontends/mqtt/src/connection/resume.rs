@@ -5,6 +5,7 @@ use std::sync::Arc;
 use warren_broker::access::Permission;
 use warren_broker::alarms::Resource;
 use warren_broker::clock::now_ms;
+use warren_broker::feature_flags::Release;
 use warren_broker::queue_rpc::protocol::QueueRequest;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
@@ -187,6 +188,7 @@ impl Connection {
 
     pub(super) fn new_record(&self) -> MqttSession {
         let owner = self.session.id();
+        let user = Some(&self.caller.user).filter(|_| self.mqtt.broker.feature_flags().has(Release::V0_10));
         MqttSession {
             vhost: self.caller.vhost.to_string(),
             client_id: self.client_id.to_string(),
@@ -195,6 +197,8 @@ impl Connection {
             incarnation: owner.incarnation,
             consumer: owner.id,
             flows: Flows::default().encode(),
+            user: user.map(|user| user.name.to_string()).unwrap_or_default(),
+            is_internal_user: user.is_some_and(|user| user.is_internal()),
             ..MqttSession::default()
         }
     }

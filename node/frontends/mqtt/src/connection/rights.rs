@@ -5,12 +5,14 @@ use std::sync::Arc;
 use warren_broker::access::{Permission, Principal, Resource};
 use warren_broker::{BrokerError, Publisher};
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{MqttSession, MqttShare};
+use warren_metastore::records::{Binding, DestinationKind, MqttSession, MqttShare};
 use warren_proto::message::Message;
+use warren_proto::mqtt::Reason;
 
 use super::Connection;
 use crate::fault::Fault;
 use crate::service::Mqtt;
+use crate::subscriptions::Subscription;
 
 impl Mqtt {
     /// The queues of a session's shared subscriptions. The last member to leave one deletes it.
@@ -28,12 +30,21 @@ impl Mqtt {
         client_id: &str,
         clean_start: bool,
     ) -> Result<(), Fault> {
-        let Some(record) = self.record_of(vhost, client_id)? else { return Ok(()) };
+        let Some(record) = self.record_of(vhost, client_id)? else {
+            // Queues without a record were imported, and are resumed like a session of an unknown user.
+            return if clean_start { Ok(()) } else { self.check_subscriptions(user, vhost, client_id, &[]).await };
+        };
         let permission = if clean_start || record.expiry == 0 { Permission::Configure } else { Permission::Read };
         let own = self.queues_of(vhost, client_id).into_iter().flatten().filter(|queue| queue.durable);
         let queues: Vec<_> = own.chain(self.shared_queues(&record)).collect();
         for queue in queues {
             self.broker.access().check(user, vhost, permission, Resource::Queue(&queue.name)).await?;
+        }
+
+        // The session's own user may resume it whatever its permissions are now, and then loses the forbidden
+        // subscriptions. Another user must not be able to cause that loss.
+        if permission == Permission::Read && record.user != *user.name {
+            self.check_subscriptions(user, vhost, client_id, &record.shares).await?;
         }
 
         // Any new connection cancels a delayed will. So the user must be allowed either to publish that will or, as in
@@ -53,6 +64,32 @@ impl Mqtt {
                 .await;
             if let Err(refused @ BrokerError::AccessRefused(_)) = routed {
                 return Err(refused.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a user could make every subscription that is stored under a client identifier.
+    async fn check_subscriptions(
+        &self,
+        user: &Principal,
+        vhost: &str,
+        client_id: &str,
+        shares: &[MqttShare],
+    ) -> Result<(), Fault> {
+        let exchange = &self.settings.exchange;
+        let of_share = |share| Subscription::of_share(share, self.settings.translation).binding_key().into_bytes();
+        let mut keys: Vec<Vec<u8>> = shares.iter().map(of_share).collect();
+        for queue in self.queues_of(vhost, client_id).into_iter().flatten().filter(|queue| queue.durable) {
+            let tree = self.broker.metadata().tree();
+            let bindings = Binding::list_between(&tree, vhost, exchange, DestinationKind::Queue, &queue.name)?;
+            keys.extend(bindings.iter().map(|binding| binding.key.to_vec()));
+        }
+
+        for key in keys {
+            if let Err(refusal) = self.broker.access().ask_subscription(user, vhost, exchange, &key).await? {
+                let text = format!("{refusal}; the stored session has this subscription, which a clean start ends");
+                return Err(Fault::new(Reason::NOT_AUTHORIZED, text));
             }
         }
         Ok(())

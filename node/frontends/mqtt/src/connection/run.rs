@@ -291,17 +291,25 @@ impl Connection {
 
     /// Ends a batch. Returns whether deliveries stopped for lack of room in the output.
     async fn flush(&mut self) -> Result<bool, Fault> {
-        self.check_access()?;
+        while self.check_access()? {
+            Box::pin(self.end_forbidden_subscriptions()).await?;
+        }
         if std::mem::take(&mut self.detached) {
             Box::pin(self.reattach_shares()).await?;
         }
         self.write_acks();
         self.deliver();
-        while self.needs_commit() || self.needs_search() {
+        while self.needs_commit() || self.needs_search() || self.needs_topic_check() {
             if self.needs_commit() {
                 Box::pin(self.commit()).await?;
-            } else {
+            } else if self.needs_search() {
                 Box::pin(self.search_retained()).await;
+            } else {
+                Box::pin(self.check_topic()).await?;
+            }
+            // Permissions may have changed during the wait, and later messages may have reached the mailbox.
+            while self.check_access()? {
+                Box::pin(self.end_forbidden_subscriptions()).await?;
             }
             self.write_acks();
             self.deliver();
@@ -334,13 +342,24 @@ impl Connection {
         self.transport.output.len() >= MAX_UNSENT + self.mqtt.settings.max_packet_size
     }
 
-    fn check_access(&mut self) -> Result<(), Fault> {
+    /// Returns whether the subscriptions have to be checked again. The first call says so if a session was resumed.
+    fn check_access(&mut self) -> Result<bool, Fault> {
         match self.registration.shared.check_access(&self.caller) {
-            Ok(false) => Ok(()),
-            Ok(true) => Ok(self.consumed().try_for_each(|queue| {
+            Ok(false) => Ok(false),
+            Ok(true) => {
                 let access = self.mqtt.broker.access();
-                access.recheck(&self.caller.user, &self.caller.vhost, Permission::Read, Resource::Queue(&queue.name))
-            })?),
+                for queue in self.consumed() {
+                    access.recheck(
+                        &self.caller.user,
+                        &self.caller.vhost,
+                        Permission::Read,
+                        Resource::Queue(&queue.name),
+                    )?;
+                }
+                self.last_delivery = None;
+                self.topic_check = None;
+                Ok(!self.subscriptions.is_empty() || !self.shares().is_empty())
+            }
             Err(Revoked::Closed(reason)) => Err(forced(&self.mqtt.broker, reason)),
             Err(expired @ Revoked::Expired) => Err(Fault::new(Reason::MAXIMUM_CONNECT_TIME, expired)),
         }

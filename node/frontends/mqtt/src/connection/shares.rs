@@ -84,13 +84,21 @@ impl Connection {
     }
 
     pub(super) async fn leave_share(&mut self, queue: &str) -> Result<Option<Write>, Fault> {
-        let Some(at) = self.shares().iter().position(|share| share.queue == queue) else { return Ok(None) };
+        if self.shares().iter().all(|share| share.queue != queue) {
+            return Ok(None);
+        }
         // Check the configure permission again: the last member to leave deletes the queue, and another user may have
         // resumed the session since it subscribed.
         self.check_queue(Permission::Configure, queue).await?;
+        Ok(self.remove_share(queue))
+    }
+
+    /// Leaves a shared subscription without a check of permissions. Returns the write that removes the member.
+    pub(super) fn remove_share(&mut self, queue: &str) -> Option<Write> {
+        let at = self.shares().iter().position(|share| share.queue == queue)?;
         self.detach(queue);
-        let share = self.record.as_mut().map(|stored| stored.record.shares.remove(at));
-        Ok(share.map(|share| share.leave(&self.caller.vhost, &self.client_id)))
+        let share = self.record.as_mut()?.record.shares.remove(at);
+        Some(share.leave(&self.caller.vhost, &self.client_id))
     }
 
     /// The queues of the shared subscriptions that have a consumer.

@@ -17,7 +17,7 @@ use crate::subscriptions::{SessionQueue, Subscription, shared_queue};
 use crate::transport::write_or_mute;
 
 /// These keep a command within the metadata store's size limit.
-const FILTERS_PER_COMMAND: usize = 64;
+pub(super) const FILTERS_PER_COMMAND: usize = 64;
 const MAX_FILTER_BYTES: usize = 4096;
 
 #[derive(Default)]
@@ -25,6 +25,13 @@ pub struct Changes {
     pub writes: Vec<Write>,
     /// The session's own queues to consume once they are written.
     queues: Vec<Arc<str>>,
+}
+
+impl Changes {
+    /// Writes that create no queue.
+    pub fn of(writes: Vec<Write>) -> Self {
+        Changes { writes, queues: Vec::new() }
+    }
 }
 
 impl Connection {
@@ -58,7 +65,7 @@ impl Connection {
     }
 
     /// Sends on what earlier packets have caused, including their replies, since the next write may wait behind a crowd.
-    async fn finish_earlier_packets(&mut self) -> Result<(), Fault> {
+    pub(super) async fn finish_earlier_packets(&mut self) -> Result<(), Fault> {
         self.commit().await?;
         self.session.flush();
         // The commit may have added deliveries whose state is not saved yet.
@@ -190,14 +197,19 @@ impl Connection {
         }
         let pattern = self.mqtt.settings.translation.key(filter);
         let binding = self.stored_binding(&pattern).await?;
-        self.subscriptions.remove(&pattern);
-        if self.expiry > 0 {
-            self.queued_replays.get_or_insert_default().has_gaps = true;
-        }
+        self.forget_subscription(&pattern);
         Ok(binding.map(|binding| binding.delete()))
     }
 
-    async fn apply(&mut self, Changes { mut writes, queues }: Changes) -> Result<(), Fault> {
+    /// The caller deletes the binding.
+    pub(super) fn forget_subscription(&mut self, pattern: &str) {
+        self.subscriptions.remove(pattern);
+        if self.expiry > 0 {
+            self.queued_replays.get_or_insert_default().has_gaps = true;
+        }
+    }
+
+    pub(super) async fn apply(&mut self, Changes { mut writes, queues }: Changes) -> Result<(), Fault> {
         if writes.is_empty() {
             return Ok(());
         }

@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use warren_broker::access::{Permission, Resource};
 use warren_broker::operations::BindingSpec;
 use warren_broker::{ConsumerSpec, SessionEvent};
 use warren_env::time::Instant;
@@ -27,6 +26,8 @@ pub struct Subscription {
     queue: String,
     /// The binding key of a `/topic`.
     topic: Option<Box<str>>,
+    /// The exchange and the key with which it has bound its queue.
+    binding: Option<Box<(String, String)>>,
 }
 
 /// The consumer tag, as RabbitMQ makes it.
@@ -67,7 +68,9 @@ impl Connection {
         };
 
         let topic = if let Destination::Topic(key) = &destination { Some(Box::from(&**key)) } else { None };
-        let subscription = Subscription { id: id.map(Box::from), ack, queue: queue.clone(), topic };
+        let (exchange, key) = destination.address(&self.stomp.settings.topic_exchange);
+        let binding = (!exchange.is_empty()).then(|| Box::new((exchange.to_owned(), key.to_owned())));
+        let subscription = Subscription { id: id.map(Box::from), ack, queue: queue.clone(), topic, binding };
         let started = match self.bind(&destination, &queue).await {
             Ok(()) => self.consume(tag.into(), subscription, &table).await,
             Err(fault) => Err(fault),
@@ -110,7 +113,8 @@ impl Connection {
         }
         let queue = self.declare(arguments::temporary_queue()).await?.name;
         let name = ShortStr::truncated(&queue);
-        let subscription = Subscription { id: Some(destination.into()), ack: AckMode::Auto, queue, topic: None };
+        let subscription =
+            Subscription { id: Some(destination.into()), ack: AckMode::Auto, queue, topic: None, binding: None };
         self.consume(tag, subscription, &FieldTable::new()).await?;
         self.catch_up(None).map(|()| name)
     }
@@ -190,13 +194,17 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends the subscriptions whose queues the user may no longer read.
+    /// Ends the subscriptions whose queues, exchanges or topics the user may no longer read.
     pub(super) fn revoke_subscriptions(&mut self) {
         let access = self.stomp.broker.access();
         let user = &self.caller.user;
         let vhost = &self.caller.vhost;
         let refused = self.session.consumed().filter_map(|(tag, queue)| {
-            let error = access.recheck(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
+            let binding = self.subscriptions.get(tag).and_then(|subscription| subscription.binding.as_deref());
+            let recheck_binding = |(exchange, key): &(String, String)| {
+                access.recheck_subscription(user, vhost, exchange, key.as_bytes()).err()
+            };
+            let error = access.recheck_queue(user, queue).err().or_else(|| binding.and_then(recheck_binding))?;
             Some((tag.clone(), error.to_string()))
         });
         for (tag, reason) in refused.collect::<Vec<_>>() {

@@ -34,6 +34,7 @@ data:
     {{- if $tls.only }}
     listeners.tcp = none
     {{- else }}
+    listeners.tcp.default = 5672
     management.tcp.port = 15672
     {{- end }}
     {{- if $tls.verifyClients }}
@@ -46,6 +47,8 @@ data:
     {{ $protocol }}.listeners.ssl.default = {{ . }}
     {{- if $tls.only }}
     {{ $protocol }}.listeners.tcp = none
+    {{- else }}
+    {{ $protocol }}.listeners.tcp.default = {{ get $ports $protocol }}
     {{- end }}
     {{- end }}
     {{- end }}
@@ -61,6 +64,8 @@ data:
     {{- end }}
     {{- if $tls.only }}
     web_{{ $protocol }}.tcp.listener = none
+    {{- else }}
+    web_{{ $protocol }}.tcp.port = {{ get $ports (printf "web-%s" $protocol) }}
     {{- end }}
     {{- end }}
     {{- end }}

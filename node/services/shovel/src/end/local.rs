@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
-use warren_broker::access::{Client, Permission, Principal, Resource, Watch};
+use warren_broker::access::{Client, Principal, Watch};
 use warren_broker::alarms::Resource as Alarm;
 use warren_broker::error::Refusal;
 use warren_broker::metadata::RouteBarrier;
@@ -121,7 +121,7 @@ impl Local {
             if changed {
                 self.broker.access().recheck_vhost(user, vhost)?;
                 for (_, queue) in self.session.consumed() {
-                    self.broker.access().recheck(user, vhost, Permission::Read, Resource::Queue(&queue.name))?;
+                    self.broker.access().recheck_queue(user, queue)?;
                 }
             }
             Ok(())

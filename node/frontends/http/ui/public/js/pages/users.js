@@ -35,14 +35,11 @@ const columns = (permissions) => [
   { title: "Password", needs: ["password_hash"], cell: (user) => (user.password_hash ? "set" : "none") },
 ];
 
-/** @type {(resource: string, values: Record<string, string>) => Promise<object>} */
-const credentials = async (resource, { password, repeated, passwordless }) => {
+/** @type {(values: Record<string, string>) => object} */
+const credentials = ({ password, repeated, passwordless }) => {
   if (passwordless) return { password_hash: "" };
   if (password !== repeated) throw new Error("The passwords differ.");
-  if (password) return { password };
-  /** @type {Api.User} */
-  const { password_hash, hashing_algorithm } = await get(resource);
-  return { password_hash, hashing_algorithm };
+  return password ? { password } : {};
 };
 
 /** @param {Api.User} [user] */
@@ -68,7 +65,7 @@ function editUser(user) {
     ],
     submit: async (values) => {
       const resource = path`users/${values.name}`;
-      await (user ? put : create)(resource, { tags: values.tags, ...(await credentials(resource, values)) });
+      await (user ? put : create)(resource, { tags: values.tags, ...credentials(values) });
       invalidateSession();
       navigate("users", values.name);
     },
