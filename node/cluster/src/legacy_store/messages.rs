@@ -56,7 +56,7 @@ pub(super) struct Request {
 #[derive(Clone, Oneof)]
 pub(super) enum Call {
     /// Takes the write lock for the two-phase commit (round) with this id. Replies `header`, `loaded`,
-    /// `has_unpublished` and `needs_majority`.
+    /// `has_unpublished` and `is_upgraded`.
     #[prost(fixed64, tag = "3")]
     Lock(u64),
     /// Ends a round and releases the lock. Replies `header`.
@@ -136,8 +136,8 @@ pub(super) struct Response {
     pub progress: Option<Progress>,
     #[prost(bool, tag = "7")]
     pub has_unpublished: bool,
-    /// False from a node of 0.9. Such a node may write in a minority, publishes a batch at once, and gets neither
-    /// [`Call::Promise`] nor [`Call::Publish`].
+    /// Whether the node has `warren_0.10.0`. One without it may run 0.9, now or after a rollback. It publishes a batch at
+    /// once, and gets neither [`Call::Promise`] nor [`Call::Publish`].
     #[prost(bool, tag = "8")]
-    pub needs_majority: bool,
+    pub is_upgraded: bool,
 }

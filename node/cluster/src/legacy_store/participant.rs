@@ -8,27 +8,26 @@ use super::messages::{Call, Commit, Header, Promise, Request, Response, View};
 use super::{LegacyStore, State};
 use crate::metadata::gate::MetaResult;
 
-impl State {
-    pub(super) fn lock_response(&self) -> Response {
-        let has_unpublished = !self.unpublished.is_empty();
-        Response {
-            header: self.header.clone(),
-            loaded: self.loaded,
-            has_unpublished,
-            needs_majority: true,
-            ..Response::default()
-        }
-    }
-}
-
 impl LegacyStore {
+    pub(super) async fn lock_response(self: &Arc<Self>) -> Response {
+        let is_upgraded = self.env.is_upgraded();
+        self.read(move |state| Response {
+            header: state.header.clone(),
+            loaded: state.loaded,
+            has_unpublished: !state.unpublished.is_empty(),
+            is_upgraded,
+            ..Response::default()
+        })
+        .await
+    }
+
     /// `None` refuses the request.
     pub(super) async fn handle(self: &Arc<Self>, request: Request) -> Option<Response> {
         let mut response = Response::default();
         match request.call.filter(|_| request.cluster == self.cluster)? {
             Call::Lock(round) => {
                 self.acquire(request.from, round).await;
-                response = self.read(State::lock_response).await;
+                response = self.lock_response().await;
                 if self.has_switched() {
                     response.header.frozen_by = Some(self.attempt.borrow().epoch);
                 }

@@ -101,8 +101,8 @@ impl LegacyStore {
             let peer = &response.header;
             let own = self.read(|state| state.header.clone()).await;
             if peer.replaces(&own) {
-                // A node of 0.9 reserves no view numbers, so its higher number is no reason to discard anything.
-                if self.catch_up(node, peer, true).await.is_none() && response.needs_majority {
+                // A node without the flag reserves no view numbers, so its higher number is no reason to discard anything.
+                if self.catch_up(node, peer, true).await.is_none() && response.is_upgraded {
                     // This node has missed too much, or was cut off with a batch that no majority has got.
                     self.copy_tables(node).await?;
                     tracing::info!(from = node, "legacy tables reloaded");

@@ -130,7 +130,7 @@ impl<'s> Round<'s> {
             self.joins = true;
         }
         store.update_tables(&self.locked).await?;
-        self.locked.insert(store.name.clone(), store.read(State::lock_response).await);
+        self.locked.insert(store.name.clone(), store.lock_response().await);
 
         self.voters = store.voters().await;
         self.find_participants().await;
@@ -183,7 +183,7 @@ impl<'s> Round<'s> {
             match self.store.read(move |state| state.replica.batches_since(position)).await {
                 Some(missed) => drop(self.participants.insert(node.clone(), missed)),
                 // The peer reloads its tables in its own next round.
-                None if peer.needs_majority && own.replaces(&peer.header) => {}
+                None if peer.is_upgraded && own.replaces(&peer.header) => {}
                 None => self.partitions.push(node.clone()),
             }
         }
@@ -217,7 +217,7 @@ impl<'s> Round<'s> {
     /// minority, the next majority still takes a higher number, and its tables supersede that minority's.
     async fn reserve_view(&self) -> Option<()> {
         let promise = Promise { round: self.active.id, view: self.view.number };
-        let nodes: Vec<&String> = self.view.nodes.iter().filter(|node| self.locked[*node].needs_majority).collect();
+        let nodes: Vec<&String> = self.view.nodes.iter().filter(|node| self.locked[*node].is_upgraded).collect();
         let replies = join_all(nodes.iter().map(|node| self.store.call(node, Call::Promise(promise)))).await;
         let has_refused =
             |node: &str| nodes.iter().zip(&replies).any(|(asked, reply)| *asked == node && reply.is_none());
@@ -242,7 +242,7 @@ impl<'s> Round<'s> {
         let mut message = |node: &String| match participants.remove(node) {
             Some(mut batches) => {
                 batches.extend(batch.clone());
-                let awaits_publish = self.locked[node].needs_majority;
+                let awaits_publish = self.locked[node].is_upgraded;
                 Commit { batches, view: Some(self.view.clone()), freeze, awaits_publish, ..self.unlock() }
             }
             None => self.unlock(),
@@ -264,7 +264,7 @@ impl<'s> Round<'s> {
         let replies = replies.filter(|_| self.is_enough(|node| headers.contains_key(node)));
         if let Some(position) = position.filter(|_| replies.is_some() && has_changes) {
             // A node that misses this call says so when the next round locks it.
-            let nodes = headers.keys().filter(|node| self.locked[*node].needs_majority);
+            let nodes = headers.keys().filter(|node| self.locked[*node].is_upgraded);
             join_all(nodes.map(|node| store.call(node, Call::Publish(position)))).await;
         }
 

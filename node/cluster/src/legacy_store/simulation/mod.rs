@@ -237,7 +237,7 @@ impl SimEnvironment {
         let mut migration = Migration::default();
         let mut machine = Machine::new();
         let mut log = self.world.log.subscribe();
-        for index in 0.. {
+        for index in 0..usize::MAX {
             let entry = log.wait_for(|log| log.len() > index).await.unwrap()[index].clone();
             while !self.has_majority() {
                 self.world.delay(200).await;
@@ -273,7 +273,7 @@ impl Environment for SimEnvironment {
             travel().await?;
             let mut response = self.world.on(node, |store| async move { store.handle(request).await }).await?;
             if let Some(response) = &mut response {
-                response.needs_majority &= !Defect::LegacyMinorityWrites.is_injected();
+                response.is_upgraded &= !Defect::LegacyMinorityWrites.is_injected();
             }
             travel().await.and(response)
         })

@@ -127,14 +127,13 @@ fn a_node_may_be_cut_off_in_any_phase() {
     });
 }
 
-/// Runs `fault` 40 times under load, and then repairs the cluster. The seeds vary the setting, the flag and the size.
+/// Runs `fault` 40 times under load, and then repairs the cluster. The seeds vary the setting and the size.
 fn with_random_faults(fault: impl Fn(&Arc<World>)) {
     for seed in seeds().flat_map(|seed| seed * 8..seed * 8 + 8) {
         println!("seed {seed}");
         simulate(async {
             let handling = [PartitionHandling::Ignore, PartitionHandling::PauseMinority][seed as usize % 2];
             let world = World::form(seed, 3 + seed as usize % 3, handling).await;
-            world.is_upgraded.store(seed % 4 < 2, Ordering::Relaxed);
             let faults = async {
                 for _ in 0..40 {
                     world.delay(if world.below(8) == 0 { 1000 } else { 100 }).await;
@@ -194,6 +193,14 @@ fn crashes_and_restarts_lose_no_acknowledged_write() {
 }
 
 #[test]
+fn restarts_before_the_flag_is_enabled_lose_no_acknowledged_write() {
+    with_random_faults(|world| {
+        world.is_upgraded.store(false, Ordering::Relaxed);
+        crash_or_start(world);
+    });
+}
+
+#[test]
 fn partitions_heal_by_themselves_and_lose_no_acknowledged_write() {
     with_random_faults(cut_or_heal);
 }
@@ -215,8 +222,8 @@ fn a_minority_refuses_writes_keeps_its_tables_and_catches_up() {
             world.write("n2", add_user("majority")).await.unwrap();
             assert_eq!(users(&world, "n0"), ["before"]);
 
-            // The majority forgets the batches with which the others could catch up.
-            for node in ["n2", "n3", "n4"] {
+            // The majority forgets the batches with which the others could catch up. They copy its tables only with the flag.
+            for node in ["n2", "n3", "n4"].into_iter().filter(|_| is_upgraded) {
                 restart_side(&world, &[node]).await;
             }
             world.heal();
