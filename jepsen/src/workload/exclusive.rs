@@ -138,6 +138,7 @@ impl Owner {
 
 impl Exclusive {
     /// A new queue, or why it is not to be had.
+    #[allow(clippy::result_large_err, reason = "the caller is given back")]
     async fn own(&self, mut caller: Caller, name: String) -> Result<Owner, Caller> {
         let exclusive = caller.below(3) > 0;
         let Ok((connection, channel)) = session::connect(&caller.context, caller.node).await else {

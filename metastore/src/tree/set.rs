@@ -79,7 +79,8 @@ pub(crate) fn edit(set: &[u8], element: &[u8], present: bool) -> Result<Option<A
 /// elements.
 fn common_start(old: &[u8], new: &[u8]) -> usize {
     const BLOCK: usize = 256;
-    let equal = BLOCK * old.chunks_exact(BLOCK).zip(new.chunks_exact(BLOCK)).take_while(|(a, b)| a == b).count();
+    let blocks = old.as_chunks::<BLOCK>().0.iter().zip(new.as_chunks::<BLOCK>().0);
+    let equal = BLOCK * blocks.take_while(|(a, b)| a == b).count();
     let mut rest = &old[..equal];
     while let Some((_, after)) = split_first(rest) {
         rest = after;

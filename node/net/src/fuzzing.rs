@@ -27,7 +27,7 @@ fn read_header(input: &mut &[u8]) -> Option<proxy::Addresses> {
 pub fn private_key(text: &str) {
     // Give no password for an encrypted key. A PKCS #8 key chooses its own key derivation cost, which could stall the
     // fuzzer.
-    let _ = key::parse(text, Some("p").filter(|_| !text.contains("ENCRYPTED")));
+    let _ = key::parse(text, (!text.contains("ENCRYPTED")).then_some("p"));
 }
 
 /// The names and dates in a certificate.

@@ -50,7 +50,7 @@ fn writes_until_it_is_killed() {
     (1..begin).for_each(|n| drop(model.step(n)));
     let store = open(dir);
     let mut out = std::io::stdout();
-    for n in begin.. {
+    for n in begin..u64::MAX {
         let step = model.step(n);
         if let Some((group, snapshot, entries)) = step.staged {
             store.stage(group, snapshot, &entries).unwrap();

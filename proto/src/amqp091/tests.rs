@@ -227,7 +227,7 @@ fn nested(depth: usize, tag: u8) -> Bytes {
 
 #[test]
 fn nesting_is_limited_for_tables_and_arrays() {
-    for tag in [b'F', b'A'] {
+    for tag in *b"FA" {
         assert_eq!(TableRef::new(&nested(MAX_DEPTH, tag)).check(), Ok(()));
         for deep in [nested(MAX_DEPTH + 1, tag), nested(50_000, tag)] {
             assert_eq!(TableRef::new(&deep).check(), Err(TableError::TooDeep));

@@ -340,7 +340,7 @@ fn hindrance(relocations: &Relocations, moves: &Moves) -> Option<String> {
             format!("node {} has a {} alarm", relocations.queue_transport.name_of(*node), resource.name())
         });
         // A source node that is down blocks the move only if the queue has too few other replicas to copy from.
-        let source = Some(change.from).filter(|_| queue.members.len() < REDUNDANT);
+        let source = (queue.members.len() < REDUNDANT).then_some(change.from);
         let down =
             change.to.into_iter().chain(source).map(NodeId).find(|node| !relocations.queue_transport.is_up(*node));
         let down = down.map(|node| format!("node {} is down", relocations.queue_transport.name_of(node)));

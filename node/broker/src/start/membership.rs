@@ -78,7 +78,7 @@ pub(super) async fn join(boot: &mut Boot, host: &Host<MetaMachine>) -> Result<Ar
 /// Finds or forms the cluster, and creates this node's member of the metadata group if it has none.
 async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> Result<Cluster, StartError> {
     let Boot { identity, config, transport, metadata, flags, callers, hello, fence, .. } = boot;
-    let callers = Some(&**callers).filter(|_| !contacts::was_reset(&config.data));
+    let callers = (!contacts::was_reset(&config.data)).then_some(&**callers);
     let known = identity.cluster.clone();
     let returns = known.is_some();
     let (cluster, joined) = match known {

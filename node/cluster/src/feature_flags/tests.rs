@@ -224,7 +224,7 @@ impl World {
             while tended.sync_at_start(&[]).await.is_err() {
                 sleep(Duration::from_secs(1)).await;
             }
-            for tick in 1_u64.. {
+            for tick in 1..u64::MAX {
                 sleep(Duration::from_secs(1)).await;
                 tended.reconcile(tick.is_multiple_of(30)).await;
             }

@@ -77,8 +77,8 @@ fn encode_runs(ids: &MsgIds) -> Vec<u64> {
 
 fn decode_runs(runs: &[u64]) -> MsgIds {
     let mut ids = MsgIds::new();
-    for run in runs.chunks_exact(2) {
-        ids.push_run(Run { start: run[0], count: run[1] });
+    for &[start, count] in runs.as_chunks().0 {
+        ids.push_run(Run { start, count });
     }
     ids
 }
@@ -298,8 +298,10 @@ fn decode_stats(s: peer::Stats) -> Result<QueueStats, WireError> {
         returned: s.returned,
         by_priority: s
             .by_priority
-            .chunks_exact(2)
-            .map(|pair| (u8::try_from(pair[0]).unwrap_or(u8::MAX), pair[1]))
+            .as_chunks()
+            .0
+            .iter()
+            .map(|&[priority, count]| (u8::try_from(priority).unwrap_or(u8::MAX), count))
             .collect(),
         delayed_until: s.next_delayed_at.zip(s.last_delayed_at),
         delivery_limit: s.delivery_limit,
@@ -487,7 +489,8 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
             QueueRequest::Credit { key: Reference(key), credit, delivery_count, drain }
         }
         Wire::Modify(peer::Modify { key, runs, failed, undeliverable_here, deliver_at_ms, annotations }) => {
-            let annotations = annotations.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+            let annotations =
+                annotations.as_chunks().0.iter().map(|[key, value]| (key.clone(), value.clone())).collect();
             let modification = Box::new(Modification { failed, undeliverable_here, deliver_at_ms, annotations });
             QueueRequest::Modify { key: Reference(key), ids: decode_runs(&runs), modification }
         }

@@ -503,7 +503,7 @@ impl StateMachine for Keeper {
     }
 
     fn restore(&mut self, state: &[u8], _: u64, _: MachineVersion, _: &GroupCx<'_>) -> Result<(), RestoreError> {
-        let mut numbers = state.chunks_exact(8).map(|c| u64::from_le_bytes(c.try_into().unwrap_or_default()));
+        let mut numbers = state.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         self.seen = numbers.next().ok_or_else(|| RestoreError::new("empty"))?;
         self.kept = numbers.collect();
         self.show();

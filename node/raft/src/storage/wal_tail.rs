@@ -277,7 +277,7 @@ pub(super) fn scripted(script: &[u8]) -> (Vec<u8>, Option<Tail>) {
     let mut log = Vec::new();
     let mut whole = 0;
     let mut corrupted = false;
-    for fragment in script.chunks_exact(4).take(FRAGMENTS) {
+    for fragment in script.as_chunks::<4>().0.iter().take(FRAGMENTS) {
         let begin = log.len() / BLOCK * BLOCK + align(log.len() % BLOCK);
         if whole == log.len() {
             whole = begin;

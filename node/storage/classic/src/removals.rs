@@ -69,7 +69,7 @@ pub(crate) fn load(directory: &Directory, segment: SegmentId) -> Result<FxHashMa
 pub(crate) fn parse(segment: SegmentId, data: &[u8]) -> (FxHashMap<u32, u64>, usize) {
     let mut live = FxHashMap::default();
     let mut bytes = data.len() % ENTRY_BYTES;
-    for entry in data.chunks_exact(ENTRY_BYTES) {
+    for entry in data.as_chunks::<ENTRY_BYTES>().0 {
         let (mut fields, mut checksum) = entry.split_at(CHECKED_BYTES);
         if crc32c_append(segment, fields) == checksum.get_u32_le() {
             let offset = fields.get_u32_le();

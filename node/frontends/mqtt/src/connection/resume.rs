@@ -188,7 +188,7 @@ impl Connection {
 
     pub(super) fn new_record(&self) -> MqttSession {
         let owner = self.session.id();
-        let user = Some(&self.caller.user).filter(|_| self.mqtt.broker.feature_flags().has(Release::V0_10));
+        let user = self.mqtt.broker.feature_flags().has(Release::V0_10).then_some(&self.caller.user);
         MqttSession {
             vhost: self.caller.vhost.to_string(),
             client_id: self.client_id.to_string(),

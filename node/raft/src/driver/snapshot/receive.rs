@@ -422,7 +422,7 @@ pub(crate) fn meta_of(offer: &SnapshotOffer) -> Option<SnapshotMeta> {
     if !offer.live.len().is_multiple_of(2) || offer.live.len() / 2 > MAX_RANGES || offer.index == 0 {
         return None;
     }
-    let live: Vec<_> = offer.live.chunks_exact(2).map(|r| r[0]..=r[1]).collect();
+    let live: Vec<_> = offer.live.as_chunks().0.iter().map(|&[first, last]| first..=last).collect();
     let ordered = live.iter().all(|r| r.start() <= r.end() && *r.end() <= offer.index)
         && live.windows(2).all(|w| w[0].end() < w[1].start());
     ordered.then_some(())?;

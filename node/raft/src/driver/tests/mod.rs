@@ -728,8 +728,8 @@ fn messages_to_or_from_another_incarnation_are_dropped() {
 #[test]
 fn the_version_rises_only_when_every_member_supports_it() {
     let mut c = Cluster::new(3, 0, 19, plain);
-    for n in 0..3 {
-        c.nodes[n].max_version = if n == 2 { 1 } else { 2 };
+    for (node, version) in c.nodes.iter_mut().zip([2, 2, 1]) {
+        node.max_version = version;
     }
     for n in 0..3 {
         c.create(n, 3, n == 0);
