@@ -4,6 +4,7 @@
 use std::io::{self, Read, Write};
 
 use rustls::{ClientConnection, StreamOwned};
+use ureq::Proxy;
 use ureq::config::ConfigBuilder;
 use ureq::http::Uri;
 use ureq::typestate::AgentScope;
@@ -28,12 +29,19 @@ pub fn http_agent(config: ConfigBuilder<AgentScope>, tls: Option<TlsConnector>) 
 }
 
 /// Parses the address of a forward proxy, which has the form `http://[USER:PASSWORD@]HOST:PORT`.
-pub fn forward_proxy(text: &str) -> Option<ureq::Proxy> {
+pub fn forward_proxy(text: &str) -> Option<Proxy> {
     let uri: Uri = text.parse().ok()?;
     let has_server = uri.host().is_some_and(|host| !host.is_empty()) && uri.port_u16().is_some();
     // A password with an unescaped delimiter would otherwise be taken for the host and a path.
     let ends_there = uri.path() == "/" && !text.contains(['?', '#']);
-    ureq::Proxy::new(text).ok().filter(|_| uri.scheme_str() == Some("http") && has_server && ends_there)
+    let url = Proxy::new(text).ok().filter(|_| uri.scheme_str() == Some("http") && has_server && ends_there)?;
+
+    // Tunnel plain HTTP too, so that the proxy changes no signed header, and its refusal is not taken for the server's.
+    let mut proxy = Proxy::builder(url.protocol()).host(url.host()).port(url.port()).force_tunnel(true);
+    if let Some(user) = url.username() {
+        proxy = proxy.username(user).password(url.password().unwrap_or_default());
+    }
+    proxy.build().ok()
 }
 
 #[derive(Debug)]
