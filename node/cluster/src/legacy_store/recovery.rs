@@ -87,7 +87,14 @@ impl LegacyStore {
     /// tables have every acknowledged write, and that the absent nodes cannot have written alone.
     async fn may_start_with_majority(self: &Arc<Self>, locked: &Locked) -> bool {
         let counts = |node: &str| locked.get(node).is_some_and(|peer| peer.header.view.is_majority());
-        (self.env.is_upgraded() || self.partition_handling == PartitionHandling::PauseMinority)
+        // Without the flag a running node discards nothing, so the newest must start first, and the others load from it.
+        let is_newest = locked.get(&self.name).is_some_and(|own| {
+            let may_be_newer = |other: &Header| {
+                other.position.index > own.header.position.index || has_dropped(other, &self.name, &own.header)
+            };
+            !locked.values().any(|peer| !peer.header.view.nodes.is_empty() && may_be_newer(&peer.header))
+        });
+        (self.env.is_upgraded() || self.partition_handling == PartitionHandling::PauseMinority && is_newest)
             && counts(&self.name)
             && is_majority(&self.voters().await, counts)
     }
