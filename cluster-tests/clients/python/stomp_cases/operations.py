@@ -85,6 +85,19 @@ def test_a_revoked_topic_permission_ends_only_its_subscription(case: Case) -> No
     client.expect("MESSAGE", subscription=2)
 
 
+def test_a_named_durable_subscription_is_not_read_after_a_revocation(case: Case) -> None:
+    user = case.add_user("named")
+    client = case.raw(**user)
+    client.call("SUBSCRIBE", destination="/topic/secret", id=1, **{"durable": "true", "auto-delete": "false", "x-queue-name": "mine"})
+    case.api("PUT", "topic-permissions/{}/named", {"exchange": "amq.topic", "read": "^$", "write": "^$"})
+    case.raw().call("SEND", destination="/topic/secret")
+    client.expect("ERROR", message="Server cancelled subscription", subscription=1)
+
+    again = case.raw(**user)
+    again.send("SUBSCRIBE", destination="/amq/queue/mine", id=1)
+    assert b"secret" in again.fails("access_refused").body
+
+
 def test_connections_are_listed_and_limited(case: Case) -> None:
     case.api("PUT", "vhost-limits/{}/max-connections", {"value": 1})
     session = case.dial(1).connect(host=case.vhost).headers["session"]

@@ -8,12 +8,15 @@ use std::sync::Arc;
 use warren_auth::Decision;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{ExchangeKind, MqttShare, Queue};
+use warren_proto::table::TableRef;
 use warren_queue_host::error::BrokerError;
 
 use super::{Access, Permission, Principal, Resource, resource_refused, topic_refused};
 
 const MQTT_PREFIXES: [&str; 2] = ["mqtt-subscription-", MqttShare::QUEUE_PREFIX];
 const STOMP_PREFIX: &str = "stomp-subscription-";
+/// The queue argument that marks a STOMP subscription's queue whose name has no such prefix.
+pub const SUBSCRIPTION_ARGUMENT: &str = "x-stomp-subscription";
 
 /// The HTTP or LDAP backend has neither granted nor refused a permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -70,7 +73,7 @@ impl Access {
         if let Some(exchange) = queue.record().holds_for() {
             self.recheck_subscription(user, vhost, exchange, b"#")?;
         }
-        let subscriptions = self.subscriptions_of(vhost, &queue.name);
+        let subscriptions = self.subscriptions_of(&queue.record());
         subscriptions.iter().try_for_each(|(exchange, key)| self.recheck_subscription(user, vhost, exchange, key))
     }
 
@@ -80,7 +83,7 @@ impl Access {
         if is_of_mqtt(&queue.name) {
             user.watch_bindings();
         }
-        for (exchange, key) in self.subscriptions_of(&queue.vhost, &queue.name) {
+        for (exchange, key) in self.subscriptions_of(queue) {
             self.check(user, &queue.vhost, Permission::Read, Resource::Exchange(&exchange)).await?;
             self.check_binding_key(user, &queue.vhost, &exchange, &key).await?;
         }
@@ -88,14 +91,15 @@ impl Access {
     }
 
     /// The exchange and the key of each binding from a topic exchange, if the queue belongs to a subscriber.
-    fn subscriptions_of(&self, vhost: &str, queue: &str) -> Vec<(String, Vec<u8>)> {
-        if !is_of_mqtt(queue) && !queue.starts_with(STOMP_PREFIX) {
+    fn subscriptions_of(&self, queue: &Queue) -> Vec<(String, Vec<u8>)> {
+        let is_marked = || TableRef::new(&queue.arguments).get(SUBSCRIPTION_ARGUMENT).is_some();
+        if !(is_of_mqtt(&queue.name) || queue.name.starts_with(STOMP_PREFIX) || is_marked()) {
             return Vec::new();
         }
         let view = self.metadata.projections().peek();
-        let Some(vhost) = view.vhost(vhost) else { return Vec::new() };
+        let Some(vhost) = view.vhost(&queue.vhost) else { return Vec::new() };
         let is_topic = |name: &str| vhost.exchange(name).is_some_and(|it| it.record().kind == ExchangeKind::Topic);
-        let bindings = vhost.bindings_of_queue(queue).filter(|(exchange, _)| is_topic(exchange));
+        let bindings = vhost.bindings_of_queue(&queue.name).filter(|(exchange, _)| is_topic(exchange));
         bindings.map(|(exchange, key)| (exchange.to_owned(), key.to_vec())).collect()
     }
 }

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use md5::{Digest, Md5};
+use warren_broker::access::SUBSCRIPTION_ARGUMENT;
 use warren_broker::operations::QueueSpec;
 use warren_broker::operations::TOPIC_SUBSCRIPTION_PREFIX;
 use warren_proto::amqp091::ShortStr;
@@ -94,6 +95,12 @@ pub fn queue(destination: &Destination<'_>, headers: &Headers<'_>) -> Result<Que
         if let Some(number) = headers.number::<i64>(name)? {
             arguments.push(name, number);
         }
+    }
+    // The name that a client chooses does not tell that the queue belongs to a subscription.
+    if matches!(destination, Destination::Topic(_) | Destination::Exchange { .. })
+        && name(headers, "x-queue-name")?.is_some()
+    {
+        arguments.push(SUBSCRIPTION_ARGUMENT, true);
     }
     let exclusive = headers.flag("exclusive").unwrap_or(exclusive);
     let auto_delete = headers.flag("auto-delete").unwrap_or(auto_delete);
