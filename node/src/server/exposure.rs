@@ -46,7 +46,7 @@ pub struct NarrowedPort {
     protocol: &'static str,
     /// Empty if the port is closed.
     ips: Vec<IpAddr>,
-    /// The line that opens it on all addresses.
+    /// The line that opens it: on all addresses, or if it is closed, on an address of AMQP.
     line: String,
 }
 
@@ -85,24 +85,24 @@ pub fn narrowed_ports(configuration: &Configuration) -> Vec<NarrowedPort> {
     let mut ports = Vec::new();
     let mut add =
         |port, protocol, ips: &[IpAddr], line| ports.push(NarrowedPort { port, protocol, ips: ips.to_vec(), line });
+    let like_amqp = |port: u16| amqp_ips.first().map_or(port.to_string(), |ip| SocketAddr::new(*ip, port).to_string());
     let confined_port = |listen: Listen| match listen {
         Listen::Tcp { ip: None, port } if !amqp_ips.is_empty() => Some(port),
         Listen::Tcp { .. } | Listen::Unix(_) => None,
     };
 
     if listeners.tcp.is_none() {
-        let line = format!("listeners.tcp.default = {AMQP_PORT}");
         if listeners.amqp().is_empty() {
-            add(AMQP_PORT, "amqp", &[], line);
+            add(AMQP_PORT, "amqp", &[], format!("listeners.tcp.default = {}", like_amqp(AMQP_PORT)));
         } else if !amqp_ips.is_empty() {
-            add(AMQP_PORT, "amqp", &amqp_ips, line);
+            add(AMQP_PORT, "amqp", &amqp_ips, format!("listeners.tcp.default = {AMQP_PORT}"));
         }
     }
 
     for kind in frontends::listeners().filter(|kind| kind.is_enabled(settings)) {
         let line = |port: u16| format!("{} = {}", kind.key, SocketAddr::new(any, port));
         if let Some(port) = kind.default_port.filter(|_| listeners.replaced.contains(&kind.protocol)) {
-            add(port, kind.protocol, &[], line(port));
+            add(port, kind.protocol, &[], format!("{} = {}", kind.key, like_amqp(port)));
         }
         for port in (kind.addresses)(settings).into_iter().filter_map(confined_port) {
             add(port, kind.protocol, &amqp_ips, line(port));
