@@ -2,8 +2,9 @@
 # Stands in for ssh, sudo, systemctl and apt, by the name that it is called under. A host is a directory in $HOSTS.
 set -euo pipefail
 
+# Any thread counts: the main one is a zombie first, while the others may still hold the locks of the databases.
 is_running() {
-  [ -e service.pid ] && grep -qs '^State:\s*[^Z[:space:]]' "/proc/$(< service.pid)/status"
+  [ -e service.pid ] && grep -qs '^State:\s*[^Z[:space:]]' "/proc/$(< service.pid)"/task/*/status
 }
 
 start() {
