@@ -87,12 +87,11 @@ fn replace_with_pipe(path: &Path) {
     assert!(Command::new("mkfifo").arg(path).status().unwrap().success());
 }
 
-/// Kills and restarts the queue's node after two of its three pages. Pipes in place of its file hold the command there.
+/// Kills and restarts the queue's node after two of its three pages. Pipes in place of the last one hold the command there.
 fn assert_restore_reports_crash(cluster: &mut Cluster, backup: &Path) {
     let mut files = fs::read_dir(backup).unwrap().map(Result::unwrap);
-    let path = files.find(|file| file.file_name().to_string_lossy().starts_with("queue-")).unwrap().path();
+    let path = files.find(|file| file.file_name().to_string_lossy().ends_with(".pages.0.00000002")).unwrap().path();
     let content = fs::read(&path).unwrap();
-    let (start, rest) = content.split_at(content.len() * 5 / 6);
     let mut restore = Command::new(warren_binary());
     restore.args(["backup", "-n", cluster[1].name(), "--data-dir"]).arg(cluster[1].data_dir());
     restore.arg("restore").arg(backup).stderr(Stdio::piped());
@@ -108,14 +107,13 @@ fn assert_restore_reports_crash(cluster: &mut Cluster, backup: &Path) {
     fs::remove_file(&path).unwrap();
     fs::write(&path, &content).unwrap();
 
-    sent.write_all(start).unwrap();
     wait_for("two pages", Duration::from_secs(60), || {
         let rows = cluster[1].ctl_rows(&["list_queues", "name", "messages"])?;
         rows.contains(&json!({"name": "transient", "messages": 4})).then_some(())
     });
     cluster[0].stop(Stop::Kill);
     cluster.restart(0);
-    sent.write_all(rest).unwrap();
+    sent.write_all(&content).unwrap();
     drop(sent);
 
     // The kill may also have failed the second page's request, so only the repeat is sure to reach the final check.

@@ -95,7 +95,7 @@ class IdentityProvider {
 
   /** An access token, as a portal has it. @param {string} sub */
   portalToken(sub, aud = 'portal') {
-    const claims = { sub, aud, roles: rolesOf(sub), exp: Date.now() / 1000 + this.lifetime };
+    const claims = { iss: this.issuer, sub, aud, roles: rolesOf(sub), exp: Date.now() / 1000 + this.lifetime };
     const text = [{ alg: 'RS256', kid: 'k' }, claims]
       .map((part) => Buffer.from(JSON.stringify(part)).toString('base64url'))
       .join('.');

@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import io
 import json
 import select
 import socket
@@ -10,6 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from http import HTTPStatus
+from http.client import parse_headers
 
 import proton
 from harness.api import expect, open_request
@@ -56,8 +58,9 @@ class Gate:
         self.held -= 1
 
     async def answer_http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while request := await reader.readline():
-            await reader.readuntil(b"\r\n\r\n")
+        while await reader.readline():
+            headers = parse_headers(io.BytesIO(await reader.readuntil(b"\r\n\r\n")))
+            request = await reader.readexactly(int(headers["content-length"]))
             verdict = b"deny"
             if b"username=web&" in request:
                 await self.admit()

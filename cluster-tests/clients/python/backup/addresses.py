@@ -24,7 +24,7 @@ def test_the_commands_take_addresses(site: Site, bucket: Bucket, monkeypatch: py
     before = {kind: site.export(kind) for kind in KINDS}
 
     address = f"{DESTINATION}/by hand+ä"
-    site.run("backup", "create", address, "--format", 1, status=REFUSED, says="2 for a bucket")
+    site.run("backup", "create", address, "--format", 1, status=REFUSED, says="only in format 2")
     site.run("backup", "create", address, says="found 14, arrived 14")
     for taken in [address, DESTINATION]:
         site.run("backup", "create", taken, status=REFUSED, says="is not empty")
@@ -90,7 +90,7 @@ def test_waiting_results_are_saved(site: Site) -> None:
     site.await_depth("roomy", len(RESULTS))
 
     site.run("backup", "create", "s3://backups/results")
-    site.run("backup", "create", site.files / "results", "--format", 2)
+    site.run("backup", "create", site.files / "results")
     queues = json.loads((site.files / "results/manifest.json").read_text())["queues"]
     assert [queue["name"] for queue in queues if "results" in queue] == ["full-classic", "full-quorum"]
 

@@ -6,7 +6,8 @@ from backup.site import REFUSED, Site, parse
 def test_a_damaged_backup_is_refused(site: Site) -> None:
     backup, before = site.files / "backup", site.http("GET", "definitions")
     last = max(backup.glob("queue-*"))
-    for path in [last, *(path for path in backup.iterdir() if not path.name.startswith("queue-"))]:
+    # A restore does not read run.json, which only reserves the directory.
+    for path in [last, *(path for path in backup.iterdir() if not path.name.startswith(("queue-", "run.")))]:
         whole = path.read_bytes()
         flipped = bytearray(whole)
         flipped[len(whole) // 2] ^= 1
@@ -15,7 +16,7 @@ def test_a_damaged_backup_is_refused(site: Site) -> None:
             if content:
                 path.write_bytes(content)
             for command in ("verify", "restore"):
-                site.run("backup", command, backup, status=REFUSED, says=path.stem)
+                site.run("backup", command, backup, status=REFUSED, says=path.name.partition(".")[0])
         path.write_bytes(whole)
     site.run("backup", "create", backup, status=REFUSED, says="not empty")
     site.run("backup", "restore", backup, "--queue", "absent", status=REFUSED, says="has no queue 'absent'")

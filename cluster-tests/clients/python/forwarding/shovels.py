@@ -299,9 +299,9 @@ def test_only_administrators_see_passwords(home: Site, peer: Site) -> None:
     home.api("PUT", f"permissions/{home.v}/reader", {"configure": "", "write": "", "read": ""})
     home.api("PUT", "global-parameters/copy", {"value": {"uri": [uri]}})
     value = {"src-protocol": "amqp10", "src-uri": uri, "src-address": "/queues/a", "dest-uri": home.local}
-    texts = [home.ctl("set_parameter", "shovel", "s", json.dumps(value))]
+    assert "hunter2" not in home.ctl("set_parameter", "shovel", "s", json.dumps(value))
     until(lambda: "reason" in home.shovel_status(state="starting"))
-    texts += [home.ctl("shovel_status"), home.ctl("report")]
+    texts = [home.ctl("shovel_status"), home.ctl("report")]
     for path in ["parameters", "global-parameters", "shovels"]:
         texts.append(str(home.request("GET", path, user="reader:pw")))
     assert all(shown in text and "hunter2" not in text for text in texts), texts

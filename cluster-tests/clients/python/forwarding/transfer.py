@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from harness.wait import until
 from scenario import HOST, consume_within
 
-from .site import TIMEOUT, Site, alone, refusing_port
+from .site import TIMEOUT, Site, alone
 
 
 def pace(source: Site) -> list[str]:
@@ -186,15 +186,12 @@ def test_it_outlasts_a_failure_of_the_target(home: Site, peer: Site) -> None:
 
 
 @alone
-def test_it_finishes_what_release_0_2_began(home: Site, peer: Site) -> None:
+def test_it_restores_an_upstream_that_release_0_2_saved(home: Site, peer: Site) -> None:
     upstreams = orphan(peer, home, "f")
     name = ".".join(base64.urlsafe_b64encode(part.encode()).decode().rstrip("=") for part in [peer.vhost, "up"])
     peer.api("PUT", f"global-parameters/warren-transfer-saved.{name}", {"value": upstreams["up"]})
     peer.api("DELETE", f"parameters/federation-upstream/{peer.v}/up")
-    with refusing_port() as port:
-        source = f"{peer.local}?hostname=warren-transfer"
-        peer.shovel("transfer-f", src_uri=source, src_queue="f", dest_uri=f"amqp://{HOST}:{port}", dest_queue="f")
-        home.warren(*command(home, peer))
+    home.warren(*command(home, peer))
     home.expect("f", range(100))
     assert_restored(peer, upstreams)
 

@@ -57,8 +57,15 @@ def confine(case: Case, name: str, topics: str) -> None:
     case.ctl("set_topic_permissions", "-p", case.vhost, name, "amq.topic", topics, topics)
 
 
-@pytest.mark.parametrize("topic_filter", ["ada/#", "$share/g/ada/#"])
-def test_a_session_is_only_for_users_who_may_read_its_topics(case: Case, topic_filter: str) -> None:
+def test_a_session_is_only_for_users_who_may_read_its_topics(case: Case) -> None:
+    assert_session_is_private(case, "ada/#")
+
+
+def test_a_shared_subscription_is_only_for_users_who_may_read_its_topic(case: Case) -> None:
+    assert_session_is_private(case, "$share/g/ada/#")
+
+
+def assert_session_is_private(case: Case, topic_filter: str) -> None:
     suffix = len(topic_filter)
     ada, ben = confined(case, f"ada{suffix}", "^ada"), confined(case, f"ben{suffix}", "^ben")
     phone = case.session("phone", user=ada)

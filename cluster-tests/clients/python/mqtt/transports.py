@@ -57,7 +57,7 @@ def test_invalid_compression_closes_the_connection(case: Case) -> None:
 
 def test_a_loopback_user_is_refused_by_the_address_in_the_proxy_header(case: Case) -> None:
     for source, user, reason in [("127.0.0.1", "guest", 0), ("192.0.2.1", "guest", 0x87), ("192.0.2.1", None, 0x87),
-                                 ("192.0.2.1", "nobody", 0x86)]:
+                                 ("192.0.2.1", "nobody", 0x87), ("127.0.0.1", "nobody", 0x86)]:
         raw = case.socket()
         raw.send(f"PROXY TCP4 {source} 127.0.0.1 40000 1883\r\n".encode() + raw.connect_packet("", user))
         equal(raw.connack(), reason)
