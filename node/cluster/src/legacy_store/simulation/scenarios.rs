@@ -56,8 +56,11 @@ async fn under_load(world: &World, nodes: &[String], faults: impl Future<Output 
         let applied = tree.get(path).map_or(0, |node| node.properties.payload_version);
         assert!(applied == 1 || applied == 0 && !acknowledged, "{path} was applied {applied} times");
     }
-    let shown = world.shown.lock();
-    assert_eq!(shown.iter().find(|(_, digests)| digests.len() > 1), None, "clients have seen two histories");
+    // Without the flag there is no `Call::Publish`, so a node shows a batch that a crash may still undo.
+    if world.is_upgraded.load(Ordering::Relaxed) {
+        let shown = world.shown.lock();
+        assert_eq!(shown.iter().find(|(_, digests)| digests.len() > 1), None, "clients have seen two histories");
+    }
     writes.iter().filter(|(_, acknowledged)| !acknowledged).count()
 }
 
