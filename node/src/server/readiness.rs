@@ -13,7 +13,8 @@ const LIMIT_KEY: &str = "quorum_queue.machine_version_limit";
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
     #[error(
-        "the feature flag {WARREN_0_9} is not enabled: while all nodes run 0.9, run `warren ctl enable_feature_flag all`"
+        "the feature flag {WARREN_0_9} is not enabled: while all nodes run 0.9, run `warren ctl \
+         enable_feature_flag {WARREN_0_9}`"
     )]
     Flag,
     #[error(

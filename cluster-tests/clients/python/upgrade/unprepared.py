@@ -14,7 +14,7 @@ from maintenance.cluster import HOME, TIMEOUT, Node, Vhost, wait_for
 from upgrade.site import NODES, Site
 
 WITHOUT_FLAG = "feature_flags.forced_on_init = -warren_0.9.0"
-REMEDY = "enable_feature_flag all"
+REMEDY = "enable_feature_flag warren_0.9.0"
 LIMIT = "quorum_queue.machine_version_limit"
 # The oldest machine version with which a queue serves in this release.
 OLDEST_VERSION = 8

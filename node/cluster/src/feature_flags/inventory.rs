@@ -125,7 +125,7 @@ impl Incompatible {
             }
             Incompatible::UnfinishedUpgrade(node) => format!(
                 "{node} has not enabled the feature flag {WARREN_0_9}, which this release requires; run `warren ctl \
-                 enable_feature_flag all` while all nodes run 0.9, and then upgrade"
+                 enable_feature_flag {WARREN_0_9}` while all nodes run 0.9, and then upgrade"
             ),
         }
     }
