@@ -41,7 +41,7 @@ fn outdated_legacy_tables_bring_back_no_limit() {
 
 #[test]
 fn quorum_queues_keep_their_guarantees_in_partitions_of_the_legacy_store() {
-    for (seed, handling) in [(2246, "Ignore"), (2278, "PauseMinority")] {
+    for (seed, handling) in [(2246, "Ignore"), (2278, "PauseMinority"), (3858, "PauseMinority")] {
         let plan = simulate(&format!("sweep --from {seed} --count 1 --list")).unwrap();
         assert!(plan.contains(&format!("partition_handling=Some({handling})")), "{plan}");
         passes(&format!("run {seed}"));

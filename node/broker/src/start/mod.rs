@@ -94,11 +94,7 @@ impl Broker {
             stores::report_lost_writes(&broker.metadata, broker.me);
         }
 
-        broker.seed_metadata().await?;
-        // A restart ends maintenance mode.
-        if broker.maintenance.is_in_maintenance() {
-            broker.maintenance.end_maintenance().await?;
-        }
+        broker.write_boot_metadata().await?;
         background::save_peer_addresses(&broker);
         broker.flags.end_join();
 

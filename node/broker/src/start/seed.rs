@@ -1,15 +1,43 @@
 //! The metadata that a node writes at boot.
 
+use std::time::Duration;
+
 use warren_cluster::metadata::WriteError;
+use warren_env::time::Instant;
 use warren_metastore::records::{self, User, Vhost};
 use warren_proto::ids::Incarnation;
 
 use super::StartError;
 use crate::node::Broker;
 
+/// How long a boot repeats its writes to the legacy store.
+const RETRY_TIME: Duration = Duration::from_secs(30);
+
 impl Broker {
+    /// Makes the writes of a boot. The legacy store fails a write at once if it loses its majority during the commit, which
+    /// must not end the boot. So the writes are repeated, which is safe for all of them.
+    pub(super) async fn write_boot_metadata(&self) -> Result<(), StartError> {
+        let began = Instant::now();
+        loop {
+            match self.try_boot_writes().await {
+                Err(StartError::Defaults(WriteError::Timeout))
+                    if self.metadata.is_legacy() && began.elapsed() < RETRY_TIME => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn try_boot_writes(&self) -> Result<(), StartError> {
+        self.seed_metadata().await?;
+        // A restart ends maintenance mode.
+        if self.maintenance.is_in_maintenance() {
+            self.maintenance.end_maintenance().await?;
+        }
+        Ok(())
+    }
+
     /// Writes this node's record and, in a new cluster, the default user and virtual host.
-    pub(super) async fn seed_metadata(&self) -> Result<(), StartError> {
+    async fn seed_metadata(&self) -> Result<(), StartError> {
         let record = records::Node {
             name: self.config.name.as_str().into(),
             id: self.me,
