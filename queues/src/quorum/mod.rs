@@ -77,7 +77,7 @@ pub use options::{DeliveryRate, Options, Schedule, Scheduled, Via};
 pub use outbox::Stamped;
 pub use overview::{ConsumerInfo, ConsumerStatus, GateCounts, Overview};
 pub use state::{Meta, Queue};
-pub use version::{LATEST, MV1, MV2, MV3, MV4, MV5, MV6, MV7, MV8, MV9, OLDEST_SERVED, SUPPORTED};
+pub use version::{LATEST, MV1, MV2, MV3, MV4, MV5, MV6, MV7, MV8, MV9, MV10, OLDEST_SERVED, SUPPORTED};
 
 /// The reply to a command of a quorum queue.
 pub type Reply = crate::reply::Reply<Delivered>;
