@@ -10,7 +10,7 @@ def body(run):
     q = Queues(run)
     a_message_dies_of_too_many_deliveries(run, q)
     a_message_keeps_what_it_is(run, q)
-    without_a_target_it_is_dropped(run, q)
+    without_a_target_the_queue_goes_on(run, q)
     at_least_once_keeps_messages_until_they_have_arrived(run, q)
     at_least_once_reaches_a_queue_on_another_node(run, q)
     what_nobody_rejected_does_not_go_round(run, q)
@@ -59,7 +59,7 @@ def a_message_keeps_what_it_is(run, q):
     run.equal("x-first-death", first, [queue, "rejected", exchange])
 
 
-def without_a_target_it_is_dropped(run, q):
+def without_a_target_the_queue_goes_on(run, q):
     queue = q.new("nowhere", {"x-dead-letter-exchange": run.name_of("missing")})
     q.publish(queue, "gone")
     reject(q, queue)
@@ -100,7 +100,7 @@ def what_nobody_rejected_does_not_go_round(run, q):
         q.new_named(queue, {"x-message-ttl": 50, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": other})
     q.publish(a, "round")
     gone = scenario.eventually(lambda: q.ready(a) == 0 and q.ready(b) == 0, 60)
-    run.check("it is dropped", gone)
+    run.check("it stops", gone)
 
 
 def what_was_rejected_may_come_back(run, q):

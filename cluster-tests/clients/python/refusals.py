@@ -14,11 +14,11 @@ INVALID_CLASSIC = {
     "x-max-length-bytes": "5",
     "x-overflow": "drop-tail",
     "x-single-active-consumer": "yes",
+    "x-dead-letter-strategy": "twice",
     "x-max-priority": 256,
 }
 QUORUM_ONLY = {
     "x-delivery-limit": 5,
-    "x-dead-letter-strategy": "at-least-once",
     "x-delayed-retry-type": "all",
     "x-delayed-retry-min": 1,
     "x-delayed-retry-max": 1,

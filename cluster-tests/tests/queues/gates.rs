@@ -43,6 +43,12 @@ fn messages_are_delayed_deduplicated_and_grouped_over_every_protocol() {
 }
 
 #[test]
+fn dead_letters_and_mandatory_messages_wait_for_a_target() {
+    let (cluster, claim) = start(3, "dead_letters.unroutable_limit = 100000");
+    pass(&cluster, &claim, &[0, 1, 2], "waiting");
+}
+
+#[test]
 fn delays_keys_and_groups_outlast_their_leader_and_a_restart_from_snapshots() {
     let (mut cluster, claim) = start(3, "");
     pass(&cluster, &claim, &[0, 1, 2], "failover:before");

@@ -107,7 +107,13 @@ fn messages_that_expire_during_a_restart_are_dead_lettered_and_drops_are_counted
             ("cycle", "", "cycle"),
             ("refused", "", "full"),
         ] {
-            declare_delay(&channel, cause, 0, exchange, key).await;
+            let arguments = [
+                ("x-message-ttl", AMQPValue::LongInt(0)),
+                ("x-dead-letter-exchange", text(exchange)),
+                ("x-dead-letter-routing-key", text(key)),
+                ("x-dead-letter-strategy", text("at-most-once")),
+            ];
+            declare(&channel, cause, "quorum", &arguments).await;
             publish_batch(&channel, cause, 3).await;
             let sample = format!("warren_dead_letters_dropped_total{{cause=\"{cause}\"}} 3\n");
             wait_for(&sample, SOON, || cluster[0].ctl_ok(&["metrics"]).contains(&sample).then_some(()));

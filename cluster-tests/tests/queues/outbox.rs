@@ -84,6 +84,54 @@ fn a_classic_queues_backlog_for_a_paused_target_holds_up_no_other_target() {
     });
 }
 
+#[test]
+fn dead_letters_outlast_a_stop_of_their_targets_node_and_a_crash_of_their_own() {
+    const MESSAGES: usize = 50;
+    let mut cluster = Cluster::start(3);
+    let runtime = runtime();
+    let (_far, far) = runtime.block_on(amqp::confirm_channel(&cluster[2])).unwrap();
+    runtime.block_on(declare_target(&far, "classic"));
+    cluster[2].stop(Stop::Terminate);
+
+    runtime.block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
+        let arguments = [("x-dead-letter-exchange", text("dlx")), ("x-message-ttl", AMQPValue::LongInt(0))];
+        for (source, kind) in [("source", "classic"), ("replicated", "quorum")] {
+            declare(&channel, source, kind, &arguments).await;
+            amqp::publish_batch(&channel, source, MESSAGES).await;
+        }
+    });
+    wait_dead(&cluster[0], MESSAGES);
+    cluster[0].stop(Stop::Kill);
+    cluster.restart(0);
+    wait_dead(&cluster[0], MESSAGES);
+
+    cluster.restart(2);
+    wait_ready(&cluster[2], "classic", 2 * MESSAGES);
+}
+
+/// They are more than the number of letters at which a quorum queue postpones expiry.
+#[test]
+fn many_letters_without_a_route_hold_up_no_expiry_and_health_names_the_route() {
+    const MESSAGES: usize = 70_000;
+    let cluster = Cluster::start(1);
+    let runtime = runtime();
+    let (_connection, channel) = runtime.block_on(amqp::confirm_channel(&cluster[0])).unwrap();
+    runtime.block_on(async {
+        let arguments = [("x-dead-letter-exchange", text("dlx")), ("x-message-ttl", AMQPValue::LongInt(1))];
+        declare(&channel, "source", "quorum", &arguments).await;
+        amqp::publish_batch(&channel, "source", MESSAGES).await;
+    });
+    wait_dead(&cluster[0], MESSAGES);
+    runtime.block_on(amqp::publish_batch(&channel, "source", 1));
+    wait_dead(&cluster[0], MESSAGES + 1);
+
+    let is_named = || cluster[0].ctl_ok(&["cluster_status"]).contains("exchange 'dlx' does not exist");
+    wait_for("the finding", SOON, || is_named().then_some(()));
+    runtime.block_on(declare_target(&channel, "quorum"));
+    wait_ready(&cluster[0], "quorum", MESSAGES + 1);
+}
+
 /// The queue has no majority when it is deleted, so only the metadata knows of that when its members start again.
 #[test]
 fn letters_outlast_a_crash_of_all_replicas_just_after_their_queues_deletion() {

@@ -16,7 +16,7 @@ const NAMES: &str = "
     standby/append standby/drains standby/outboxes standby/outflows standby/read streams/clients streams/endpoints
     streams/holes streams/read streams/status metadata.synced queues/results queues/configure mqtt/takeover
     replies/hold broker/evict-client
-    queues/backlogs mqtt/writing
+    queues/backlogs mqtt/writing queues/discard-dead-letters
 ";
 
 #[test]

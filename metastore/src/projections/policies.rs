@@ -16,7 +16,6 @@ const NOT_FOR_CLASSIC: &[&str] = &[
     "stream-max-segment-size-bytes",
     "initial-cluster-size",
     "delivery-limit",
-    "dead-letter-strategy",
     "max-in-memory-length",
     "max-in-memory-bytes",
     "target-group-size",
@@ -94,6 +93,9 @@ impl PolicyView {
     fn new(record: Stored<Policy>) -> Self {
         let has = |keys: &[&str]| record.definition.keys().any(|key| keys.contains(&key.as_str()));
         let mirrors = record.definition.keys().any(|key| key.starts_with("ha-"));
+        // As in RabbitMQ, a policy with `at-least-once` is for quorum queues. Its length limit and overflow must not reach
+        // the classic queues that its pattern matches.
+        let is_at_least_once = record.definition.get("dead-letter-strategy").is_some_and(|to| to == "at-least-once");
         let (classic, quorum, exchanges) = match record.apply_to {
             ApplyTo::All => (true, true, true),
             ApplyTo::Queues => (true, true, false),
@@ -108,7 +110,7 @@ impl PolicyView {
                 "" => ResourcePattern::Everything,
                 pattern => ResourcePattern::new(pattern),
             },
-            classic: classic && !has(NOT_FOR_CLASSIC),
+            classic: classic && !has(NOT_FOR_CLASSIC) && !is_at_least_once,
             quorum: quorum && !has(NOT_FOR_QUORUM) && !mirrors,
             stream: matches!(record.apply_to, ApplyTo::All | ApplyTo::Queues | ApplyTo::Streams)
                 && !has(NOT_FOR_STREAMS)

@@ -16,31 +16,19 @@ pub struct Capabilities {
     pub conditional_delete: bool,
     /// Its consumers can share a channel-wide prefetch limit.
     pub global_qos: bool,
-    /// It takes the arguments and policy keys of quorum queues, such as a delivery limit and a dead-letter strategy.
-    pub quorum_arguments: bool,
 }
 
 impl Capabilities {
     /// The capabilities of `kind`.
     pub const fn of(kind: QueueKind) -> Self {
         match kind {
-            QueueKind::Classic | QueueKind::MqttQos0 => Self {
-                replicated: false,
-                temporary: true,
-                conditional_delete: true,
-                global_qos: true,
-                quorum_arguments: false,
-            },
-            QueueKind::Stream => {
-                Self { quorum_arguments: false, conditional_delete: true, ..Self::of(QueueKind::Quorum) }
+            QueueKind::Classic | QueueKind::MqttQos0 => {
+                Self { replicated: false, temporary: true, conditional_delete: true, global_qos: true }
             }
-            QueueKind::Quorum => Self {
-                replicated: true,
-                temporary: false,
-                conditional_delete: false,
-                global_qos: false,
-                quorum_arguments: true,
-            },
+            QueueKind::Stream => Self { conditional_delete: true, ..Self::of(QueueKind::Quorum) },
+            QueueKind::Quorum => {
+                Self { replicated: true, temporary: false, conditional_delete: false, global_qos: false }
+            }
         }
     }
 }

@@ -225,7 +225,7 @@ fn unreplicated(broker: &Broker) -> Vec<String> {
 
 /// What happens to the messages that other nodes route to this node's durable classic queues during its restart.
 fn new_messages(broker: &Broker) -> String {
-    let at_risk = "publishes without confirms, and dead letters without at-least-once,";
+    let at_risk = "publishes without confirms, and at-most-once dead letters,";
     format!(
         "publishes with confirms are rejected (STOMP and MQTT 3 publishers wait); {at_risk} wait for up to {} seconds \
          (net_ticktime), and are dropped after that",

@@ -33,6 +33,8 @@ pub const MOVE_ID: &str = "move-id";
 pub const DELAY: &str = "delay";
 /// How many exchanges have held the message, while it is on its way to another one.
 pub const HOLDS: &str = "holds";
+/// The name of the exchange's queue that must not drop the message for want of a route, because it is mandatory.
+pub const MANDATORY_IN: &str = "mandatory-in";
 /// The name of the queue that a cutover has moved the message into, after another broker had delivered it.
 pub const REDELIVERED_IN: &str = "redelivered-in";
 

@@ -127,6 +127,8 @@ enum Removal {
 impl Outbox {
     /// The memory that a letter takes, about: the nodes of a tree are half empty where keys only ascend.
     pub const LETTER_BYTES: u64 = 96;
+    /// The `at-most-once` dead letters that a quorum queue keeps for unavailable targets. They take 96 MiB of memory.
+    pub const MAX_AT_MOST_ONCE: u64 = 1 << 20;
 
     /// Follows the queue's configuration. When a policy takes the exchange away, the letters that wait keep the last
     /// one.
@@ -334,6 +336,16 @@ impl Outbox {
     /// The queues that are owed an envelope.
     pub fn targets(&self) -> impl Iterator<Item = GroupId> {
         self.backlogs.keys().copied()
+    }
+
+    /// How many envelopes a target is owed, and the number that its next one gets. `None` if it is owed none.
+    pub fn backlog(&self, target: GroupId) -> Option<(u64, u64)> {
+        self.backlogs.get(&target).map(|backlog| (backlog.slots.len() as u64, backlog.next_seq))
+    }
+
+    /// The number of letters that have targets.
+    pub fn routed_len(&self) -> u64 {
+        self.routed.len() as u64
     }
 
     /// All queues that it has ever owed an envelope, unless they are too many or a snapshot has hidden some.

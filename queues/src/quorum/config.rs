@@ -56,18 +56,19 @@ pub struct DeadLetter {
     pub exchange: String,
     /// The routing key; `None` = the message's own keys.
     pub routing_key: Option<String>,
-    /// Whether a dead letter may be dropped if no target takes it.
+    /// Whether waiting dead letters can count as the queue's messages.
     pub strategy: DeadLetterStrategy,
 }
 
-/// The `dead-letter-strategy`: what becomes of a dead letter that no target takes.
+/// The `dead-letter-strategy`, as far as a machine needs it. Whether a letter in the outbox waits or is dropped is the
+/// decision of the outbox's worker, which reads the queue's arguments and policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum DeadLetterStrategy {
-    /// It is dropped if it has no route or is refused. Before version 5, a change of leader can lose it too.
+    /// The strategy is `at-most-once`, or is not set. Before version 5, a change of leader can lose a dead letter.
     #[default]
     AtMostOnce,
-    /// Kept until its new queues have confirmed it. Only together with [`Overflow::RejectPublish`]; with another
-    /// overflow it is [`AtMostOnce`](Self::AtMostOnce).
+    /// With [`Overflow::RejectPublish`], a dead letter counts towards the length limits until its new queues have
+    /// confirmed it.
     AtLeastOnce,
 }
 
@@ -97,18 +98,10 @@ impl Config {
     /// The delivery limit of a queue that does not say another.
     pub const DEFAULT_DELIVERY_LIMIT: u32 = 20;
 
-    /// Whether dead messages are kept until their new queues have confirmed them.
+    /// Whether dead messages count as the queue's own until their new queues have confirmed them.
     pub fn at_least_once(&self) -> bool {
-        self.overflow == Overflow::RejectPublish && self.asks_for_at_least_once()
-    }
-
-    /// Whether dead messages were to be kept, and are not, since the queue does not refuse publishes.
-    pub fn falls_back_to_at_most_once(&self) -> bool {
-        self.overflow != Overflow::RejectPublish && self.asks_for_at_least_once()
-    }
-
-    fn asks_for_at_least_once(&self) -> bool {
-        self.dead_letter.as_ref().is_some_and(|to| to.strategy == DeadLetterStrategy::AtLeastOnce)
+        self.overflow == Overflow::RejectPublish
+            && self.dead_letter.as_ref().is_some_and(|to| to.strategy == DeadLetterStrategy::AtLeastOnce)
     }
 }
 

@@ -6,9 +6,8 @@ use super::command::Command;
 use super::effects::Effects;
 use super::messages::ReturnRule;
 use super::moved::MovedMessages;
-use super::outbox::MAX_UNCOUNTED_BYTES;
 use super::state::{Meta, Queue};
-use crate::outbox::{Outbox, SettledEnvelopes};
+use crate::outbox::SettledEnvelopes;
 
 impl Queue {
     /// Owes the `settled` envelopes again, requeues the `moved` messages, adds `shift_ms` to all deadlines, and ends
@@ -78,8 +77,7 @@ impl Queue {
         // dead-lettered all of them, so they must wait for a route too.
         let meta = Meta { reference: Reference(meta.reference.0 + 2), ..*meta };
         if self.config.dead_letter.is_some() && self.begin(&meta) {
-            let room = (MAX_UNCOUNTED_BYTES / Outbox::LETTER_BYTES).saturating_sub(self.outbox.len());
-            let mut budget = if self.keeps_dead_letters() { usize::MAX } else { room as usize };
+            let mut budget = usize::try_from(self.outbox_room()).unwrap_or(usize::MAX);
             let mut fx = Effects::new();
             self.pass_time(&meta, &mut budget, &mut fx);
             self.arm_expiry(&mut fx);

@@ -28,7 +28,8 @@ module.exports = {
     for (const type of TYPES) {
       await declare(channel, `full-${type}`, type, { maxLength: 2 });
       await fill(channel, `full-${type}`, numbers(5));
-      await declare(channel, `lost-${type}`, type, { messageTtl: 0, deadLetterExchange: 'missing' });
+      const dropping = { 'x-queue-type': type, 'x-dead-letter-strategy': 'at-most-once' };
+      await channel.assertQueue(`lost-${type}`, { messageTtl: 0, deadLetterExchange: 'missing', arguments: dropping });
       await fill(channel, `lost-${type}`, numbers(1));
     }
     for (const type of TYPES) {

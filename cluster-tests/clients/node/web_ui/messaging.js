@@ -77,6 +77,8 @@ module.exports = {
     await ui.click('x-delayed-type', ui.dialog);
     await ui.fill({ Value: 'direct' });
     await ui.submit();
+    await ui.api('PUT', ['queues', VHOST, 'due'], { durable: true });
+    await ui.api('POST', ['bindings', VHOST, 'e', 'later', 'q', 'due'], { routing_key: '' });
     const message = { routing_key: '', payload: MARKUP, payload_encoding: 'string' };
     const properties = { headers: { 'x-delay': 3_600_000 } };
     await ui.api('POST', ['exchanges', VHOST, 'later', 'publish'], { ...message, properties });
@@ -89,6 +91,7 @@ module.exports = {
     await ui.act('Purge', {}, waiting);
     await ui.sees(/Messages\s*0/, waiting);
     await ui.api('DELETE', ['exchanges', VHOST, 'later']);
+    await ui.api('DELETE', ['queues', VHOST, 'due']);
   },
 
   async 'editing a policy keeps the types of its values'(ui) {

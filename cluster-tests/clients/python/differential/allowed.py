@@ -289,6 +289,22 @@ def overtaken_copy(difference: Difference) -> bool:
     return swapped and mentions(difference.steps, dies_at_once, "CC'|queue.bind")
 
 
+@rule("Dead letters without a target")
+def kept_dead_letter(difference: Difference) -> bool:
+    """Warren passes on a dead letter that RabbitMQ has dropped, once it has a route or its target has room."""
+    depths = (difference.rabbitmq, difference.warren)
+    is_deeper = difference.aspect.startswith("depth") and all(isinstance(depth, int) for depth in depths) and depths[1] > depths[0]
+    has_more_deaths = str(difference.warren).count("x-death") > str(difference.rabbitmq).count("x-death")
+    return (is_deeper or has_more_deaths) and mentions(difference.steps, "dead-letter-exchange")
+
+
+@rule("Dead-letter strategy of a classic queue")
+def classic_strategy(difference: Difference) -> bool:
+    refusal = "40[06] .*x-dead-letter-strategy"
+    is_for_classic = "quorum" not in str(difference.steps[-1])
+    return is_for_classic and (answered(difference, refusal, "") or answered(difference, "20", refusal))
+
+
 @rule("Global prefetch")
 def global_prefetch(difference: Difference) -> bool:
     return about_messages(difference) and mentions(difference.steps, "'global': True", "basic.consume")

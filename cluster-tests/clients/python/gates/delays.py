@@ -70,7 +70,7 @@ def test_waiting_messages_are_counted_peeked_at_and_purged(case: Case) -> None:
     case.ctl("set_policy", "-p", case.vhost, "all", ".*", '{"expires": 1, "max-length": 1, "overflow": "drop-head"}')
     delayed_exchange(case)
     for body, delay in [("second", 2 * HOUR), ("first", HOUR), ("without a route", 1)]:
-        send(case, body, exchange="later", delay=delay)
+        case.channel.basic_publish("later", "q", body, pika.BasicProperties(headers={"x-delay": delay}))
     becomes(lambda: http(case, "exchanges/{}/later").get("messages_delayed"), 2)
     assert {"name": "later", "messages_delayed": 2} in case.rows("list_exchanges", "-p", case.vhost, "name", "messages_delayed")
     equal([message["payload"] for message in http(case, "queues/{}/amq.delayed.later/peek?count=9")], ["first", "second"])

@@ -113,7 +113,8 @@ def test_a_shared_subscription_outlasts_a_restart_of_its_queues_node(cluster: Cl
 
 def test_a_dead_letter_outlasts_a_restart_that_a_plain_drain_announces(cluster: Cluster, vhost: Vhost, client: Open) -> None:
     vhost.declare("failed", "classic", SUPERVISED)
-    vhost.declare("jobs", "classic", OTHER, {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "failed"})
+    route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "failed", "x-dead-letter-strategy": "at-most-once"}
+    vhost.declare("jobs", "classic", OTHER, route)
     worker = client(Amqp091, OTHER)
     worker.publish("jobs", "job")
     worker.subscribe("jobs")

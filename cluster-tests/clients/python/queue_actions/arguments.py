@@ -17,6 +17,7 @@ SHARED = {
     "x-message-ttl": 600_000,
     "x-dead-letter-exchange": "amq.direct",
     "x-dead-letter-routing-key": "dead",
+    "x-dead-letter-strategy": "at-most-once",
     "x-max-length": 7,
     "x-max-length-bytes": 700,
     "x-overflow": "reject-publish-dlx",
@@ -29,7 +30,6 @@ CHANGEABLE: dict[str, Table] = {
     "mirrored": SHARED,
     "quorum": {
         **SHARED,
-        "x-dead-letter-strategy": "at-most-once",
         "x-quorum-target-group-size": 3,
         "x-member-placement-tag": "zone",
         "x-delivery-limit": 4,

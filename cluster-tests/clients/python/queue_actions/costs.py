@@ -73,6 +73,8 @@ def test_dead_letters_are_promised_only_as_far_as_a_target_takes_them(case: Case
     def effect(*options: str) -> str:
         return change(case, "quorum", {"x-max-length": 1}, *options)
 
+    assert "which has no route for them. They wait for one." in effect("--dry-run")
+    change(case, "quorum", {"x-dead-letter-strategy": "at-most-once"})
     assert "Would drop 8 of its messages, because exchange 'amq.fanout' has no route" in effect("--dry-run")
     case.channel.queue_bind("classic-dead", "amq.fanout")
     assert "Would drop 5 of its messages and dead-letter 3" in effect("--dry-run")
@@ -107,16 +109,17 @@ def test_room_that_a_target_gets_in_the_same_import_is_not_promised(case: Case, 
 
     queues = [{"name": "quorum", "arguments": {**route, "x-max-length": 1}}, {"name": "classic-dead", "arguments": {"x-max-length": 8}}]
     words = [*importing(case, tmp_path, queues=queues), "--update-arguments", "--dry-run", "--force"]
-    assert "drop 5 of its messages and dead-letter 3" in ctl(case, *words)
+    assert "whose queues have room for 3" in ctl(case, *words)
     change(case, "classic-dead", {"x-max-length": 8})
     assert "dead-letter 8 of its messages" in ctl(case, *words)
 
 
 def test_a_change_says_when_at_least_once_is_not_in_force(case: Case) -> None:
-    declare(case, "quorum", {"x-dead-letter-exchange": "amq.fanout"})
+    declare(case, "quorum", {})
     assert "has no effect without" in change(case, "quorum", {"x-dead-letter-strategy": "at-least-once"})
-    assert "least-once" not in change(case, "quorum", {"x-overflow": "reject-publish"})
-    assert "At-least-once dead-lettering has ended" in change(case, "quorum", {"x-overflow": None})
+    assert "least-once" not in change(case, "quorum", {"x-dead-letter-exchange": "amq.fanout"})
+    change(case, "quorum", {"x-overflow": "reject-publish"})
+    assert "no longer count towards the length limits" in change(case, "quorum", {"x-overflow": None})
 
 
 def test_clearing_a_policy_has_a_preview(case: Case) -> None:

@@ -7,7 +7,6 @@ use warren_queue_host::symptoms::quoted;
 use super::Change;
 
 const STRATEGY_KEY: &str = "dead-letter-strategy";
-const AT_LEAST_ONCE_NEEDS: &str = "a dead-letter exchange and the overflow reject-publish";
 
 /// What new settings do to one queue.
 #[derive(Debug, Serialize)]
@@ -20,7 +19,7 @@ pub struct Impact {
     pub endangered: u64,
     /// Says which messages are at risk, if any are.
     pub warning: Option<String>,
-    /// Says that at-least-once dead-lettering ends, or cannot take effect.
+    /// Says that the strategy `at-least-once` loses its effect on the length limits, or has none at all.
     pub notice: Option<String>,
 }
 
@@ -45,9 +44,15 @@ impl Impact {
         let will = tense.pick("Would", "Will");
         let sentences = [
             describe_loss(change, tense),
-            cost.endangers_dead_letters
-                .then(|| format!("{will} drop the waiting dead letters that no target accepts.")),
-            describe_lost_route(cost, will),
+            cost.endangers_dead_letters.then(|| {
+                let which = if change.new.drops_dead_letters() {
+                    "that no target accepts"
+                } else {
+                    "of a TTL or a length limit that have no route, beyond their share of the disk"
+                };
+                format!("{will} drop the waiting dead letters {which}.")
+            }),
+            describe_lost_route(cost, if change.new.keeps_dead_letters() { tense.pick("Might", "May") } else { will }),
             cost.passes_delivery_limit.then(|| {
                 format!(
                     "{will} remove any messages that have passed the new delivery limit when they are next requeued."
@@ -96,7 +101,13 @@ fn describe_removal(change: &Change, about: &str, count: u64, tense: Tense) -> S
     let exchange = quoted(exchange.as_bytes());
     let verb = tense.pick("Would dead-letter", "Dead-lettered");
     let passed_on = format!("{verb} {about}{count} of its messages to exchange {exchange}");
+    let waits = change.new.keeps_dead_letters();
     match change.cost.route {
+        DeadLetterRoute::Nowhere if waits => format!("{passed_on}, which has no route for them. They wait for one."),
+        DeadLetterRoute::Uncertain if waits => format!("{passed_on}. Those that match none of its bindings wait."),
+        DeadLetterRoute::Open { room } if waits && room < count => format!(
+            "{passed_on}, whose queues have room for {room}. The others wait, or displace messages in those queues."
+        ),
         DeadLetterRoute::Nowhere => format!("{dropped}, because exchange {exchange} has no route for them."),
         DeadLetterRoute::Uncertain => format!("{passed_on}, which drops those that match none of its bindings."),
         DeadLetterRoute::Open { room: 0 } => {
@@ -133,12 +144,11 @@ fn describe_lost_route(cost: &Cost, will: &str) -> Option<String> {
 
 fn describe_strategy(Change { old, new, .. }: &Change, tense: Tense) -> Option<String> {
     let is_asked = new.get(STRATEGY_KEY).is_some_and(|strategy| strategy == "at-least-once");
-    let ends = tense.pick("would end", "has ended");
-    match (old.is_at_least_once(), is_asked) {
+    let count = tense.pick("would no longer count", "no longer count");
+    match (old.is_at_least_once(), is_asked && new.dead_letter_exchange().is_none()) {
         _ if new.is_at_least_once() || old == new => None,
-        (true, true) => Some(format!("At-least-once dead-lettering {ends}, because it needs {AT_LEAST_ONCE_NEEDS}.")),
-        (true, false) => Some(format!("At-least-once dead-lettering {ends}.")),
-        (false, true) => Some(format!("The strategy at-least-once has no effect without {AT_LEAST_ONCE_NEEDS}.")),
+        (true, _) => Some(format!("Waiting dead letters {count} towards the length limits.")),
+        (false, true) => Some("The strategy at-least-once has no effect without a dead-letter exchange.".to_owned()),
         (false, false) => None,
     }
 }

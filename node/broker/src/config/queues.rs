@@ -46,6 +46,8 @@ pub struct QueueSettings {
     pub dead_letter_prefetch: u32,
     /// Longest delay before a dead letter that was refused or unroutable is sent again.
     pub dead_letter_retry: Duration,
+    /// Bytes of expired and evicted dead letters that may wait for a route; `None` for a share of the disk.
+    pub unroutable_limit: Option<u64>,
 }
 
 impl QueueSettings {
@@ -75,6 +77,7 @@ impl Default for QueueSettings {
             consumer_disconnected_timeout: None,
             dead_letter_prefetch: 32,
             dead_letter_retry: Duration::from_secs(180),
+            unroutable_limit: None,
         }
     }
 }

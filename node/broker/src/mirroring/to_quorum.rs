@@ -118,6 +118,8 @@ impl Mirroring {
         let options = policy::quorum_options(&arguments, &policies);
         let deduplication = policy::classic_deduplication(&arguments, &before);
 
+        let drops = |kind, policies| policy::drops_dead_letters(kind, &arguments, policies);
+
         let checks = [
             (queue.exclusive_owner.is_some(), Property("exclusive")),
             (has_exclusive_consumer, Obstacle::ExclusiveConsumer),
@@ -133,6 +135,10 @@ impl Mirroring {
             (old.consumer_timeout_ms != new.consumer_timeout_ms, Setting("consumer-timeout")),
             (old.expires_ms != new.expires_ms, Setting("expires")),
             (route(&old) != route(&new), Setting("dead-letter exchange or key")),
+            (
+                drops(QueueKind::Classic, &before) != drops(QueueKind::Quorum, &policies),
+                Setting("dead-letter strategy"),
+            ),
             (deduplication != policy::quorum_features(&arguments, &policies).deduplication, Setting("deduplication")),
             (
                 serving.max(queue.members.len()) < nodes.len().min(self.config.queues.initial_cluster_size),

@@ -36,9 +36,11 @@ impl Room {
 
         let stats = broker.queue_stats(queue, QUEUE_TIMEOUT).await?;
         let left = |limit: Option<u64>, used| limit.unwrap_or(u64::MAX).saturating_sub(used);
+        let counts_dead = broker.metadata().quorum_config(queue.group).is_some_and(|config| config.at_least_once());
+        let (dead, dead_bytes) = if counts_dead { (stats.dead, stats.dead_bytes) } else { (0, 0) };
         Ok(Room {
-            messages: left(config.max_length, stats.ready + stats.delayed + stats.dead),
-            bytes: left(config.max_length_bytes, stats.ready_bytes + stats.delayed_bytes + stats.dead_bytes),
+            messages: left(config.max_length, stats.ready + stats.delayed + dead),
+            bytes: left(config.max_length_bytes, stats.ready_bytes + stats.delayed_bytes + dead_bytes),
             may_grow: stats.consumer_count() > 0,
         })
     }

@@ -10,7 +10,6 @@ use serde_json::json;
 use warren_cluster::events::{Attributed, Importance, RequestDetails, Requester};
 use warren_cluster::metadata::batch::{FEW, Item, write_all};
 use warren_cluster::metadata::{WriteError, in_line_of};
-use warren_cluster::policy;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{CreateOrGet, Queue, QueueKind, Record, SessionOwner, Stored};
@@ -23,7 +22,6 @@ use warren_queue_host::error::{
 };
 use warren_queue_host::queue::protocol::QueueStats;
 use warren_queue_host::stats::{Metric, Subject};
-use warren_queues::quorum::Config;
 
 use super::admin::{check_unprotected, recheck_unprotected};
 use super::arguments::{self, Named};
@@ -186,11 +184,6 @@ impl Topology {
         self.check_dead_letter(cx, spec).await?;
 
         arguments::warn(kind, &spec.arguments, named);
-        if Capabilities::of(kind).quorum_arguments {
-            let policies = policy::merged(&self.metadata.queue_policies(&cx.vhost, &spec.name, kind));
-            let config = policy::quorum_config(&spec.arguments, &policies, &Config::default());
-            policy::warn_of_fallback(&config, &cx.vhost, &spec.name);
-        }
 
         let owner = spec.exclusive.then(|| SessionOwner {
             node: self.me,

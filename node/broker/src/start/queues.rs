@@ -6,7 +6,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
-use warren_queue_host::dead_letter::DeadLetters;
+use warren_queue_host::dead_letter::{DeadLetters, disk_share};
 use warren_queue_host::queue::classic::{self, ClassicHost};
 use warren_queue_host::queue::group::{CheckpointConfig, GroupContext};
 use warren_queue_host::queue::hosts::QueueHosts;
@@ -141,6 +141,11 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
             consumer_timeout_ms: boot.config.queues.consumer_timeout_ms(),
             dead_letter_prefetch: boot.config.queues.dead_letter_prefetch,
             dead_letter_retry: boot.config.queues.dead_letter_retry,
+            unroutable_limit: boot
+                .config
+                .queues
+                .unroutable_limit
+                .unwrap_or_else(|| disk_share(&boot.config.queues_data)),
         },
         locator: hosts.clone(),
         streams: Arc::clone(&hosts.streams),
@@ -151,5 +156,6 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
     router.register_calls(&boot.calls);
     key_eviction::register_calls(hosts, &boot.calls);
     warren_queue_host::standby::register_calls(hosts, &boot.calls);
+    warren_queue_host::outbox::register_calls(hosts, &boot.calls);
     router
 }

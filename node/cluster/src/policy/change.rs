@@ -26,6 +26,7 @@ pub struct EffectiveSettings {
     /// The length limits in messages and in bytes, regardless of the `overflow` setting.
     pub(super) capacity: (Option<u64>, Option<u64>),
     is_at_least_once: bool,
+    drops_dead_letters: bool,
 }
 
 /// The limits that remove messages which are already in a queue. A TTL is not among them, since a message's expiry is
@@ -56,7 +57,8 @@ impl EffectiveSettings {
     pub fn new(queue: &Queue, applied: &Applied) -> Self {
         let arguments = field_json::encoded(&queue.arguments);
         let policies = merged(applied);
-        let QuorumSettings { config, options, .. } = QuorumSettings::new(queue, applied, &Config::default());
+        let QuorumSettings { config, options, drops_dead_letters, .. } =
+            QuorumSettings::new(queue, applied, &Config::default());
         let has_policy_rate = options.delivery_rate == policy_rate(&policies);
 
         let values = SETTINGS.iter().filter_map(|setting| {
@@ -95,7 +97,7 @@ impl EffectiveSettings {
             QueueKind::Classic | QueueKind::Quorum => (config.max_length, config.max_length_bytes),
             QueueKind::Stream | QueueKind::MqttQos0 => (None, None),
         };
-        EffectiveSettings { values: values.collect(), limits, capacity, is_at_least_once }
+        EffectiveSettings { values: values.collect(), limits, capacity, is_at_least_once, drops_dead_letters }
     }
 
     /// The value of the setting with this policy key, if an argument or a policy sets it.
@@ -113,7 +115,17 @@ impl EffectiveSettings {
         self.values.get("dead-letter-routing-key")?.as_str()
     }
 
-    /// Whether dead letters are kept until a target has accepted them.
+    /// Whether a dead letter that no target takes is dropped at once, as the strategy `at-most-once` asks.
+    pub fn drops_dead_letters(&self) -> bool {
+        self.drops_dead_letters
+    }
+
+    /// Whether messages become dead letters, and those wait for a target.
+    pub fn keeps_dead_letters(&self) -> bool {
+        self.dead_letter_exchange().is_some() && !self.drops_dead_letters
+    }
+
+    /// Whether waiting dead letters count towards the length limits. They are then kept however much disk they take.
     pub fn is_at_least_once(&self) -> bool {
         self.is_at_least_once
     }

@@ -69,16 +69,9 @@ pub fn classic_config(arguments: &FieldTable, policies: &Definition) -> classic:
     }
 }
 
-/// Warns that a queue asks for at-least-once dead-lettering and does not get it. Called when it is declared and when
-/// its policies change.
-pub fn warn_of_fallback(config: &Config, vhost: &str, queue: &str) {
-    if config.falls_back_to_at_most_once() {
-        tracing::warn!(
-            queue,
-            vhost,
-            "dead-letter-strategy at-least-once needs overflow reject-publish: without it, at-most-once is used"
-        );
-    }
+/// Whether a queue's owner has written the strategy `at-most-once`. Any other queue's dead letters wait for a target.
+pub fn drops_dead_letters(kind: QueueKind, arguments: &FieldTable, policies: &Definition) -> bool {
+    Sources { kind, arguments, policies }.text("dead-letter-strategy") == Some("at-most-once")
 }
 
 fn dead_letter(sources: &Sources<'_>) -> Option<DeadLetter> {

@@ -30,6 +30,8 @@ pub struct QuorumSettings {
     pub classic_rules: Option<ClassicRules>,
     /// Fair groups, the delivery rate, schedule ids, atomic commits and `reject-publish-dlx`.
     pub options: Options,
+    /// Whether the strategy is `at-most-once`. This is not written to the log, because only the outbox's worker needs it.
+    pub drops_dead_letters: bool,
 }
 
 impl QuorumSettings {
@@ -39,6 +41,7 @@ impl QuorumSettings {
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = super::merged(applied);
         let pause = PauseEpoch(queue.pause().epoch);
+        let drops_dead_letters = super::drops_dead_letters(queue.kind, &arguments, &policies);
 
         if queue.kind == QueueKind::Classic {
             let classic = super::classic_config(&arguments, &policies);
@@ -48,12 +51,14 @@ impl QuorumSettings {
                 features: Features { pause, deduplication, ..Features::default() },
                 classic_rules: Some(ClassicRules::new(&classic, queue.auto_delete)),
                 options: Options::default(),
+                drops_dead_letters,
             };
         }
 
         let config = super::quorum_config(&arguments, &policies, default);
         let features = Features { pause, ..super::quorum_features(&arguments, &policies) };
-        QuorumSettings { config, features, classic_rules: None, options: quorum_options(&arguments, &policies) }
+        let options = quorum_options(&arguments, &policies);
+        QuorumSettings { config, features, classic_rules: None, options, drops_dead_letters }
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) struct Rewritten {
     pub rejections: Option<Rejections>,
     /// The queues that the message has died in since it was last rejected. Routing it to one of them would form a
     /// cycle.
-    died_in: Vec<Bytes>,
+    pub died_in: Vec<Bytes>,
 }
 
 impl Rewritten {

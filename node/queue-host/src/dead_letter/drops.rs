@@ -27,11 +27,13 @@ pub enum DropCause {
     /// The queue's dead-letter exchange was removed just as the message died. This happens only at machine versions
     /// without an outbox.
     StrategyChanged,
+    /// An operator discarded it while it waited.
+    Discarded,
 }
 
 /// The causes as metrics and logs name them, in the order of the variants.
-const NAMES: [&str; 7] =
-    ["no_exchange", "unroutable", "cycle", "refused", "unreadable", "overload", "strategy_changed"];
+const NAMES: [&str; 8] =
+    ["no_exchange", "unroutable", "cycle", "refused", "unreadable", "overload", "strategy_changed", "discarded"];
 
 impl DropCause {
     pub(crate) fn name(self) -> &'static str {

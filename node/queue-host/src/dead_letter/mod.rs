@@ -6,6 +6,7 @@
 pub(crate) mod deaths;
 mod drops;
 mod queue_drops;
+mod unroutable;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -25,6 +26,8 @@ use crate::queue_rpc::router::QueueRouter;
 pub(crate) use drops::WARNING_INTERVAL;
 pub use drops::{DropCause, Drops};
 pub use queue_drops::{DeletedQueueNames, DropCount, DroppingQueue, NewDrops, QueueDrops};
+pub use unroutable::disk_share;
+pub(crate) use unroutable::{Share, UnroutableLetters, Usage};
 
 /// How long shutdown waits for the targets of outboxes to reply.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,8 +35,9 @@ const DRAIN_POLL: Duration = Duration::from_millis(50);
 /// The most queues that read dead letters from disk at once. Each read occupies a thread, and loads whole log entries
 /// even for small messages.
 const READERS: usize = 4;
-/// An outbox with this many letters is crowded: expiry, and other work that can wait, is postponed.
-const CROWDED: u64 = 64 * 1024;
+/// An outbox in which this many letters wait for the worker is crowded: expiry, and other work that can wait, is
+/// postponed.
+pub(crate) const CROWDED: u64 = 64 * 1024;
 /// Replaces [`CROWDED`] while all outboxes together take more than the node's memory for dead letters.
 const CROWDED_ON_FULL_NODE: u64 = 1024;
 
@@ -90,6 +94,7 @@ pub struct DeadLetters {
     pub(crate) readers: Semaphore,
     pub(crate) workers: Registry,
     pub(crate) deletions: Deletions,
+    pub(crate) unroutable: UnroutableLetters,
 }
 
 impl DeadLetters {
@@ -107,6 +112,7 @@ impl DeadLetters {
             readers: Semaphore::new(READERS),
             workers: Registry::default(),
             deletions: Deletions::default(),
+            unroutable: UnroutableLetters::default(),
         }
     }
 
@@ -266,7 +272,7 @@ impl DeadLetters {
         })
     }
 
-    /// The number of at-least-once dead letters that their targets have confirmed.
+    /// The number of dead letters of quorum queues that their targets have confirmed, except `at-most-once` ones.
     pub fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::Relaxed)
     }

@@ -1,7 +1,7 @@
 //! A worker's cursor over the letters that have no targets yet.
 //!
 //! A letter without a route is *parked*: the cursor just moves past it, so it costs the worker no memory and holds up
-//! no other. When the topology has changed, the cursor goes back to the start for a *sweep*.
+//! no other. When a change of topology may have given it a route, the cursor goes back to the start for a *sweep*.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -106,14 +106,39 @@ impl Intake {
         self.parked.as_ref().map(|parked| parked.since)
     }
 
-    /// Begins a sweep if one is due. No query may be under way.
-    pub fn sweep_if_due(&mut self, generation: u64, now: Instant) {
-        let Some(parked) = self.parked.as_ref().filter(|parked| self.position() >= parked.sweep_end) else { return };
-        if parked.count == 0 {
-            self.parked = None;
-        } else if parked.generation != Some(generation) && now >= parked.paused_until {
-            self.sweep();
+    /// Whether some parked letters have yet to be tried again.
+    pub fn is_sweeping(&self) -> bool {
+        self.parked.as_ref().is_some_and(|parked| self.position() < parked.sweep_end)
+    }
+
+    /// Whether every letter of the outbox, as of the last page, is routed or parked.
+    pub fn has_caught_up(&self) -> bool {
+        self.asked > 0 && self.letters.is_empty() && !self.has_more
+    }
+
+    /// Forgets the parked letters, which are being dropped. Returns how many there are. No sweep may be under way.
+    pub fn forget_parked(&mut self) -> u64 {
+        debug_assert!(!self.is_sweeping());
+        self.parked.take().map_or(0, |parked| parked.count.into())
+    }
+
+    /// Whether to begin a sweep. `may_have_route` tells whether the metadata at `generation` may route a parked letter,
+    /// and is called once for each change.
+    pub fn is_sweep_due(&mut self, generation: u64, now: Instant, may_have_route: impl FnOnce() -> bool) -> bool {
+        if self.is_sweeping() {
+            return false;
         }
+        self.parked.take_if(|parked| parked.count == 0);
+        let Some(parked) = &mut self.parked else { return false };
+        if parked.generation == Some(generation) || now < parked.paused_until {
+            return false;
+        }
+
+        let is_due = parked.generation.is_none() || may_have_route();
+        if !is_due {
+            parked.generation = Some(generation);
+        }
+        is_due
     }
 
     /// Goes back to the first parked letter, if there is one. No query may be under way.
@@ -137,7 +162,9 @@ mod tests {
 
     /// Fetches from an outbox of `total` letters, and finds a route for none. Returns the ids that it tried.
     fn park_all(intake: &mut Intake, total: u64, generation: u64, now: Instant) -> Vec<u64> {
-        intake.sweep_if_due(generation, now);
+        if intake.is_sweep_due(generation, now, || true) {
+            intake.sweep();
+        }
         let letter = Letter {
             position: 0,
             size: 0,
@@ -165,6 +192,16 @@ mod tests {
 
         assert!(park_all(intake, 3, 3, start).is_empty());
         assert_eq!(park_all(intake, 3, 3, start + Duration::from_secs(1)), [0, 1, 2]);
+    }
+
+    #[test]
+    fn a_change_of_topology_that_brings_no_route_is_examined_once_and_causes_no_sweep() {
+        let intake = &mut Intake::default();
+        let now = Instant::now();
+        park_all(intake, 2, 1, now);
+        assert!(!intake.is_sweep_due(2, now, || false));
+        assert!(!intake.is_sweep_due(2, now, || true));
+        assert!(intake.is_sweep_due(3, now, || true));
     }
 
     #[test]

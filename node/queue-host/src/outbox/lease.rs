@@ -45,7 +45,7 @@ impl QueueHosts {
         Ok(held_until_ms.is_some_and(|until_ms| now_ms() < until_ms))
     }
 
-    fn outbox_source(&self, group: GroupId) -> Result<Arc<dyn Source>, LeaseError> {
+    pub(super) fn outbox_source(&self, group: GroupId) -> Result<Arc<dyn Source>, LeaseError> {
         if let Some(source) = self.classic.outbox_source(group) {
             return Ok(source);
         }
@@ -56,7 +56,7 @@ impl QueueHosts {
     }
 }
 
-async fn call(source: &Arc<dyn Source>, steps: Vec<Step>) -> Result<Page, LeaseError> {
+pub(super) async fn call(source: &Arc<dyn Source>, steps: Vec<Step>) -> Result<Page, LeaseError> {
     let page = tokio::time::timeout(TIMEOUT, Call::send(source, steps, Query::default())).await;
     page.ok().and_then(Result::ok).ok_or(LeaseError::Unavailable)
 }

@@ -8,6 +8,7 @@ use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
+use warren_queues::MsgIds;
 use warren_queues::outbox::{Epoch, Step};
 
 use super::outgoing::Outgoing;
@@ -89,6 +90,11 @@ impl Link {
             Some(Step::Route { ids, targets: same, .. }) if same.as_slice() == targets => ids.push(id),
             _ => self.push(Step::Route { epoch: self.epoch, ids: id.into(), targets: targets.to_vec() }),
         }
+    }
+
+    /// Adds a step that drops those of these letters that have no targets by then.
+    pub fn drop_unrouted(&mut self, ids: MsgIds) {
+        self.push(Step::Route { epoch: self.epoch, ids, targets: Vec::new() });
     }
 
     /// Keeps the content of a letter that was just routed.

@@ -19,18 +19,22 @@
 //! | module | job |
 //! |---|---|
 //! | `source` | what a worker and its queue say to each other |
-//! | `worker` | the task, with `routing` and `sending` as its two stages |
+//! | `worker` | the task, with `routing` and `sending` as its two stages, and `waiting` for letters that cannot leave |
 //! | `intake`, `pipeline`, `link` | its state, without I/O: letters without targets, the envelopes for one target, and steps for the source |
 //! | `reader`, `quota`, `outgoing`, `released` | a message's content, the memory for it, and its new form |
+//! | `missing_routes` | the routes that parked letters lack |
+//! | `discard` | the operator's request to drop the letters that wait |
 //! | `window` | keeps a target with a length limit from being overrun |
 //! | `fence` | waits for metadata before a missing route or queue is believed |
 //! | `registry`, `lease`, `deletion` | outboxes for health checks, for backups, and after their queue is deleted |
 
 mod deletion;
+mod discard;
 mod fence;
 mod intake;
 mod lease;
 mod link;
+mod missing_routes;
 mod outgoing;
 mod pipeline;
 mod quota;
@@ -42,9 +46,12 @@ mod window;
 mod worker;
 
 pub(crate) use deletion::{Deletions, DrainProgress};
+pub use discard::register_calls;
 pub use lease::LeaseError;
+pub use missing_routes::MissingRoute;
 pub(crate) use registry::Registry;
 pub use registry::Stalled;
+pub(crate) use released::Released;
 pub use source::Call;
 pub(crate) use source::{Source, SourceConfig, Strategy};
 pub(crate) use worker::{WorkerHandle, WorkerSpec};

@@ -10,6 +10,7 @@ use warren_proto::message::{KeysHeader, Message};
 use warren_queues::outbox::{Letter, SourceName};
 use warren_queues::quorum::Attributes;
 
+use super::missing_routes::Probe;
 use super::quota::Grant;
 use super::released::Released;
 use super::source::{Strategy, Summary};
@@ -46,9 +47,9 @@ impl Outgoing {
     pub fn new(container: Bytes, letter: &Letter, queue: &str, outbox: &Summary, memory: Arc<Grant>) -> Option<Self> {
         let stored = Message::parse(container).ok()?;
         let form = match outbox.config.strategy {
-            Strategy::Release(hold) => Form::Released(Released::new(stored, hold)?),
+            Strategy::Release(hold) => Form::Released(Released::new(stored, hold, queue)?),
             Strategy::Result => Form::Result(stored),
-            Strategy::AtMostOnce | Strategy::AtLeastOnce => {
+            Strategy::Wait | Strategy::AtMostOnce | Strategy::AtLeastOnce => {
                 Form::Dead(rewrite(&stored, queue, letter.reason, &outbox.address, warren_env::time::wall_ms())?)
             }
         };
@@ -67,6 +68,23 @@ impl Outgoing {
             Form::Dead(dead) => &dead.message,
             Form::Released(released) => &released.message,
             Form::Result(message) => message,
+        }
+    }
+
+    /// The message as an exchange has released it, if one has.
+    pub fn released(&self) -> Option<&Released> {
+        match &self.form {
+            Form::Released(released) => Some(released),
+            Form::Dead(_) | Form::Result(_) => None,
+        }
+    }
+
+    /// What the route depends on. `None` for a result, which does not follow the outbox's exchange.
+    pub fn probe(&self) -> Option<Probe> {
+        match &self.form {
+            Form::Dead(dead) => Some(Probe { keys: dead.keys.clone(), died_in: dead.died_in.clone() }),
+            Form::Released(released) => Some(Probe { keys: released.keys(), died_in: Vec::new() }),
+            Form::Result(_) => None,
         }
     }
 

@@ -255,6 +255,11 @@ impl<C: Clone> Pipeline<C> {
         self.unconfirmed.values_mut().for_each(|item| item.content = None);
     }
 
+    /// How many envelopes were settled since the last call.
+    pub fn settled_len(&self) -> u64 {
+        self.settled.runs().iter().map(|run| run.count).sum()
+    }
+
     /// The numbers that were settled since the last call.
     pub fn take_settled(&mut self) -> Option<MsgIds> {
         (!self.settled.is_empty()).then(|| std::mem::take(&mut self.settled))

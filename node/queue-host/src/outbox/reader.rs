@@ -10,7 +10,7 @@ use warren_raft::machine::detached_command;
 
 use super::outgoing::Outgoing;
 use super::quota::Quota;
-use super::source::{Strategy, Summary};
+use super::source::Summary;
 use super::worker::Context;
 use crate::dead_letter::DropCause;
 use crate::queue_rpc::protocol::{Body, load};
@@ -59,7 +59,7 @@ impl Reader {
 
         // A missing message is given up only if no other node has it. A replica that lacks one is stopping or damaged,
         // and leaves it to the next leader.
-        let is_only_copy = !cx.is_replicated && outbox.config.strategy == Strategy::AtMostOnce;
+        let is_only_copy = !cx.is_replicated;
         let grant = Arc::new(grant);
         let mut contents = Vec::with_capacity(bodies.len());
         for (letter, body) in letters.iter().zip(bodies) {

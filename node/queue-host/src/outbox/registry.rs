@@ -1,16 +1,22 @@
-//! What this node's workers last reported. Reading it wakes no queue.
+//! What this node's workers last reported, and the way to reach them. Reading it wakes no queue.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 use warren_queues::outbox::OutboxKind;
 
+use super::MissingRoute;
+
+/// A request to discard the waiting letters. The reply is their number.
+pub(super) type Discard = oneshot::Sender<u64>;
+
 /// An outbox that does not drain.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stalled {
     /// Its queue, which may be deleted.
     pub group: GroupId,
@@ -22,15 +28,18 @@ pub struct Stalled {
     pub duration: Duration,
     /// The queue that has taken nothing for that long; `None` if the messages have no route.
     pub target: Option<GroupId>,
+    /// The route that the oldest message without one lacks.
+    pub missing_route: Option<Arc<MissingRoute>>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct Status {
     pub group: GroupId,
     pub kind: OutboxKind,
     pub messages: u64,
     /// Since when the outbox has been stalled, and at which target. There is no target if its letters lack a route.
     pub stalled: Option<(Instant, Option<GroupId>)>,
+    pub missing_route: Option<Arc<MissingRoute>>,
     /// Stopping the node now could lose or repeat a message.
     pub is_busy: bool,
 }
@@ -39,6 +48,8 @@ pub(super) struct Status {
 struct Workers {
     next_key: u64,
     all: BTreeMap<u64, Status>,
+    /// Has the same keys as `all`.
+    discards: BTreeMap<u64, mpsc::Sender<Discard>>,
     /// The number of messages in the outboxes of all workers.
     messages: u64,
 }
@@ -51,6 +62,8 @@ pub(crate) struct Registry(Arc<Mutex<Workers>>);
 pub(super) struct Registration {
     workers: Arc<Mutex<Workers>>,
     key: u64,
+    /// The requests for the worker.
+    pub discards: mpsc::Receiver<Discard>,
 }
 
 impl Registry {
@@ -58,8 +71,23 @@ impl Registry {
         let mut workers = self.0.lock();
         let key = workers.next_key;
         workers.next_key += 1;
-        workers.all.insert(key, Status { group, kind: OutboxKind::Letters, messages: 0, stalled: None, is_busy: true });
-        Registration { workers: Arc::clone(&self.0), key }
+        let kind = OutboxKind::Letters;
+        workers.all.insert(key, Status { group, kind, messages: 0, stalled: None, missing_route: None, is_busy: true });
+        let (sender, discards) = mpsc::channel(1);
+        workers.discards.insert(key, sender);
+        Registration { workers: Arc::clone(&self.0), key, discards }
+    }
+
+    /// Asks the worker for a queue's dead letters or held messages to discard those that wait. `None` if there is no
+    /// such worker, or it has yet to take an earlier request.
+    pub(super) fn discard(&self, group: GroupId) -> Option<oneshot::Receiver<u64>> {
+        let workers = self.0.lock();
+        // Take the newest worker, because an earlier one may still be ending.
+        let (key, _) =
+            workers.all.iter().rfind(|(_, status)| status.group == group && status.kind == OutboxKind::Letters)?;
+        let (request, discarded) = oneshot::channel();
+        workers.discards.get(key)?.try_send(request).ok()?;
+        Some(discarded)
     }
 
     /// The messages in all outboxes.
@@ -94,6 +122,7 @@ impl Registry {
                 messages: status.messages,
                 duration: since.elapsed(),
                 target,
+                missing_route: status.missing_route.clone(),
             })
         };
         self.0.lock().all.values().filter_map(stalled).filter(|stalled| stalled.duration >= min).collect()
@@ -103,8 +132,9 @@ impl Registry {
 impl Registration {
     pub fn report(&self, status: Status) {
         let mut workers = self.workers.lock();
+        let messages = status.messages;
         let before = workers.all.insert(self.key, status).map_or(0, |before| before.messages);
-        workers.messages = workers.messages - before + status.messages;
+        workers.messages = workers.messages - before + messages;
     }
 }
 
@@ -113,5 +143,6 @@ impl Drop for Registration {
         let mut workers = self.workers.lock();
         let before = workers.all.remove(&self.key).map_or(0, |before| before.messages);
         workers.messages -= before;
+        workers.discards.remove(&self.key);
     }
 }

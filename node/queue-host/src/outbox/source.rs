@@ -28,12 +28,17 @@ pub(crate) trait Source: Send + Sync {
 /// What the worker does with a letter that a target refuses or that has no route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Strategy {
-    /// A dead letter is dropped if its target refuses it or it has no route.
+    /// A dead letter is kept until it has a route and its targets accept it. Those of a TTL or a length limit wait for a
+    /// route only within the node's [limit](crate::dead_letter::disk_share).
     #[default]
+    Wait,
+    /// A dead letter is dropped if its target refuses it or it has no route. No source reports this: the worker puts it
+    /// in place of `Wait` if the queue's arguments or policies ask for it.
     AtMostOnce,
-    /// A dead letter is kept until it has a route and its targets accept it.
+    /// Like `Wait`, but the letters count towards their queue's length limits, so the node's limit does not apply.
     AtLeastOnce,
-    /// A message that an exchange has held is retried after a refusal, and dropped if it has no route.
+    /// A message that an exchange has held is retried after a refusal. If it has no route it is dropped, unless it is
+    /// mandatory or a dead letter.
     Release(Hold),
     /// The result of an atomic commit is passed on unchanged, retried after a refusal, and dropped if it has no route.
     Result,
@@ -63,6 +68,9 @@ pub(crate) struct Query {
     pub envelopes: BTreeMap<GroupId, Span>,
     /// The envelopes for each other target.
     pub other_envelopes: Span,
+    /// The letters with a lower id have been tried, so those that remain only wait for a route or a target. It is 0 with
+    /// `at-most-once`, whose queue has to hold back further letters rather than have them dropped. Only a worker sets it.
+    pub examined_below: Option<u64>,
     /// The worker offers to end. Only the source can decide that, since a letter may have just come.
     pub is_idle: bool,
 }
@@ -87,6 +95,8 @@ pub(crate) struct Summary {
     pub passed_on: u64,
     pub orphaned: u64,
     pub leases: BTreeMap<u64, u64>,
+    /// Each target with its [backlog](Outbox::backlog).
+    pub backlogs: Vec<(GroupId, (u64, u64))>,
 }
 
 /// Changes an outbox, and then reads from it.
@@ -124,6 +134,7 @@ impl Call {
                 passed_on: outbox.passed_on(),
                 orphaned: outbox.orphaned(),
                 leases: outbox.leases().clone(),
+                backlogs: outbox.targets().filter_map(|target| Some((target, outbox.backlog(target)?))).collect(),
             },
         };
         let _ = self.reply.send(page);

@@ -22,20 +22,21 @@ impl Window {
     /// For a target without a limit. The quota and the session bound the bytes.
     pub const WIDE: Window = Window { envelopes: 2 * BATCH, bytes: u64::MAX };
 
-    /// `prefetch` is the configured window of at-least-once dead letters.
+    /// `prefetch` is the configured window of dead letters that count towards a limit, or that their target may refuse.
     pub fn new(strategy: Strategy, prefetch: u32, target: Option<&QuorumSettings>) -> Self {
+        let limited = target.filter(|QuorumSettings { config, .. }| {
+            config.overflow == Overflow::RejectPublish && config.max_length.or(config.max_length_bytes).is_some()
+        });
         let envelopes = match strategy {
             // What a full target refuses is dropped, so a narrow window would only lose more of a burst.
             Strategy::AtMostOnce => return Window::WIDE,
-            Strategy::AtLeastOnce => prefetch.max(1) as usize,
+            Strategy::Wait if limited.is_none() => return Window::WIDE,
+            Strategy::Wait | Strategy::AtLeastOnce => prefetch.max(1) as usize,
             Strategy::Release(_) | Strategy::Result => Window::WIDE.envelopes,
         };
         let usual = Window { envelopes, ..Window::WIDE };
 
-        let Some(QuorumSettings { config, classic_rules, options, .. }) = target else { return usual };
-        if config.overflow != Overflow::RejectPublish || config.max_length.or(config.max_length_bytes).is_none() {
-            return usual;
-        }
+        let Some(QuorumSettings { config, classic_rules, options, .. }) = limited else { return usual };
 
         // These queues decide for each publish whether it fits. They could refuse one result and take the next, so they
         // get one at a time.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use warren_cluster::policy::warn_of_fallback;
 use warren_metastore::projections::{Policies, QueueTarget, View};
 use warren_raft::machine::Role;
 
@@ -104,8 +103,6 @@ impl QueueHosts {
                 // A full mailbox refuses the request, and a later batch tries again.
                 if self.quorum.send(queue.group, GroupRequest::Configure.into()).is_err() {
                     candidates.push((queue, before, now));
-                } else if let Some(config) = self.metadata.quorum_config(queue.group) {
-                    warn_of_fallback(&config, &queue.vhost, &queue.name);
                 }
             }
 

@@ -46,6 +46,8 @@ pub struct ClientSettings {
     pub dead_letter_prefetch: u32,
     /// Delay before a rejected or unroutable dead letter is retried.
     pub dead_letter_retry: Duration,
+    /// Bytes of expired and evicted dead letters that may wait for a route on this node.
+    pub unroutable_limit: u64,
 }
 
 /// What a session needs to reach any queue in the cluster.

@@ -144,7 +144,9 @@ impl From<AdminError> for Error {
             | AdminError::QueueInUse { .. }
             | AdminError::Invalid(_) => Code::Invalid,
             AdminError::Denied(_) => Code::AccessRefused,
-            AdminError::PausePending(_) | AdminError::ArgumentsPending(_) => Code::Timeout,
+            AdminError::PausePending(_) | AdminError::ArgumentsPending(_) | AdminError::DiscardUnconfirmed(_) => {
+                Code::Timeout
+            }
             AdminError::Record(_) => Code::Internal,
             AdminError::Broker(error) => return error.into(),
             AdminError::Write(error) => return error.into(),

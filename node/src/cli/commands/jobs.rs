@@ -111,4 +111,19 @@ pub const COMMANDS: &[Command] = &[
         let text = if cancelled { "Cancelled" } else { "Too late: no message with this id is waiting" };
         value(json!({"text": text, DOCUMENT: {"cancelled": cancelled}}))
     }),
+    command(
+        "discard_dead_letters",
+        &["queue"],
+        "Discarding the waiting dead letters of queue '{queue}' in vhost '{vhost}' ...",
+        Kind::Result("{text}"),
+    )
+    .of(QUEUES)
+    .within(120)
+    .in_vhost()
+    .about("Drops the dead letters that wait in their source queue for a route or a target")
+    .example("orders")
+    .runs(&async |c| {
+        let count = c.broker()?.topology().discard_dead_letters(OPERATOR, c.vhost(), c.arg("queue")?).await?;
+        value(json!({"text": format!("Discarded: {count}"), DOCUMENT: {"discarded": count}}))
+    }),
 ];

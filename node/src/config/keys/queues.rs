@@ -129,7 +129,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "quorum_queue.dead_letter_worker_consumer_prefetch",
         "32",
-        "at-least-once dead letters in flight from a queue to each target",
+        "dead letters in flight from a queue to each target, with `at-least-once` or if the target rejects publishes",
     )
     .parsed(|d, _, v| {
         set(&mut d.settings.queues.dead_letter_prefetch, value::integer(v, 1..=65_535).map(|n| n as u32))
@@ -140,6 +140,15 @@ pub(super) const KEYS: &[Key] = &[
         "longest pause before a full target that has reported no room is tried again; it doubles from 500 ms",
     )
     .interval(|s| &mut s.queues.dead_letter_retry),
+    key(
+        "dead_letters.unroutable_limit",
+        "",
+        "bytes of expired and evicted dead letters that [wait for a route](limits.md#dead-letters) on this node; \
+         further ones are dropped",
+    )
+    .parsed(|d, _, v| set(&mut d.settings.queues.unroutable_limit, value::bytes(v).map(Some)))
+    .unset("5% of the disk")
+    .shown(|s| json!(s.queues.unroutable_limit)),
     key("quorum_queue.commands_soft_limit", "32", "no effect; logs a warning")
         .parsed(|d, _, v| set(&mut d.settings.commands_soft_limit, value::integer(v, 1..=1_000_000)))
         .warns("is read but has no effect in this version")

@@ -31,5 +31,5 @@ pub use directory::{
     remove_file, rename, sync_dir,
 };
 pub use file::{File, OpenOptions};
-pub use metadata::{Metadata, exists, free_space, is_dir, metadata};
+pub use metadata::{Metadata, exists, free_space, is_dir, metadata, total_space};
 pub use whole_file::{allocate, read, read_to_string, replace, write};

@@ -46,6 +46,16 @@ pub fn is_dir(path: impl AsRef<Path>) -> bool {
     metadata(path).is_ok_and(|found| found.is_dir)
 }
 
+/// The size in bytes of the file system of `path`.
+pub fn total_space(path: impl AsRef<Path>) -> io::Result<u64> {
+    #[cfg(feature = "simulation")]
+    if let Some(disk) = Disk::current() {
+        return disk.metadata(path.as_ref()).map(|_| disk.free_space() + disk.used_space());
+    }
+    let stat = rustix::fs::statvfs(path.as_ref())?;
+    Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
+}
+
 /// The bytes that an unprivileged process may still write to the file system of `path`.
 pub fn free_space(path: impl AsRef<Path>) -> io::Result<u64> {
     #[cfg(feature = "simulation")]

@@ -14,12 +14,9 @@ use super::handling::Handling;
 use super::messages::Message;
 use super::options::Schedule;
 use super::state::{Meta, Queue};
-use super::version::MV5;
+use super::version::{MV5, MV10};
 use crate::outbox::{Letter, Outbox, OutboxKind, SourceName, Stamp, Step};
 
-/// Memory for the dead letters of an at-most-once quorum queue: about a million of them. They count for none of its
-/// limits, so nothing else bounds them while a target is unavailable.
-pub(super) const MAX_UNCOUNTED_BYTES: u64 = 96 << 20;
 /// Log bytes that a step frees when it is dead.
 const STEP_BYTES: u64 = 64;
 
@@ -45,7 +42,16 @@ impl Queue {
         self.closed.as_deref()
     }
 
-    /// The dead letters that listings show, and the bytes of their bodies. An at-most-once quorum queue shows none.
+    /// How many more dead letters the outbox takes. Before version 10, a quorum queue whose letters count for none of its
+    /// limits drops those beyond [`Outbox::MAX_AT_MOST_ONCE`].
+    pub fn outbox_room(&self) -> u64 {
+        if self.version >= MV10 || self.keeps_dead_letters() {
+            return u64::MAX;
+        }
+        Outbox::MAX_AT_MOST_ONCE.saturating_sub(self.outbox.len())
+    }
+
+    /// The dead letters that count as the queue's messages, and the bytes of their bodies.
     pub(super) fn listed_dead_letters(&self) -> (u64, u64) {
         if self.config.at_least_once() || self.classic_rules().is_some() {
             (self.dlx.len() + self.outbox.len(), self.dlx.bytes() + self.outbox.bytes())
@@ -78,8 +84,7 @@ impl Queue {
             return self.dlx_dead_letter(reason, message, fx);
         }
 
-        let is_full = !self.keeps_dead_letters() && self.outbox.len() * Outbox::LETTER_BYTES >= MAX_UNCOUNTED_BYTES;
-        if self.config.dead_letter.is_none() || is_full {
+        if self.config.dead_letter.is_none() || self.outbox_room() == 0 {
             self.messages.reclaim_message(&message);
             push_dropped(fx, reason);
         } else {

@@ -5,7 +5,7 @@ use warren_proto::ids::GroupId;
 use super::*;
 use crate::classic::{self, Publish, Published};
 use crate::handover::Copies;
-use crate::outbox::{Epoch, SourceName, Stamp, Step};
+use crate::outbox::{Epoch, Outbox, SourceName, Stamp, Step};
 
 const TARGET: GroupId = GroupId(9);
 const STAMP: Stamp = Stamp { epoch: Epoch(1), seq: 5, floor: 5 };
@@ -51,6 +51,15 @@ fn mirror(m: &mut Member, rules: Option<ClassicRules>) {
 fn stamped(worker: u64, seq: u64, stamp: Stamp) -> Operation {
     let Command::Enqueue(enqueue) = publish(Some((session(worker, 1), seq)), 10) else { unreachable!() };
     Operation::Stamped(Box::new(Stamped { stamp, enqueue, handling: (worker == 2).then(Handling::default) }))
+}
+
+#[test]
+fn the_outbox_has_no_limit_from_version_10() {
+    for (version, room) in [(MV9, Outbox::MAX_AT_MOST_ONCE), (MV10, u64::MAX)] {
+        let m = &mut Member::with(version, config(false));
+        m.apply(Command::Continue);
+        assert_eq!(m.queue.outbox_room(), room);
+    }
 }
 
 #[test]

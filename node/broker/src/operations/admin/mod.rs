@@ -3,6 +3,7 @@
 //! Each operation takes an [`Actor`](super::Actor), authorises it, validates its input and logs the change.
 
 pub mod arguments;
+mod dead_letters;
 mod pause;
 mod permission;
 mod protection;
@@ -59,6 +60,8 @@ pub enum AdminError {
     NotPausable { name: String, kind: &'static str },
     #[error("'{0}' has no schedule ids: they need a quorum queue or a delayed exchange with x-schedule-ids")]
     NoScheduleIds(String),
+    #[error("queue '{0}' is unavailable or busy, and may still have its dead letters: try again later")]
+    DiscardUnconfirmed(String),
     #[error("{}", warren_proto::message::directives::InvalidScheduleId)]
     InvalidScheduleId,
     #[error("the change is stored, but the queue has not applied it yet: {0}")]

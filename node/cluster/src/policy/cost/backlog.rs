@@ -14,7 +14,7 @@ pub struct Backlog {
     pub unacked: u64,
     /// The size of their bodies.
     pub unacked_bytes: u64,
-    /// The number of dead letters that no target has accepted yet. An at-most-once quorum queue does not count them.
+    /// The number of dead letters that no target has accepted yet.
     pub dead_letters: u64,
     /// The number of waiting and unacknowledged messages that have an expiry time.
     pub expiring: u64,
@@ -32,7 +32,7 @@ impl Backlog {
             bytes: overview.bytes - overview.bytes_unacked,
             unacked: overview.unacked,
             unacked_bytes: overview.bytes_unacked,
-            dead_letters: overview.dead,
+            dead_letters: overview.dead.max(queue.outbox().len()),
             expiring: outlook.expiring,
             most_failures: outlook.most_failures,
         }

@@ -69,8 +69,7 @@ pub struct Cost {
     pub loss: Loss,
     /// Where dead letters go after the change.
     pub route: DeadLetterRoute,
-    /// At-least-once dead-lettering ends while dead letters may be waiting. The queue then drops those that have no
-    /// route or whose target is full.
+    /// Dead letters may be waiting, and the new settings drop some that the old ones keep.
     pub endangers_dead_letters: bool,
     /// Some messages are going to be dead-lettered, for example because they expire, and the new route may drop them
     /// although the old route might have kept them.
@@ -92,17 +91,20 @@ impl Cost {
         (new, route): (&EffectiveSettings, DeadLetterRoute),
         backlog: Option<Backlog>,
     ) -> Self {
-        let ends_guarantee = old.is_at_least_once() && !new.is_at_least_once();
+        let ends_guarantee = (old.is_at_least_once() && !new.is_at_least_once())
+            || (!old.drops_dead_letters() && new.drops_dead_letters());
         let endangers_dead_letters = ends_guarantee && backlog.is_none_or(|backlog| backlog.dead_letters > 0);
 
         let dying = backlog.map_or(u64::MAX, |backlog| new.limits.dying(backlog));
         let is_rerouted = ends_guarantee
             || old.dead_letter_exchange() != new.dead_letter_exchange()
             || old.dead_letter_routing_key() != new.dead_letter_routing_key();
-        let were_dropped =
-            old.dead_letter_exchange().is_none() || (old_route == DeadLetterRoute::Nowhere && !old.is_at_least_once());
+        let had_no_route = old_route == DeadLetterRoute::Nowhere && !old.is_at_least_once();
+        let is_no_worse = old.dead_letter_exchange().is_none()
+            || (had_no_route && (old.drops_dead_letters() || new.keeps_dead_letters()));
+        // Letters that merely wait for a route do not count as safe, because they may exceed their share of the disk.
         let are_safe = new.is_at_least_once() || matches!(route, DeadLetterRoute::Open { room } if room >= dying);
-        let loses_route = is_rerouted && dying > 0 && !were_dropped && !are_safe;
+        let loses_route = is_rerouted && dying > 0 && !is_no_worse && !are_safe;
 
         let passes_delivery_limit = is_stricter(old.limits.deliveries, new.limits.deliveries)
             && backlog.is_none_or(|backlog| new.limits.is_passed_by_failures(backlog));
@@ -155,7 +157,8 @@ impl EffectiveSettings {
     pub fn room(&self, backlog: Option<Backlog>, size: u64) -> u64 {
         let Some(backlog) = backlog else { return if self.is_bounded() { 0 } else { u64::MAX } };
         let (length, bytes) = self.capacity;
-        let by_length = length.map(|limit| limit.saturating_sub(backlog.messages + backlog.dead_letters));
+        let counted = backlog.messages + if self.is_at_least_once() { backlog.dead_letters } else { 0 };
+        let by_length = length.map(|limit| limit.saturating_sub(counted));
         let by_bytes = bytes.and_then(|limit| limit.saturating_sub(backlog.bytes).checked_div(size));
         by_length.into_iter().chain(by_bytes).min().unwrap_or(u64::MAX)
     }

@@ -221,7 +221,7 @@ fn definition() -> impl Strategy<Value = Map<String, Value>> {
         key("message-ttl", vec![json!(TTL_MS / 2), json!(TTL_MS)]),
         key("delivery-limit", vec![json!(-1), json!(0), json!(1), json!(3)]),
         key("dead-letter-exchange", vec![json!(BOUND[0]), json!(BOUND[1]), json!("unbound")]),
-        key("dead-letter-strategy", vec![json!("at-least-once")]),
+        key("dead-letter-strategy", vec![json!("at-least-once"), json!("at-most-once")]),
     ];
     keys.prop_map(|keys| keys.into_iter().flatten().collect())
 }
@@ -247,7 +247,7 @@ fn route(settings: &EffectiveSettings) -> DeadLetterRoute {
 
 /// The messages that are still in the queue, have reached another, or wait until they can.
 fn survivors(messages: &Messages, settings: &EffectiveSettings) -> BTreeSet<u64> {
-    let letters_survive = settings.is_at_least_once() || route(settings) != DeadLetterRoute::Nowhere;
+    let letters_survive = settings.keeps_dead_letters() || route(settings) != DeadLetterRoute::Nowhere;
     messages.kept.iter().chain(messages.dead_letters.iter().filter(|_| letters_survive)).copied().collect()
 }
 

@@ -54,8 +54,20 @@ fn messages_with_a_deadline_need_a_route_that_has_room_for_them() {
     ] {
         assert_eq!(risk(old(), new.clone(), expiring), expected, "{new:?}");
         assert_eq!(risk(old(), new.clone(), Some(backlog())), None, "without deadlines: {new:?}");
-        assert_eq!(risk((old().0, Nowhere), new.clone(), expiring), None, "from a broken route: {new:?}");
+        let dropping = json!({"dead-letter-exchange": "old", "dead-letter-strategy": "at-most-once"});
+        assert_eq!(risk((dropping, Nowhere), new.clone(), expiring), None, "from a broken route: {new:?}");
     }
+
+    // By default, the messages would have waited for the broken route.
+    assert_eq!(risk((old().0, Nowhere), (json!({}), Nowhere), expiring), Some(Risk::LostRoute));
+    assert_eq!(risk((old().0, Nowhere), moved(Nowhere), expiring), None);
+}
+
+#[test]
+fn at_most_once_endangers_the_dead_letters_that_wait() {
+    let [old, new] = [json!({}), json!({"dead-letter-strategy": "at-most-once"})].map(|policy| (policy, Nowhere));
+    assert_eq!(risk(old.clone(), new.clone(), Some(backlog())), None);
+    assert_eq!(risk(old, new, Some(Backlog { dead_letters: 1, ..backlog() })), Some(Risk::DeadLetters));
 }
 
 #[test]

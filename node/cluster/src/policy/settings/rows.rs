@@ -39,7 +39,7 @@ pub static SETTINGS: &[Setting] = &[
         .declared(argument("x-dead-letter-routing-key").changeable())
         .policy(key("dead-letter-routing-key", "dead letter routing key").selective())
         .precedence(ArgumentFirst),
-    row(&[Quorum], OneOf(&["at-most-once", "at-least-once"]))
+    row(&[Classic, Quorum], OneOf(&["at-most-once", "at-least-once"]))
         .declared(argument("x-dead-letter-strategy").changeable().refusal(WrongValue("invalid_dlx_strategy")))
         .policy(key("dead-letter-strategy", "dead letter strategy").selective())
         .precedence(ArgumentFirst)

@@ -5,6 +5,7 @@
 mod handle;
 mod routing;
 mod sending;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +17,11 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use warren_cluster::clock::now_ms;
 use warren_env::time::Instant;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 use warren_queues::outbox::{Epoch, OutboxKind, SourceName, Step};
 
+use self::waiting::Waiting;
 use super::deletion::DRAIN_TIMEOUT;
 use super::fence::Fence;
 use super::intake::Intake;
@@ -41,6 +44,8 @@ pub(crate) use handle::{WorkerHandle, WorkerSpec};
 
 /// The resolution of the worker's timers, and of its session's.
 const TICK: Duration = Duration::from_millis(100);
+/// Replaces [`TICK`] while all letters wait for a route, which they may do for months.
+const RESTING_TICK: Duration = Duration::from_secs(1);
 /// How long a worker without work keeps running. Restarting it costs each target a log entry for the new session.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For how long an unreplicated outbox goes on sending when its node stops. The rest of the wait is for confirms.
@@ -83,6 +88,10 @@ struct Worker {
     intake: Intake,
     reader: Reader,
     fence: Fence,
+    waiting: Waiting,
+    /// The highest position that the intake has had, and the last [`Query::examined_below`].
+    furthest: u64,
+    examined_below: u64,
     /// When the worker last logged that letters have no route.
     warned_at: Option<Instant>,
 
@@ -115,6 +124,9 @@ impl Worker {
             intake: Intake::default(),
             reader: Reader::new(&cx),
             fence: Fence::Needed,
+            waiting: Waiting::new(cx.node.unroutable.share()),
+            furthest: 0,
+            examined_below: 0,
             warned_at: None,
             pipelines: BTreeMap::new(),
             session,
@@ -127,8 +139,9 @@ impl Worker {
 
     /// Runs until the queue drops its handle, or a deleted queue's targets have taken nothing for too long.
     async fn run(mut self, mut wakes: watch::Receiver<()>, mut events: EventReceiver) {
-        let mut ticks = tokio::time::interval(TICK);
+        let [mut ticks, mut resting_ticks] = [TICK, RESTING_TICK].map(tokio::time::interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        resting_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         loop {
             let has_advanced = self.advance().await;
@@ -145,6 +158,7 @@ impl Worker {
                 break;
             }
 
+            let ticks = if self.is_resting() { &mut resting_ticks } else { &mut ticks };
             tokio::select! {
                 woken = wakes.changed() => match woken {
                     Ok(()) => self.is_outdated = true,
@@ -155,6 +169,9 @@ impl Worker {
                     None => self.is_outdated = true,
                 },
                 Some(event) = events.recv() => self.handle(event),
+                Some(request) = self.registration.discards.recv(), if self.waiting.takes_discard() => {
+                    self.waiting.request_discard(request);
+                }
                 _ = ticks.tick() => self.tick(),
                 () = self.reader.quota.turn() => {}
                 () = tokio::task::yield_now(), if has_advanced => {}
@@ -178,6 +195,7 @@ impl Worker {
     /// Does a bounded amount of work: confirms, then sending, then routing, so that memory is freed before more is
     /// needed. Returns whether there may be more work.
     async fn advance(&mut self) -> bool {
+        self.refresh_strategy();
         self.take_confirms();
         let has_sent = self.may_send() && self.send_envelopes().await;
         self.session.flush();
@@ -222,6 +240,14 @@ impl Worker {
             && self.cx.router.queue_transport().has_timed_out(self.progress_at.elapsed(), DRAIN_TIMEOUT)
     }
 
+    /// Whether only a change of the metadata can give the worker something to do.
+    fn is_resting(&self) -> bool {
+        self.intake.parked_since().is_some()
+            && self.intake.has_caught_up()
+            && self.pipelines.is_empty()
+            && !matches!(self.fence, Fence::Failed { .. })
+    }
+
     fn is_idle(&self) -> bool {
         self.outbox.len == 0 && self.outbox.leases.is_empty() && self.progress_at.elapsed() >= IDLE_TIMEOUT
     }
@@ -232,6 +258,7 @@ impl Worker {
             return;
         }
         let now = Instant::now();
+        self.discard_if_requested();
 
         // Report the settled envelopes and drop the empty pipelines. Losing a pipeline's cursor is safe only here: the
         // source applies the steps before the query, so it does not return those envelopes again.
@@ -241,9 +268,13 @@ impl Worker {
             }
             !pipeline.is_empty()
         });
-        if !self.fence.is_backing_off() {
-            self.intake.sweep_if_due(self.cx.router.metadata().projections().generation(), now);
-        }
+        self.furthest = self.furthest.max(self.intake.position());
+        self.sweep_if_due(now);
+
+        // Parking makes no step, so tell the source of it once the fetched letters have been tried.
+        let examined_below = if self.strategy() == Strategy::AtMostOnce { 0 } else { self.furthest };
+        self.is_outdated |=
+            examined_below != self.examined_below && self.intake.is_empty() && self.intake.parked_since().is_some();
 
         if self.link.has_steps() {
             self.progress_at = now;
@@ -255,8 +286,10 @@ impl Worker {
             unrouted: self.intake.query(),
             envelopes: self.pipelines.iter().map(|(target, pipeline)| (*target, pipeline.query())).collect(),
             other_envelopes: Span { from: 0, limit: pipeline::CAPACITY },
+            examined_below: Some(examined_below),
             is_idle: self.is_idle(),
         };
+        self.examined_below = examined_below;
         self.is_outdated = false;
         self.link.call(query);
     }
@@ -286,7 +319,7 @@ impl Worker {
         // Sweep at once when the configuration has changed, so that parked letters take the new route before later
         // letters do.
         if summary.config != self.outbox.config || summary.address != self.outbox.address {
-            self.intake.sweep();
+            self.sweep();
             self.windows.clear();
             self.progress_at = now;
         }
@@ -296,15 +329,18 @@ impl Worker {
             self.link.push(Step::Lease { id: *id, until_ms: None });
         }
 
-        self.count_passed_on(summary.passed_on.saturating_sub(self.outbox.passed_on));
+        // The outbox cannot tell a discarded envelope from one that its target has taken.
+        let discarded = self.finish_discard();
+        self.count_passed_on(summary.passed_on.saturating_sub(self.outbox.passed_on).saturating_sub(discarded));
         self.count_orphaned(summary.orphaned.saturating_sub(self.outbox.orphaned));
         self.outbox = summary;
     }
 
     fn count_passed_on(&self, count: u64) {
-        let counter = match self.outbox.config.strategy {
+        let counter = match self.strategy() {
             Strategy::AtMostOnce | Strategy::Result => return,
-            Strategy::AtLeastOnce => &self.cx.node.confirmed,
+            Strategy::Wait if self.outbox.config.kind != QueueKind::Quorum => return,
+            Strategy::Wait | Strategy::AtLeastOnce => &self.cx.node.confirmed,
             Strategy::Release(_) => &self.cx.totals.routed,
         };
         counter.fetch_add(count, Ordering::Relaxed);
@@ -331,6 +367,8 @@ impl Worker {
 
         let kind =
             if self.outbox.config.strategy == Strategy::Result { OutboxKind::Results } else { OutboxKind::Letters };
-        self.registration.report(Status { group: self.cx.group, kind, messages: self.outbox.len, stalled, is_busy });
+        let missing_route = self.intake.parked_since().and_then(|_| self.waiting.missing_route());
+        let messages = self.outbox.len;
+        self.registration.report(Status { group: self.cx.group, kind, messages, stalled, missing_route, is_busy });
     }
 }

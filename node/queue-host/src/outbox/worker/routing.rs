@@ -5,9 +5,11 @@ use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 use warren_env::time::Instant;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 use warren_proto::message::Message;
-use warren_queues::outbox::Letter;
+use warren_queues::outbox::{Letter, Outbox};
 
 use super::Worker;
 use crate::dead_letter::{DropCause, Treatment, WARNING_INTERVAL};
@@ -42,6 +44,7 @@ impl Worker {
         // Wait until this node has all binding changes that were acknowledged to clients. The intake gets no new
         // letters meanwhile, so each letter is routed by bindings at least as new as its death.
         self.cx.router.metadata().route_barrier(&self.cx.name.vhost).pass().await;
+        self.refresh_strategy();
 
         let letters: Vec<Letter> = self.intake.letters().take(CHUNK).cloned().collect();
         let is_busy = self.link.is_routing() || self.pipelines.values().any(Pipeline::is_flowing);
@@ -73,29 +76,36 @@ impl Worker {
         let mut route = self.route_of(&content);
 
         if let Err(cause) = route.queues {
-            let may_be_lost = letter.awaits_route && matches!(cause, DropCause::NoExchange | DropCause::Unroutable);
-            let waits = may_be_lost || self.outbox.config.strategy == Strategy::AtLeastOnce;
-            if waits && !self.outbox.config.is_deleted {
-                self.warn_of_no_route(&content, cause);
-                return self.intake.park(id, Some(generation), Instant::now());
+            if self.try_park(id, letter, &content, cause, generation) {
+                return;
             }
 
-            // Let the metadata catch up and route again before dropping the letter. Its binding may just have been
-            // declared through another node.
+            // Let the metadata catch up and decide again before dropping the letter. Its binding may just have been
+            // declared, or `at-most-once` removed, through another node.
             if self.fence != Fence::Passed {
                 if !self.fence.pass(self.cx.router.metadata(), self.cx.group).await {
                     return self.intake.park(id, None, Instant::now());
                 }
+                self.refresh_strategy();
                 route = self.route_of(&content);
+                if route.queues.as_ref().is_err_and(|cause| self.try_park(id, letter, &content, *cause, generation)) {
+                    return;
+                }
             }
         }
 
         let message = content.message();
         self.cx.router.history.record(&route.history, message.head(), message.body());
         match route.queues {
+            Ok(queues) if self.is_overloaded(&queues) => {
+                self.link.route(id, &[]);
+                self.count_death(letter, Treatment::Disabled);
+                self.cx.dropped(&self.outbox, DropCause::Overload, 1);
+            }
             Ok(queues) => {
                 let targets: SmallVec<GroupId, 4> = queues.iter().map(|queue| queue.group).collect();
-                self.count_death(letter, Treatment::AtMostOnce);
+                let is_kept = self.strategy() == Strategy::Wait;
+                self.count_death(letter, if is_kept { Treatment::AtLeastOnce } else { Treatment::AtMostOnce });
                 self.link.route(id, &targets);
                 self.link.keep(letter.position, content);
             }
@@ -107,6 +117,17 @@ impl Worker {
                 self.drop_unroutable(id, letter, cause);
             }
         }
+    }
+
+    /// Whether an `at-most-once` quorum queue has so many letters that it keeps no more for stalled targets.
+    fn is_overloaded(&self, targets: &[Arc<QueueTarget>]) -> bool {
+        let is_stalled = |target: &Arc<QueueTarget>| {
+            self.pipelines.get(&target.group).is_some_and(|pipeline| pipeline.stalled_since().is_some())
+        };
+        self.outbox.len > Outbox::MAX_AT_MOST_ONCE
+            && self.outbox.config.kind == QueueKind::Quorum
+            && self.strategy() == Strategy::AtMostOnce
+            && targets.iter().all(is_stalled)
     }
 
     fn route_of(&self, content: &Outgoing) -> Route {
@@ -124,7 +145,7 @@ impl Worker {
             // Report only for delayed and deduplicating exchanges. Other exchanges hold only MQTT's delayed publishes,
             // and an MQTT topic without subscribers is normal.
             Strategy::Release(_) if is_holding() => holder,
-            Strategy::Release(_) | Strategy::AtMostOnce | Strategy::AtLeastOnce => return,
+            Strategy::Release(_) | Strategy::Wait | Strategy::AtMostOnce | Strategy::AtLeastOnce => return,
         };
 
         let keys = vec![message.routing_key_lossy().to_string()];
@@ -157,15 +178,15 @@ impl Worker {
         }
     }
 
-    /// Counts an at-most-once dead letter, whose treatment is known only after routing. The queue counts all other dead
-    /// letters when they die.
+    /// Counts a dead letter whose treatment is known only after routing. A queue whose letters count towards its limits
+    /// counts them itself, when they die.
     fn count_death(&self, letter: &Letter, treatment: Treatment) {
-        if self.outbox.config.strategy == Strategy::AtMostOnce {
+        if self.outbox.config.strategy == Strategy::Wait {
             self.cx.node.count(self.outbox.config.kind, letter.reason, treatment, 1);
         }
     }
 
-    fn warn_of_no_route(&mut self, content: &Outgoing, cause: DropCause) {
+    pub(super) fn warn_of_no_route(&mut self, content: &Outgoing, cause: DropCause) {
         if self.is_warning_due() {
             tracing::warn!(
                 queue = self.cx.name.queue.as_str(),

@@ -47,10 +47,11 @@ impl Worker {
         if self.session.is_saturated_for_all_queues() || self.session.is_blocked_at(target) {
             return 0;
         }
+        let strategy = self.strategy();
         let window = *self.windows.entry(target).or_insert_with(|| {
             let router = &self.cx.router;
             let settings = router.metadata().quorum_settings(target);
-            Window::new(self.outbox.config.strategy, router.settings.dead_letter_prefetch, settings.as_ref())
+            Window::new(strategy, router.settings.dead_letter_prefetch, settings.as_ref())
         });
         self.pipelines.get(&target).map_or(0, |pipeline| pipeline.room(window, Instant::now()))
     }
@@ -154,13 +155,13 @@ impl Worker {
     fn max_backoff(&self, target: GroupId, cause: Cause) -> Option<Duration> {
         let is_lost =
             || self.find_queue(target).is_some_and(|queue| self.cx.router.home_status(&queue) == HomeStatus::Lost);
-        match (self.outbox.config.strategy, cause) {
+        match (self.strategy(), cause) {
             (Strategy::AtMostOnce, Cause::Full) => None,
             (Strategy::AtMostOnce, Cause::Unavailable) if is_lost() => None,
             // Keep the pause short if the source queue is deleted. Its drain could time out during a long pause, even
             // though the target has room by then.
             _ if self.outbox.config.is_deleted => Some(MIN_BACKOFF),
-            (Strategy::AtLeastOnce, Cause::Full) => Some(self.cx.router.settings.dead_letter_retry),
+            (Strategy::Wait | Strategy::AtLeastOnce, Cause::Full) => Some(self.cx.router.settings.dead_letter_retry),
             _ => Some(MIN_BACKOFF),
         }
     }

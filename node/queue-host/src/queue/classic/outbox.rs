@@ -23,7 +23,7 @@ use super::queue::{ClassicQueue, Phase, State};
 use crate::outbox::{Call, Source, SourceConfig, Strategy, WorkerHandle, WorkerSpec};
 use crate::queue::protocol::{Body, QueueEvent};
 
-/// The number of letters that an outbox may hold even when the node's budget for outboxes is spent. Further dead
+/// The number of letters, besides the parked ones, that an outbox may hold even when the node's budget for outboxes is spent. Further dead
 /// letters wait in the machine, where they cost no more than ready messages, so none is dropped because of a slow
 /// target.
 const RESERVED_LETTERS: usize = 1024;
@@ -238,19 +238,19 @@ impl Source for ClassicQueue {
             // A letter can overtake the letters for a stalled target only once it is in the outbox, so the outbox is
             // filled as far as the memory budget allows.
             let account = &self.cx.sessions.budget().classic_outboxes;
-            let room =
-                if account.is_spent() { RESERVED_LETTERS.saturating_sub(outbox.len() as usize) } else { usize::MAX };
+            // Parked letters use none of the reserve, or they would keep the letters that have a route out for good.
+            let unexamined = outbox.next_id().saturating_sub(call.query.examined_below.unwrap_or(0));
+            let parked = (outbox.len() - outbox.routed_len()).saturating_sub(unexamined);
+            let moving = |outbox: &Outbox| (outbox.len() - parked) as usize;
+            let room = if account.is_spent() { RESERVED_LETTERS.saturating_sub(moving(outbox)) } else { usize::MAX };
             fill(outbox, &mut state.machine, room.min(call.query.unrouted.limit));
-            *charge = Some(account.charge(outbox.len() as usize * ROUTED_LETTER_BYTES));
+            *charge =
+                Some(account.charge(moving(outbox) * ROUTED_LETTER_BYTES + (parked * Outbox::LETTER_BYTES) as usize));
 
             let (waiting, _) = state.machine.dead_letters();
             let is_deleted = state.phase == Phase::Deleted;
             worker.stop_if_idle(&call, outbox, waiting);
-            call.answer(
-                outbox,
-                SourceConfig { kind: self.record.kind, strategy: Strategy::AtMostOnce, is_deleted },
-                waiting,
-            );
+            call.answer(outbox, SourceConfig { kind: self.record.kind, strategy: Strategy::Wait, is_deleted }, waiting);
         });
     }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, Reference};
 use warren_queues::outbox::{Letter, OutboxKind, SourceName};
@@ -11,7 +10,7 @@ use warren_raft::machine::GroupCx;
 
 use super::replica::Replica;
 use super::{GroupContext, QuorumMachine};
-use crate::dead_letter::{DeadLetters, DropCause, Treatment};
+use crate::dead_letter::{CROWDED, DeadLetters, DropCause, Treatment};
 use crate::outbox::{Call, DrainProgress, Source, SourceConfig, Strategy, WorkerSpec};
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::Body;
@@ -116,7 +115,7 @@ impl QuorumMachine {
         }
     }
 
-    /// Whether dead letters are on their way, for which a handover waits.
+    /// Whether the queue has dead letters, for which a handover waits.
     pub fn has_unanswered_dead_letters(&self) -> bool {
         self.replica.has_unanswered_dead_letters()
     }
@@ -157,7 +156,7 @@ impl Replica {
             _ if kind == OutboxKind::Results => Strategy::Result,
             Some(hold) => Strategy::Release(hold),
             None if self.queue.config().at_least_once() => Strategy::AtLeastOnce,
-            None => Strategy::AtMostOnce,
+            None => Strategy::Wait,
         };
         SourceConfig { kind: self.kind(), strategy, is_deleted: self.is_deleted() }
     }
@@ -166,16 +165,12 @@ impl Replica {
         self.queue.outbox().len()
     }
 
-    /// Whether expiry should pause because the outbox is crowded. An at-most-once quorum queue would soon drop further
-    /// dead letters.
-    pub(super) fn is_outbox_crowded(&self) -> bool {
-        self.context.dead_letters.is_crowded(self.owed_letters())
-            && self.kind() == QueueKind::Quorum
-            && !self.queue.config().at_least_once()
+    /// Whether the queue would soon drop further dead letters, as machine versions before 10 do.
+    pub(super) fn is_outbox_near_its_limit(&self) -> bool {
+        self.queue.outbox_room() < CROWDED
     }
 
-    /// Whether dead letters are on their way, for which the queue's expiry and a handover wait. At-least-once ones do
-    /// not count, since they may never get a route.
+    /// Whether the queue has dead letters that do not count as its messages.
     pub(super) fn has_unanswered_dead_letters(&self) -> bool {
         !self.queue.config().at_least_once() && (self.owed_letters() > 0 || self.has_letters_outside_outbox())
     }
@@ -189,7 +184,7 @@ impl Replica {
     /// Counts dead messages that are dropped because there is no dead-letter exchange, or no room in the outbox.
     pub(super) fn count_dropped(&self, reason: DeadReason, count: u64, cx: &GroupCx<'_>) {
         let dead_letters = &self.context.dead_letters;
-        if self.queue.config().dead_letter.is_some() && self.is_outbox_crowded() {
+        if self.queue.config().dead_letter.is_some() && self.is_outbox_near_its_limit() {
             dead_letters.count(self.kind(), reason, Treatment::Disabled, count);
             dead_letters.dropped(cx.group, None, DropCause::Overload, count);
         } else {

@@ -10,6 +10,7 @@ use crate::queue_rpc::protocol::QueuedMessage;
 use crate::route::Route;
 use crate::session::ordered::InDoubt;
 use crate::session::publish::confirms::{Resolved, Token};
+use crate::session::publish::mandatory;
 use crate::session::publish::reroute::Addressing;
 use crate::session::{PublishOptions, Session};
 
@@ -84,6 +85,14 @@ impl Session {
         mut message: QueuedMessage,
         options: PublishOptions,
     ) -> Result<(), BrokerError> {
+        let held;
+        let route = if options.mandatory && mandatory::is_only_held(route) {
+            held = mandatory::keep_or_return(&self.driver.router, route, &mut message);
+            &held
+        } else {
+            route
+        };
+
         if let Some(tx) = &mut self.transaction {
             route.stamp(&mut message);
             return tx.publish(route, message, options.mandatory);

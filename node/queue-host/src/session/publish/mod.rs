@@ -7,6 +7,7 @@
 
 pub mod confirms;
 pub(super) mod fanout;
+pub(super) mod mandatory;
 pub(super) mod qos0_publish;
 mod requesters;
 pub(super) mod reroute;

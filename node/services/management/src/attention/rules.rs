@@ -122,6 +122,7 @@ fn why(reason: &str) -> &'static str {
         "qos0_redelivery" => "that its QoS 0 subscriber may have been sent before",
         "cycle" => "in a dead-letter cycle",
         "refused" => "that its dead-letter queue refused",
+        "discarded" => "that waited as dead letters until an operator discarded them",
         _ => "that could not be dead-lettered",
     }
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
+use warren_broker::outbox::Stalled;
+use warren_broker::symptoms::quoted;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queues::outbox::OutboxKind;
 
@@ -35,6 +37,8 @@ pub(crate) struct Signs {
     pub duplicates: Vec<(String, String)>,
     /// The group ids of the queues that make no progress in forwarding their dead letters or held messages.
     pub stalled_outboxes: Vec<u64>,
+    /// What those queues wait for, as a clause, by group id. A queue is missing if that is not known.
+    pub outbox_obstacles: Vec<(u64, String)>,
     /// Stalled results and refused commits.
     pub commits: CommitSigns,
     /// The configured nodes that the cluster lacks.
@@ -69,6 +73,10 @@ impl Signs {
             slow_write_ms: disks().filter_map(|disk| disk.slow_latency_ms()).max(),
             duplicates: transport.duplicates(),
             stalled_outboxes: stalled.iter().map(|outbox| outbox.group.0).collect(),
+            outbox_obstacles: stalled
+                .iter()
+                .filter_map(|outbox| Some((outbox.group.0, obstacle(broker, outbox)?)))
+                .collect(),
             commits: CommitSigns::read(broker),
             shortfall: Shortfall::read(process, broker),
             outlook: Outlook::read(process, broker),
@@ -78,6 +86,15 @@ impl Signs {
             damaged: broker.repairs().damaged_groups().iter().map(|group| group.0).collect(),
         }
     }
+}
+
+/// The route or the target that a stalled outbox waits for.
+fn obstacle(broker: &Broker, outbox: &Stalled) -> Option<String> {
+    if let Some(route) = &outbox.missing_route {
+        return Some(route.to_string());
+    }
+    let target = broker.metadata().queue_of_group(outbox.target?)?;
+    Some(format!("queue {} is full or unavailable", quoted(target.name.as_bytes())))
 }
 
 /// The nodes that have a record in the metadata but no member in its Raft group, which is the state that a forced

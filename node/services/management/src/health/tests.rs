@@ -264,6 +264,19 @@ fn the_stalled_outbox_of_a_deleted_queue_is_reported() {
 }
 
 #[test]
+fn a_stalled_outbox_is_reported_with_its_obstacle_and_only_to_its_virtual_host() {
+    let mut nodes = nodes(3, &[]);
+    let signs = &mut nodes[0].facts.as_mut().unwrap().signs;
+    signs.stalled_outboxes.push(7);
+    signs.outbox_obstacles.push((7, "exchange 'failed' does not exist".to_owned()));
+    let health = Health::new(nodes, vec![queue(&[100; 3])], Vec::new());
+
+    let [finding] = &health.findings()[..] else { panic!("not one finding") };
+    assert!(finding.reason.ends_with(", because exchange 'failed' does not exist."), "{}", finding.reason);
+    assert!(health.findings_in(&|vhost| vhost != "shop").is_empty());
+}
+
+#[test]
 fn trouble_with_commits_is_reported_once_and_only_to_its_virtual_host() {
     // Queue 8 has been deleted. Its refusals no longer matter, but its last results do.
     let mut nodes = nodes(3, &[]);

@@ -130,8 +130,8 @@ const DEPENDENTS: [Dependent; 2] = [
     Dependent {
         key: "dead-letter-strategy",
         values: &["at-least-once"],
-        needs: "a dead-letter exchange and the overflow reject-publish",
-        works: Config::at_least_once,
+        needs: "a dead-letter exchange",
+        works: |config| config.dead_letter.is_some(),
     },
     Dependent {
         key: "delayed-retry-type",

@@ -205,7 +205,8 @@ fn summary(queues: &BTreeSet<String>, is_held: bool) -> String {
     let named = named.join(", ");
     match queues.len() {
         0 if is_held => {
-            "The message reaches no queue. It is held, and then dropped even if it is mandatory.".to_owned()
+            "The message reaches no queue. It is held and then dropped, or returned at once if it is mandatory."
+                .to_owned()
         }
         0 => "The message reaches no queue. It is dropped, or returned if it is mandatory.".to_owned(),
         1 => format!("The message reaches queue {named}."),

@@ -116,8 +116,8 @@ fn usage(process: &dyn Process, broker: &Broker) -> Value {
     })
 }
 
-/// The queues with messages in their outbox, and how many. These are listed separately because a quorum queue's own
-/// counts leave out its `at-most-once` dead letters.
+/// The queues with messages in their outbox, and how many. These include the results of atomic commits, which a queue's
+/// own count of messages leaves out.
 fn outboxes(broker: &Broker) -> Value {
     let backlogs = broker.dead_letters().backlogs().into_iter();
     backlogs

@@ -14,7 +14,6 @@ use warren_cluster::feature_flags::FlagRequired;
 use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
 use warren_cluster::field_json::encoded;
 use warren_cluster::metadata::WriteError;
-use warren_cluster::policy::warn_of_fallback;
 use warren_metastore::projections::{Policies, QueueTarget};
 use warren_metastore::records::{Queue, Stored};
 use warren_metastore::tree::MetaError;
@@ -208,10 +207,6 @@ impl Broker {
         let to: Value = changes.iter().map(|change| (change.argument.clone(), change.to.clone())).collect();
         tracing::info!(%actor, queue = &*queue.name, vhost = &*queue.vhost, %from, %to, "queue arguments changed");
         self.add_to_history("queue.arguments.changed", actor, queue, [("from", from), ("to", to)]);
-
-        if let Some(config) = self.metadata.quorum_config(queue.group) {
-            warn_of_fallback(&config, &queue.vhost, &queue.name);
-        }
     }
 
     fn add_to_history<const N: usize>(&self, event: &str, actor: &Actor, queue: &Queue, details: [(&str, Value); N]) {

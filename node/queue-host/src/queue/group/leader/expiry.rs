@@ -59,7 +59,7 @@ impl Expiry {
         &mut self,
         replica: &Replica,
         settings: &SettingsSync,
-        next_message_expiry: Option<u64>,
+        is_dead_lettering: impl FnOnce() -> bool,
         out: &mut BatchBuilder,
         cx: &GroupCx<'_>,
     ) {
@@ -73,8 +73,7 @@ impl Expiry {
 
         // Let expired messages be dead-lettered before the queue expires, because a deleted queue's outbox has only
         // limited time to drain.
-        let expiring = next_message_expiry.is_some_and(|at| at <= cx.now_ms);
-        if expiring || replica.queue.work_owed() || replica.has_unanswered_dead_letters() {
+        if is_dead_lettering() || replica.queue.work_owed() {
             self.attempted_at = cx.now_ms;
             return;
         }

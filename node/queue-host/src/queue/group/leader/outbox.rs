@@ -1,5 +1,6 @@
 //! The worker of one of the queue's outboxes, and its calls on their way through the log.
 
+use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_queues::outbox::{Epoch, OutboxKind};
 use warren_queues::quorum::{Encoder, Operation};
@@ -13,6 +14,8 @@ use crate::queue::group::replica::Replica;
 pub(in crate::queue::group) struct OutboxLeader {
     kind: OutboxKind,
     worker: WorkerHandle,
+    /// The letters with a lower id only wait for a route or a target, as the worker last reported.
+    examined_below: u64,
     /// Calls whose steps are in the batch that is being collected.
     staged: Vec<Call>,
     /// Calls whose batch was proposed, each with the index and term of its entry.
@@ -21,7 +24,13 @@ pub(in crate::queue::group) struct OutboxLeader {
 
 impl OutboxLeader {
     pub fn new(kind: OutboxKind) -> Self {
-        OutboxLeader { kind, worker: WorkerHandle::default(), staged: Vec::new(), proposed: Vec::new() }
+        OutboxLeader {
+            kind,
+            worker: WorkerHandle::default(),
+            examined_below: 0,
+            staged: Vec::new(),
+            proposed: Vec::new(),
+        }
     }
 
     /// The epoch in which this leader numbers the outbox's envelopes.
@@ -38,6 +47,24 @@ impl OutboxLeader {
         let name = replica.deleted.as_deref().or(replica.queue.closed());
         self.worker
             .ensure(replica.queue.outbox_of(self.kind), 0, || worker_spec(&replica.context, cx.group, self.kind, name));
+    }
+
+    /// Whether expiry should pause, because it makes dead letters faster than the worker takes them. Letters that wait
+    /// for a route or a target do not count, or they would block their source.
+    pub fn is_crowded(&self, replica: &Replica) -> bool {
+        let outbox = replica.queue.outbox();
+        let unexamined = outbox.next_id().saturating_sub(self.examined_below).min(outbox.len());
+        (replica.context.dead_letters.is_crowded(unexamined) || replica.is_outbox_near_its_limit())
+            && replica.kind() == QueueKind::Quorum
+            && !replica.queue.config().at_least_once()
+    }
+
+    /// Whether dead letters are on their way, for which the queue's own expiry waits. Those without a route do not
+    /// count, since they may never get one.
+    pub fn has_letters_under_way(&self, replica: &Replica) -> bool {
+        let outbox = replica.queue.outbox();
+        let are_all_parked = outbox.routed_len() == 0 && self.examined_below >= outbox.next_id();
+        replica.has_unanswered_dead_letters() && (!are_all_parked || replica.has_letters_outside_outbox())
     }
 
     pub fn stop_worker(&mut self) {
@@ -58,6 +85,7 @@ impl OutboxLeader {
     }
 
     fn answer(&mut self, replica: &Replica, call: Call) {
+        self.examined_below = call.query.examined_below.unwrap_or(self.examined_below);
         self.worker.stop_if_idle(&call, replica.queue.outbox_of(self.kind), 0);
         call.answer(replica.queue.outbox_of(self.kind), replica.source_config(self.kind), 0);
     }

@@ -8,7 +8,7 @@ use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, Reference};
 use warren_queues::quorum::{
-    ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, Mirroring, Operation, Options,
+    ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, MV10, Mirroring, Operation, Options,
     PriorityMode,
 };
 use warren_raft::defect::Defect;
@@ -118,8 +118,9 @@ impl SettingsSync {
             self.propose(replica, setting, out, cx);
         }
 
-        // An idle queue would otherwise get no command that moves these letters.
-        if replica.has_letters_outside_outbox() {
+        // An idle queue would otherwise get no command that moves these letters, or that lifts its outbox's limit.
+        let has_outdated_limit = replica.is_outbox_near_its_limit() && out.effective() >= MV10;
+        if replica.has_letters_outside_outbox() || has_outdated_limit {
             append(&Command::Continue, out);
         }
     }

@@ -15,7 +15,7 @@ impl Leader {
             return;
         }
         // Expiry would only add to a crowded outbox, so it waits. Expired messages are not delivered meanwhile.
-        let crowded = replica.is_outbox_crowded();
+        let crowded = self.outbox.is_crowded(replica);
         let waits = crowded && !replica.queue.deliveries_owed();
         let (later, now) =
             std::mem::take(&mut self.follow_ups).into_iter().partition(|c| waits && *c == Command::Continue);
@@ -46,7 +46,14 @@ impl Leader {
             reclaim_unpinned(replica, out);
         }
 
-        self.expiry.expire(replica, &self.settings, self.timers.get(&TimerKey::ExpireMessages).copied(), out, cx);
+        let is_expiring = self.timers.get(&TimerKey::ExpireMessages).is_some_and(|at| *at <= cx.now_ms);
+        self.expiry.expire(
+            replica,
+            &self.settings,
+            || is_expiring || self.outbox.has_letters_under_way(replica),
+            out,
+            cx,
+        );
         if cx.now_ms >= self.settings.due_at() {
             self.settings.sync(replica, out, cx);
         }
@@ -71,7 +78,7 @@ impl Leader {
         // While the outbox is crowded, move the expiry timer to the next recheck. It is overdue, and would otherwise
         // keep the group awake.
         let delivery = replica.queue.throttled_until().unwrap_or(u64::MAX);
-        let expiry = replica.is_outbox_crowded().then_some(delivery.min(self.rechecked_at + RECHECK_MS));
+        let expiry = self.outbox.is_crowded(replica).then_some(delivery.min(self.rechecked_at + RECHECK_MS));
         let timers = self.timers.iter().map(|(key, at)| match (key, expiry) {
             (TimerKey::ExpireMessages, Some(later)) => later.max(*at),
             _ => *at,
@@ -83,7 +90,7 @@ impl Leader {
     /// Raft's tick, and so share log entries.
     pub fn next_delivery_at(&self, replica: &Replica) -> Option<u64> {
         let timer = || self.timers.get(&TimerKey::ExpireMessages).copied().filter(|_| !is_paused(replica));
-        if replica.queue.gate_counts().scheduled > 0 && !replica.is_outbox_crowded() {
+        if replica.queue.gate_counts().scheduled > 0 && !self.outbox.is_crowded(replica) {
             return timer();
         }
         replica.queue.throttled_until().and_then(|at| Some(at.max(timer()?)))

@@ -1,9 +1,9 @@
 //! The findings about queues that are in trouble now: replicas that are down or behind, stalled outboxes, and outages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Rules, quoted, status_command};
-use crate::health::{Group, GroupName, Member, Node, Outage, Problem};
+use crate::health::{Group, GroupName, MAX_NAMED, Member, Node, Outage, Problem};
 
 impl Rules<'_> {
     pub(super) fn replicas(&mut self, node: &Node) {
@@ -49,7 +49,7 @@ impl Rules<'_> {
             node.signs().into_iter().flat_map(|signs| &signs.stalled_outboxes).copied().collect();
         let replicated = health.groups.iter().map(|group| (group.group, &group.id));
         let all = replicated.chain(health.unreplicated.iter().map(|queue| (queue.group, &queue.id)));
-        let sources: Vec<&GroupName> = all.filter(|(group, _)| stalled.contains(&group.0)).map(|(_, id)| id).collect();
+        let sources: Vec<_> = all.filter(|(group, _)| stalled.contains(&group.0)).collect();
         if sources.len() < stalled.len() {
             let reason = format!(
                 "A deleted queue on node {} cannot pass on its last dead letters, and will drop them.",
@@ -66,12 +66,29 @@ impl Rules<'_> {
             );
         }
 
-        let queues = self.visible(sources.into_iter());
-        let Some(vhost) = queues.first().and_then(|queue| queue.vhost.as_deref()) else { return };
-        let reason = format!("Queues on node {} cannot pass on their dead letters or held messages.", node.name);
-        let remedy = "Bind a target, or bring it back, or make room in it. The bindings show the targets:";
-        let command = format!("warren ctl list_bindings -p {}", quoted(vhost));
-        self.add(Problem::OutboxStalled, &[node], &queues, reason, remedy, command);
+        let obstacles: BTreeMap<u64, &str> = node
+            .signs()
+            .into_iter()
+            .flat_map(|signs| &signs.outbox_obstacles)
+            .map(|(group, obstacle)| (*group, obstacle.as_str()))
+            .collect();
+        let mut by_obstacle: BTreeMap<(&str, Option<&str>), Vec<&GroupName>> = BTreeMap::new();
+        for (group, queue) in sources {
+            if let Some(vhost) = queue.vhost.as_deref().filter(|vhost| (self.is_visible)(vhost)) {
+                by_obstacle.entry((vhost, obstacles.get(&group.0).copied())).or_default().push(queue);
+            }
+        }
+
+        for ((vhost, obstacle), queues) in by_obstacle.into_iter().take(MAX_NAMED) {
+            let why = obstacle.map(|obstacle| format!(", because {obstacle}")).unwrap_or_default();
+            let reason =
+                format!("Queues on node {} cannot pass on their dead letters or held messages{why}.", node.name);
+            let remedy = "Bind a target, or bring it back, or make room in it. To give the messages up, use \
+                          discard_dead_letters, or set the dead-letter-strategy at-most-once. The bindings show the \
+                          targets:";
+            let command = format!("warren ctl list_bindings -p {}", quoted(vhost));
+            self.add(Problem::OutboxStalled, &[node], &queues, reason, remedy, command);
+        }
     }
 
     pub(super) fn outages(&mut self) {

@@ -11,7 +11,7 @@ const HELP = new Map(
     "dead-letter-exchange":
       "The exchange that gets rejected, expired and surplus messages. Empty is the default exchange.",
     "dead-letter-routing-key": "The routing key of dead letters, instead of their own.",
-    "dead-letter-strategy": "at-most-once, or at-least-once, which needs overflow reject-publish. Quorum queues only.",
+    "dead-letter-strategy": "Dead letters wait for their target, unless this is at-most-once. With at-least-once and overflow reject-publish, they count towards a quorum queue's length limit.",
     "delayed-retry-max": "The longest delay before a retry, in milliseconds.",
     "delayed-retry-min": "The delay before the first retry, in milliseconds. It grows with each failure.",
     "delayed-retry-type": "Which requeued messages wait before a retry: disabled, all, failed or returned.",
