@@ -6,6 +6,9 @@
 //! [`Queue::to_classic`](crate::quorum::Queue::to_classic). Sequence numbers, consumer keys and message ids carry over,
 //! so to a session it is a change of leader.
 //!
+//! Dead letters that have no targets carry over too, since no copy of them has been sent. Those with targets must leave
+//! first.
+//!
 //! A message's *id* is its position in a classic queue and its reference in a quorum queue. Both ascend in the order
 //! of publishing. Here an [`Entry`] stands for a message of either, with the id as its position.
 

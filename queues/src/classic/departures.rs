@@ -60,7 +60,11 @@ impl Departures {
             }
             return;
         }
+        self.keep(reason, entry);
+    }
 
+    /// Adds a dead letter that the host has yet to record.
+    pub fn keep(&mut self, reason: DeadReason, entry: Entry) {
         if entry.durable {
             match self.new_dead.last_mut() {
                 Some(run) if run.reason == reason && run.positions.end == entry.position => run.positions.end += 1,
@@ -68,6 +72,12 @@ impl Departures {
             }
         }
         self.push_dead(reason, entry);
+    }
+
+    /// The dead letters in order, each with its reason.
+    pub fn letters(&self) -> impl Iterator<Item = (DeadReason, Entry)> {
+        let reasons = self.reasons.iter().flat_map(|(reason, count)| std::iter::repeat_n(*reason, *count as usize));
+        reasons.zip(self.dead.iter())
     }
 
     fn push_dead(&mut self, reason: DeadReason, entry: Entry) {

@@ -8,12 +8,30 @@ use super::state::Machine;
 use super::subscription::new_consumer;
 use crate::checked_out::CheckedOut;
 use crate::handover::{Backlog, Clients, ConsumerRole, Copies, Flow, MovedConsumer, NotCopied};
+use crate::outbox::{Letter, Outbox};
+use crate::quorum::DeadReason;
 
 impl Machine {
-    /// The ready and unacknowledged messages from a position on.
+    /// The ready, unacknowledged and dead messages from a position on.
     pub fn backlog(&self, from: u64) -> Backlog {
+        self.backlog_with_letters(&Outbox::default(), from)
+    }
+
+    /// Like [`backlog`](Self::backlog), with the dead letters in the host's outbox.
+    pub fn backlog_with_letters(&self, outbox: &Outbox, from: u64) -> Backlog {
         let held = self.consumers.iter().flat_map(|consumer| consumer.held.iter()).map(|(_, held)| held.entry);
-        Backlog::new(held.chain(self.messages.iter()), from)
+        let letters = outbox.letters().map(Letter::entry).chain(self.departures.dead.iter());
+        Backlog::new(letters.chain(held).chain(self.messages.iter()), from)
+    }
+
+    /// The dead letters that the host has not taken yet, in order.
+    pub(crate) fn untaken_letters(&self) -> impl Iterator<Item = Letter> {
+        self.departures.letters().map(|(reason, entry)| Letter::of_entry(reason, entry))
+    }
+
+    /// Adds a dead letter of a mirrored queue.
+    pub(crate) fn inherit_letter(&mut self, reason: DeadReason, entry: Entry) {
+        self.departures.keep(reason, entry);
     }
 
     /// The sessions that publish or consume here.

@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use super::stamp::Epoch;
+use crate::classic::Entry;
 use crate::inventory::{Listed, Standing};
 use crate::quorum::{Annotations, DeadReason, Delivered};
 
@@ -37,6 +38,24 @@ impl Letter {
             reason,
             annotations,
             awaits_route: false,
+        }
+    }
+
+    /// The letter for a message of a classic queue.
+    pub fn of_entry(reason: DeadReason, entry: Entry) -> Self {
+        let Entry { position, body_size: size, delivery_count, expires_at_ms, .. } = entry;
+        let expires_at_ms = NonZeroU64::new(expires_at_ms).filter(|at| at.get() != Entry::NEVER);
+        Letter { position, size, delivery_count, expires_at_ms, reason, annotations: None, awaits_route: false }
+    }
+
+    /// Its form in a [handover](crate::handover). The head size and durability are left unset, because a letter lacks them.
+    pub(crate) fn entry(&self) -> Entry {
+        Entry {
+            position: self.position,
+            expires_at_ms: self.expires_at_ms.map_or(Entry::NEVER, NonZeroU64::get),
+            body_size: self.size,
+            delivery_count: self.delivery_count,
+            ..Entry::default()
         }
     }
 

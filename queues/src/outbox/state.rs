@@ -139,6 +139,11 @@ impl Outbox {
         }
     }
 
+    /// Publishes letters where `other` does.
+    pub(crate) fn copy_address(&mut self, other: &Outbox) {
+        self.address.clone_from(&other.address);
+    }
+
     /// Adds a letter behind the others.
     pub fn push(&mut self, letter: Letter) {
         self.bytes += u64::from(letter.size);

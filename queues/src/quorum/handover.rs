@@ -16,11 +16,12 @@ use super::version::MV4;
 use crate::checked_out::CheckedOut;
 use crate::classic::{self, Entry};
 use crate::handover::{Backlog, Clients, ConsumerRole, Copies, Flow, MovedConsumer, NotCopied};
+use crate::outbox::{Letter, Outbox};
 use crate::purges::RecentPurges;
 
 impl Queue {
     /// The mirrored queue that goes on where a classic one has stopped. Its [encoded state](Self::encode_state) is what
-    /// a group [imports](super::Mirroring::Import). Pending dead letters do not carry over.
+    /// a group [imports](super::Mirroring::Import). Its dead letters follow with [`inherit_letters`](Self::inherit_letters).
     pub fn from_classic(
         machine: &classic::Machine,
         auto_delete: bool,
@@ -59,6 +60,25 @@ impl Queue {
             queue.messages.restore_gates(Gates::with_keys(rules, keys));
         }
         Ok(queue)
+    }
+
+    /// Takes over the dead letters of a classic queue: those in its host's `outbox`, of which none may have targets, and
+    /// then those that are still in its machine.
+    pub fn inherit_letters(
+        &mut self,
+        outbox: &Outbox,
+        machine: &classic::Machine,
+        copies: &mut Copies,
+    ) -> Result<(), NotCopied> {
+        debug_assert_eq!(outbox.routed_len(), 0, "a target may have a copy already");
+        for letter in outbox.letters().cloned().chain(machine.untaken_letters()) {
+            let position = copies.claim(letter.entry())?.position;
+            self.outbox.push(Letter { position, ..letter });
+        }
+        if !self.outbox.is_empty() {
+            self.outbox.copy_address(outbox);
+        }
+        Ok(())
     }
 
     fn adopt_ready(&mut self, entry: Entry, is_returned: bool, rules: ClassicRules) {
@@ -137,10 +157,11 @@ impl Queue {
         Reply::Ok
     }
 
-    /// The ready and unacknowledged messages of a mirrored queue, from a reference on.
+    /// The ready, unacknowledged and dead messages of a mirrored queue, from a reference on.
     pub fn backlog(&self, from: u64) -> Backlog {
         let held = self.consumers.iter().flat_map(|consumer| consumer.held.iter());
-        Backlog::new(held.map(|(_, message)| entry_of(message)).chain(self.ready_entries()), from)
+        let letters = self.outbox.letters().map(Letter::entry);
+        Backlog::new(letters.chain(held.map(|(_, message)| entry_of(message))).chain(self.ready_entries()), from)
     }
 
     fn ready_entries(&self) -> impl Iterator<Item = Entry> {
@@ -152,7 +173,7 @@ impl Queue {
     }
 
     /// The classic queue that goes on where this mirrored one has stopped. `next_position` is above those of all
-    /// copies.
+    /// copies. No dead letter may have targets.
     pub fn to_classic(
         &self,
         now_ms: u64,
@@ -170,6 +191,14 @@ impl Queue {
         };
         let mut machine = classic::Machine::take_over((config, next_position), self.ready_entries(), clients, copies)?;
         machine.drops = self.drops;
+
+        // A classic machine sends its letters where its configuration says, so without an exchange it can take none.
+        for letter in self.outbox.letters() {
+            if machine.config().dead_letter.is_none() {
+                return Err(NotCopied { id: letter.position });
+            }
+            machine.inherit_letter(letter.reason, copies.claim(letter.entry())?);
+        }
 
         if let Some((rules, gates)) = self.features().deduplication.zip(self.messages.gates()) {
             machine.inherit_keys(rules, gates.keys.renumbered(|id| copies.new_id(id)));

@@ -103,6 +103,18 @@ def test_messages_expire_during_and_after_it(case: Case) -> None:
     equal((bodies(case, 1), case.depth("dead")), (["stays"], 0))
 
 
+def test_dead_letters_without_a_route_go_with_their_queue(case: Case) -> None:
+    case.queue(dead_letter_exchange="", dead_letter_routing_key="dead", messages=12)
+    for _ in range(10):
+        case.channel.basic_reject(take(case, auto_ack=False)[0].delivery_tag, requeue=False)
+    round_trip(case)
+
+    case.queue("dead")
+    dead = [take(case, "dead") for _ in range(10)]
+    equal([(body, properties.headers["x-first-death-reason"]) for _, properties, body in dead], [(str(n), "rejected") for n in range(10)])
+    equal((bodies(case, 2), case.depth("dead")), (["10", "11"], 0))
+
+
 def test_a_paused_queue_stays_paused(case: Case) -> None:
     case.queue(messages=1)
     case.ctl("pause", "-p", case.vhost, "q")

@@ -8,7 +8,7 @@ use warren_cluster::clock::now_ms;
 use warren_metastore::records::{Handover, Queue};
 use warren_proto::ids::{GroupId, Reference};
 use warren_proto::message::directives::Directives;
-use warren_proto::message::head_is_durable;
+use warren_proto::message::{Message, head_is_durable};
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::group::{HandoverRequest, HandoverStep, QuorumMachine};
 use warren_queue_host::reservations::Reservation;
@@ -253,7 +253,11 @@ fn read_store(host: &ClassicHost, group: GroupId, backlog: &mut Backlog) -> Resu
             host.drop_corrupt(group, entry.position, &error);
             Ok(None)
         }
-        content => Ok(content?.and_then(|content| detached(entry.head_size, content))),
+        content => Ok(content?.and_then(|content| {
+            // An outbox does not know the size of a dead letter's head.
+            let parsed = || Message::parse(content.clone()).ok().map(|message| message.meta_size() as u32);
+            detached(if entry.head_size > 0 { entry.head_size } else { parsed().unwrap_or(0) }, content)
+        })),
     };
     read_chunk(backlog, |listed| listed.iter().map(&mut read).collect())
 }

@@ -33,16 +33,28 @@ impl ClassicHost {
 
     /// A running queue's messages from a position on. Takes time for each message of the queue.
     pub fn backlog(&self, group: GroupId, from: u64) -> Option<Backlog> {
-        Some(self.get(group)?.state.lock().machine.backlog(from))
+        let queue = self.get(group)?;
+        let state = queue.state.lock();
+        Some(match &state.outbound {
+            Some(outbound) => state.machine.backlog_with_letters(&outbound.outbox, from),
+            None => state.machine.backlog(from),
+        })
     }
 
     /// Until it is [resumed](Self::resume), the queue refuses requests, and delivers and expires nothing. Returns
-    /// whether dead letters are still on their way, or `None` if the queue has ended.
+    /// whether dead letters are still on their way to their targets, or `None` if the queue has ended. Once none are, the
+    /// others stay in the outbox, and the handover carries them over.
     pub fn freeze(&self, group: GroupId) -> Option<bool> {
         let queue = self.get(group)?;
         let mut state = queue.state.lock();
         state.phase = state.phase.max(Phase::Frozen);
-        (state.phase == Phase::Frozen).then(|| state.dead_letters().0 > 0)
+        if state.phase != Phase::Frozen {
+            return None;
+        }
+
+        let Some(outbound) = &mut state.outbound else { return Some(false) };
+        outbound.is_sealed = outbound.outbox.routed_len() == 0;
+        Some(!outbound.is_sealed)
     }
 
     /// Whether a queue runs here, or has messages in the store.
@@ -70,7 +82,12 @@ impl ClassicHost {
         let mirrored =
             quorum::Queue::from_classic(&state.machine, queue.record.auto_delete, state.purges.clone(), copies);
         let drops = state.machine.drops();
-        Some(mirrored.map(|mirrored| mirrored.with_drops(drops)))
+        Some(mirrored.and_then(|mut mirrored| {
+            if let Some(outbound) = &state.outbound {
+                mirrored.inherit_letters(&outbound.outbox, &state.machine, copies)?;
+            }
+            Ok(mirrored.with_drops(drops))
+        }))
     }
 
     /// Keeps the unreplicated queue that is to replace a mirrored one, as if the store had recovered it, until it is
@@ -88,6 +105,9 @@ impl ClassicHost {
         queue.update(|state, now_ms| {
             if state.phase == Phase::Frozen {
                 state.phase = Phase::Running;
+            }
+            if let Some(outbound) = &mut state.outbound {
+                outbound.is_sealed = false;
             }
 
             state.sessions = state.machine.sessions().collect();

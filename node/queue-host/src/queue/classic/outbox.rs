@@ -3,7 +3,6 @@
 //! A dead letter stays in the store until its targets have replied. The outbox itself is in memory. A start rebuilds
 //! it from the [journal](super::journal), and routes its letters again.
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use warren_classic_store::Store;
 use warren_env::time::Instant;
 use warren_metastore::records::{Queue, QueueKind, Stored};
 use warren_proto::ids::{GroupId, Reference, SessionRef};
-use warren_queues::classic::{Entry, Machine};
+use warren_queues::classic::Machine;
 use warren_queues::outbox::{Address, Letter, Outbox, SourceName};
 use warren_raft::meter::Charge;
 
@@ -42,6 +41,8 @@ pub(super) struct Outbound {
     charge: Option<Charge>,
     worker: WorkerHandle,
     handoff: Option<Handoff>,
+    /// Set while a handover carries the letters over. None of them may get a target then, or both sides would send it.
+    pub is_sealed: bool,
 }
 
 /// A time during which dead letters have left the queue, and are not yet sent to their targets.
@@ -232,7 +233,11 @@ impl ClassicQueue {
 impl Source for ClassicQueue {
     fn call(self: Arc<Self>, call: Call) {
         self.update(|state, _| {
-            let Outbound { outbox, journal, charge, worker, .. } = &mut **state.outbound.get_or_insert_default();
+            let Outbound { outbox, journal, charge, worker, is_sealed, .. } =
+                &mut **state.outbound.get_or_insert_default();
+            if *is_sealed && state.phase == Phase::Frozen {
+                return;
+            }
             self.remove_letters(journal, &outbox.apply(&call.steps));
 
             // A letter can overtake the letters for a stalled target only once it is in the outbox, so the outbox is
@@ -274,17 +279,6 @@ fn fill(outbox: &mut Outbox, machine: &mut Machine, mut room: usize) {
         let mut places = 0..room;
         let Some((reason, entries)) = machine.take_dead_letters(|_| places.next().is_some()) else { return };
         room -= entries.len();
-        for Entry { position, body_size: size, delivery_count, expires_at_ms, .. } in entries {
-            let expires_at_ms = NonZeroU64::new(expires_at_ms).filter(|at| at.get() != Entry::NEVER);
-            outbox.push(Letter {
-                position,
-                size,
-                delivery_count,
-                expires_at_ms,
-                reason,
-                annotations: None,
-                awaits_route: false,
-            });
-        }
+        entries.into_iter().for_each(|entry| outbox.push(Letter::of_entry(reason, entry)));
     }
 }

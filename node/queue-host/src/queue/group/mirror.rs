@@ -168,7 +168,15 @@ impl QuorumMachine {
         let Some(step) = mirror.pending.take_if(|step| step.entry == Some(entry)) else { return };
         // Unfreeze the queue when the step is applied, not when it is appended: a release may be ahead of it in the
         // log, and publishes after the release would be confirmed and lost.
+        let was_frozen = mirror.frozen;
         mirror.frozen &= !step.resumes;
+        // The worker's routes were ignored during the freeze, so a new worker has to try those letters again.
+        if was_frozen
+            && step.resumes
+            && let Some(leader) = &mut self.leader
+        {
+            leader.outbox().stop_worker();
+        }
         if step.resumes && cx.role == Role::Leader && self.replica.serves() {
             // Sets the timers, and has the sessions resend what was refused.
             self.role_changed(cx);
@@ -183,6 +191,11 @@ impl Replica {
             None => self.mirror.as_ref().is_none_or(|mirror| !mirror.standby),
             Some(custody) => custody != Custody::Released,
         }
+    }
+
+    /// Whether a handover has frozen the queue, and it still exists.
+    pub(super) fn is_frozen(&self) -> bool {
+        !self.is_deleted() && self.mirror.as_ref().is_some_and(|mirror| mirror.frozen)
     }
 
     /// Whether the member takes requests of sessions, and runs its timers.

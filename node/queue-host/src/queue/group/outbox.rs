@@ -115,9 +115,12 @@ impl QuorumMachine {
         }
     }
 
-    /// Whether the queue has dead letters, for which a handover waits.
+    /// Whether the queue has dead letters that a handover cannot carry over, and so waits for.
     pub fn has_unanswered_dead_letters(&self) -> bool {
-        self.replica.has_unanswered_dead_letters()
+        let queue = &self.replica.queue;
+        let letters =
+            if queue.config().dead_letter.is_some() { queue.outbox().routed_len() } else { queue.outbox().len() };
+        letters > 0 || self.replica.has_letters_outside_outbox()
     }
 
     fn delete(&mut self, name: SourceName, out: Option<&mut BatchBuilder>, cx: &GroupCx<'_>) {

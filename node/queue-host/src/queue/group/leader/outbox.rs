@@ -2,7 +2,7 @@
 
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
-use warren_queues::outbox::{Epoch, OutboxKind};
+use warren_queues::outbox::{Epoch, OutboxKind, Step};
 use warren_queues::quorum::{Encoder, Operation};
 use warren_raft::machine::{GroupCx, Refusal};
 
@@ -71,8 +71,12 @@ impl OutboxLeader {
         self.worker.stop();
     }
 
-    /// Appends a call's steps, even while the queue is frozen, since a handover waits for the outbox to drain.
+    /// Appends a call's steps, even while the queue is frozen, since a handover waits for the letters with targets.
     pub fn append_steps(&mut self, replica: &Replica, mut call: Call, out: &mut BatchBuilder) {
+        // The handover carries the other letters over. If one got a target now, both sides would send it.
+        if replica.is_frozen() {
+            call.steps.retain(|step| !matches!(step, Step::Route { .. }));
+        }
         if call.steps.is_empty() {
             return self.answer(replica, call);
         }
