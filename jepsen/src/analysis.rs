@@ -397,7 +397,7 @@ fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'sta
         "classic" | "classic-fsync" | "backlog" => vec![("total-queue", queue_records::total_queue(records, faults))],
         "atomic-commit" | "plain-commit" => vec![("commits", commits::check(records)), failovers(false)],
         "shovel" => vec![("shovel", crate::check::shovel::check(records)), failovers(false)],
-        "dead-letter" => dead_letters(Strategy::AtLeastOnce),
+        "dead-letter" | "dead-letter-default" => dead_letters(Strategy::AtLeastOnce),
         "dead-letter-once" => dead_letters(Strategy::AtMostOnce),
         "register" | "register-local" => registers(records),
         "meta-append" => vec![("append", append::check(records))],

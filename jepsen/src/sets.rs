@@ -214,6 +214,7 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("dead-letter", "partition-leader", ""),
     ("dead-letter", "clock", ""),
     ("dead-letter-once", "kill", ""),
+    ("dead-letter-default", "kill", ""),
     ("classic-fsync", "kill,power-loss", ""),
     ("log", "kill,power-loss", ""),
     ("sac", "clock", ""),

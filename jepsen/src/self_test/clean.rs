@@ -12,7 +12,7 @@ use crate::history::{Kind, Record};
 use crate::random::Streams;
 
 /// The workloads, one for each number of a clean history.
-pub(super) const WORKLOADS: [&str; 25] = [
+pub(super) const WORKLOADS: [&str; 26] = [
     "queue",
     "queue-multi",
     "queue-order",
@@ -34,6 +34,7 @@ pub(super) const WORKLOADS: [&str; 25] = [
     "meta-append",
     "meta-set",
     "dead-letter-once",
+    "dead-letter-default",
     "classic",
     "log",
     "shovel",
@@ -53,7 +54,7 @@ fn history(workload: &'static str, random: &mut ChaCha8Rng) -> Vec<Record> {
         "queue-multi" => queues(&mut book, random, 3, false),
         "sac" => queues(&mut book, random, 1, true),
         "queue" | "queue-order" | "classic" => queues(&mut book, random, 1, false),
-        "dead-letter" | "dead-letter-once" => dead_letters(&mut book, random),
+        "dead-letter" | "dead-letter-once" | "dead-letter-default" => dead_letters(&mut book, random),
         "log" => stream(&mut book),
         "shovel" => shovel(&mut book),
         "mqtt" => mqtt(&mut book),

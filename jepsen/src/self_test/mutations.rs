@@ -83,8 +83,8 @@ pub(super) const ALL: &[Mutation] = mutations! {
     "a bystander is turned away", QUEUES, "neighbours", |all, _| turn_away(all);
     "a message is taken from a consumer that is well", &["queue"], "repeats", take_back;
     "a dead letter arrives twice", &["dead-letter"], "dead-letter", copy_dead_letter;
-    "a dead letter arrives twice with the default strategy", &["dead-letter-once"], "dead-letter", copy_dead_letter;
-    "one dead letter is lost with the default strategy", &["dead-letter-once"], "dead-letter", lose_dead;
+    "a dead letter arrives twice with another strategy", &["dead-letter-once", "dead-letter-default"], "dead-letter", copy_dead_letter;
+    "one dead letter is lost with another strategy", &["dead-letter-once", "dead-letter-default"], "dead-letter", lose_dead;
     "a dead letter that was given back is lost", &["dead-letter"], "dead-letter", abandon_dead_letter;
     "a classic queue loses a message", &["classic"], "total-queue", lose;
     "a stream loses its tail", &["log"], "offsets", |all, _| truncate_replay(all);

@@ -23,11 +23,13 @@ const TARGET: usize = 1;
 const TTL: i64 = 1000;
 /// Messages that the source takes: few, so that it refuses some.
 const LENGTH: i64 = 300;
+/// Messages that the target of a source without a strategy takes: few, so that dead letters have to wait.
+const TARGET_LENGTH: i64 = 20;
 
 /// A queue whose consumers mostly do not want what they get, and the queue for its dead letters.
 pub struct DeadLetter {
     name: &'static str,
-    strategy: &'static str,
+    strategy: Option<&'static str>,
     replicas: usize,
     publisher: Publisher,
     unwilling: Consumer,
@@ -37,15 +39,20 @@ pub struct DeadLetter {
 impl DeadLetter {
     /// The queue keeps what is dead until it has arrived.
     pub fn at_least_once(options: &Options) -> Self {
-        Self::with("dead-letter", "at-least-once", options)
+        Self::with("dead-letter", Some("at-least-once"), options)
     }
 
     /// The queue publishes what is dead once.
     pub fn at_most_once(options: &Options) -> Self {
-        Self::with("dead-letter-once", "at-most-once", options)
+        Self::with("dead-letter-once", Some("at-most-once"), options)
     }
 
-    fn with(name: &'static str, strategy: &'static str, options: &Options) -> Self {
+    /// The queue has no strategy, and its target is often full.
+    pub fn by_default(options: &Options) -> Self {
+        Self::with("dead-letter-default", None, options)
+    }
+
+    fn with(name: &'static str, strategy: Option<&'static str>, options: &Options) -> Self {
         let pipeline = options.pipeline.max(1);
         let publisher = Publisher { workload: name, queues: vec![SOURCE], pipeline, nack: Nack::Refuses };
         let unwilling = Consumer {
@@ -77,11 +84,22 @@ impl DeadLetter {
         let mut arguments = queues::quorum(self.replicas);
         set_text(&mut arguments, "x-dead-letter-exchange", "");
         set_text(&mut arguments, "x-dead-letter-routing-key", &queues::name_in(context, self.name, TARGET));
-        set_text(&mut arguments, "x-dead-letter-strategy", self.strategy);
+        if let Some(strategy) = self.strategy {
+            set_text(&mut arguments, "x-dead-letter-strategy", strategy);
+        }
         set_text(&mut arguments, "x-overflow", "reject-publish");
         set_number(&mut arguments, "x-max-length", LENGTH);
         set_number(&mut arguments, "x-message-ttl", TTL);
         set_number(&mut arguments, "x-delivery-limit", DELIVERY_LIMIT as i64);
+        arguments
+    }
+
+    fn target(&self) -> lapin::types::FieldTable {
+        let mut arguments = queues::quorum(self.replicas);
+        if self.strategy.is_none() {
+            set_text(&mut arguments, "x-overflow", "reject-publish");
+            set_number(&mut arguments, "x-max-length", TARGET_LENGTH);
+        }
         arguments
     }
 }
@@ -96,9 +114,7 @@ impl Workload for DeadLetter {
     }
 
     fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
-        Box::pin(async move {
-            queues::declare(context, self.name, &[self.source(context), queues::quorum(self.replicas)]).await
-        })
+        Box::pin(async move { queues::declare(context, self.name, &[self.source(context), self.target()]).await })
     }
 
     fn processes(&self, asked: usize) -> usize {

@@ -134,8 +134,11 @@ const ALL: &[(&str, &str, Make)] = &[
     ("dead-letter", "messages that expire, are rejected or returned too often, and the queue they go to", |options| {
         Arc::new(dead_letter::DeadLetter::at_least_once(options))
     }),
-    ("dead-letter-once", "the same with the default strategy, at-most-once", |options| {
+    ("dead-letter-once", "the same with the strategy at-most-once", |options| {
         Arc::new(dead_letter::DeadLetter::at_most_once(options))
+    }),
+    ("dead-letter-default", "the same without a strategy, and with a target that is often full", |options| {
+        Arc::new(dead_letter::DeadLetter::by_default(options))
     }),
     ("atomic-commit", "two stages of workers that commit each job together with its result", |options| {
         Arc::new(commits::Commits::atomic(options))

@@ -72,6 +72,15 @@ pub struct Messages {
     pub delay_ms: Option<i64>,
 }
 
+/// A value of `dead-letter-strategy`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Strategy {
+    /// The only one under which a dead letter may be dropped for want of its target.
+    AtMostOnce,
+    /// Waiting dead letters count towards the length limits.
+    AtLeastOnce,
+}
+
 /// A durable queue.
 #[derive(Debug, Clone, Copy)]
 pub struct Features {
@@ -83,8 +92,8 @@ pub struct Features {
     pub policy: Rules,
     /// It matters only with a length limit.
     pub overflow: Overflow,
-    /// It dead-letters at least once, if at all.
-    pub at_least_once: bool,
+    /// The `dead-letter-strategy` that its declaration writes, if it dead-letters at all.
+    pub strategy: Option<Strategy>,
     /// It has a single active consumer.
     pub single_active: bool,
     /// How long a requeued message waits.
@@ -180,7 +189,7 @@ impl Features {
             declared: Rules::default(),
             policy: Rules::default(),
             overflow: Overflow::DropHead,
-            at_least_once: false,
+            strategy: None,
             single_active: false,
             retry_delay_ms: None,
             group_batch_size: 1,
@@ -210,7 +219,11 @@ impl Features {
             declared: Rules::draw(rng, kind, scale),
             policy: Rules::draw(rng, kind, scale),
             overflow,
-            at_least_once: is_quorum && overflow == Overflow::RejectPublish && rng.bool(),
+            strategy: match rng.u8(..4) {
+                0 | 1 if is_quorum && overflow == Overflow::RejectPublish => Some(Strategy::AtLeastOnce),
+                2 => Some(Strategy::AtMostOnce),
+                _ => None,
+            },
             single_active: one_in(rng, 6),
             retry_delay_ms: (is_quorum && one_in(rng, 4)).then_some(scale.time_ms),
             group_batch_size: if one_in(rng, 3) { 4 } else { 1 },
@@ -235,8 +248,10 @@ impl Features {
         if let Some(queue) = dead_letter_queue {
             arguments.set("x-dead-letter-exchange", "");
             arguments.set("x-dead-letter-routing-key", queue);
-            if self.at_least_once {
-                arguments.set("x-dead-letter-strategy", "at-least-once");
+            match self.strategy {
+                Some(Strategy::AtMostOnce) => arguments.set("x-dead-letter-strategy", "at-most-once"),
+                Some(Strategy::AtLeastOnce) => arguments.set("x-dead-letter-strategy", "at-least-once"),
+                None => {}
             }
         }
 

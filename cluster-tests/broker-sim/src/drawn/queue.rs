@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use warren_queue_features::{Features, Kind, Overflow, Rules, Scale};
+use warren_queue_features::{Features, Kind, Overflow, Rules, Scale, Strategy};
 
 use super::policy;
 use crate::clients::Queue;
@@ -103,7 +103,7 @@ impl DrawnQueue {
 
     /// How its dead letters come into the next queue.
     pub fn departure(&self) -> Arrival {
-        if self.features.at_least_once { Arrival::Retried } else { Arrival::DeadLettered }
+        if self.features.strategy == Some(Strategy::AtMostOnce) { Arrival::AtMostOnce } else { Arrival::Retried }
     }
 
     /// Whether a message that it has refused is in no queue.
@@ -118,7 +118,7 @@ impl DrawnQueue {
     }
 
     fn set_policy_rules(&mut self, rules: Rules) {
-        self.features.policy = self.without_drops(rules, self.arrival != Arrival::DeadLettered);
+        self.features.policy = self.without_drops(rules, self.arrival != Arrival::AtMostOnce);
     }
 
     /// Takes out the rules by which a message would vanish unseen.

@@ -104,7 +104,7 @@ impl History<'_> {
         let by_step = |step: usize| match stages[step].arrival {
             Arrival::Published => self.may_be_rerouted(message, by),
             // The guarantees do not apply before the upgrade. Even then, a sound cluster makes no copies.
-            Arrival::DeadLettered | Arrival::Retried => {
+            Arrival::AtMostOnce | Arrival::Retried => {
                 message.sent_at < self.world.baseline_at() && self.health.was_disturbed(message.sent_at, by)
             }
             Arrival::Shovelled(node) => self.may_be_shovelled_again(step, node, message.sent_at, by),

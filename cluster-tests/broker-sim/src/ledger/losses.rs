@@ -14,7 +14,7 @@ pub enum Loss {
     Disk,
     /// It was in an unreplicated queue, and had not reached the disk when that lost power.
     Unsynced,
-    /// It was dead-lettered without `at-least-once`, to an unreplicated queue whose node was gone, and a drop was
+    /// It was dead-lettered with a written `at-most-once`, to an unreplicated queue whose node was gone, and a drop was
     /// counted just then.
     TargetGone,
     /// It has a TTL of its own, in a queue without a dead-letter exchange.
@@ -111,7 +111,7 @@ impl History<'_> {
         };
 
         for (target, stage) in stages.iter().enumerate().skip(source + 1) {
-            let is_droppable = stage.arrival == Arrival::DeadLettered;
+            let is_droppable = stage.arrival == Arrival::AtMostOnce;
             if is_droppable && self.was_dropped_for(target, from, until) {
                 return true;
             }

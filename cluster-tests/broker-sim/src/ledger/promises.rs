@@ -10,9 +10,9 @@ use crate::health::Needs;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arrival {
     Published,
-    /// As dead letters without `at-least-once`.
-    DeadLettered,
-    /// As dead letters with it, or from an exchange's holding queue.
+    /// As dead letters of a queue for which the workload has written `at-most-once`.
+    AtMostOnce,
+    /// As any other dead letters, or from an exchange's holding queue.
     Retried,
     /// By a shovel that consumes through this node, or else inside its own.
     Shovelled(Option<usize>),

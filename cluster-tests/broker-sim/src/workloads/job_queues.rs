@@ -158,7 +158,7 @@ async fn start_overflow(world: &Rc<World>, name: &str) {
     queue.set_up(world).await;
 
     // The ledger has the name of the second queue, so its check sees the dead letters.
-    let stages = vec![Stage::new(&queue, Arrival::Published), Stage::new(&dead, Arrival::DeadLettered)];
+    let stages = vec![Stage::new(&queue, Arrival::Published), Stage::new(&dead, Arrival::Retried)];
     let ledger = open(world, &dead.name, stages);
     let outcomes = Rc::new(RefCell::new(Outcomes::default()));
     let observed = Rc::clone(&outcomes);

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use warren_broker::operations::Actor;
-use warren_queue_features::{Kind, Overflow};
+use warren_queue_features::{Kind, Overflow, Strategy};
 use warren_queue_jobs::{Action, Spec};
 
 use super::pipelines::open_ledger;
@@ -25,7 +25,7 @@ pub async fn start_redrive(world: &Rc<World>, name: &str) {
     work.next = Some(dead.name.clone());
     work.features.declared.message_ttl_ms = Some(1_000);
     work.features.overflow = Overflow::RejectPublish;
-    work.features.at_least_once = true;
+    work.features.strategy = Some(Strategy::AtLeastOnce);
 
     let mut stages = Vec::new();
     for (queue, arrival) in

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use warren_client::amqp091::Event;
 use warren_proto::amqp091::{BasicConsume, BasicNack, QueueDeclare, QueueDelete};
-use warren_queue_features::{Kind, Overflow};
+use warren_queue_features::{Kind, Overflow, Strategy};
 
 use crate::clients::{Queue, connect, sender, short};
 use crate::drawn::{Chain, DrawnQueue, PolicyChanges};
@@ -29,7 +29,7 @@ pub async fn start(world: &Rc<World>, name: &str) {
     let at_least_once = world.one_in(2);
     let mut drawn = DrawnQueue::draw(world, &format!("{name}-source"), at_least_once.then_some(Kind::Quorum));
     if at_least_once {
-        drawn.features.at_least_once = true;
+        drawn.features.strategy = Some(Strategy::AtLeastOnce);
         drawn.features.overflow = Overflow::RejectPublish;
     }
 
