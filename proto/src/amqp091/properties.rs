@@ -117,22 +117,19 @@ impl<'a> PropertiesRef<'a> {
         Ok(PropertiesRef { block, flags, at })
     }
 
-    /// Whether an encoded block has delivery mode 2. Skips the three properties before it and reads no others.
-    pub(crate) fn block_is_persistent(block: &[u8]) -> bool {
-        let delivery_mode = || {
-            let mut bytes = ByteReader::new(block);
-            let flags = bytes.u16().filter(|flags| flags & Property::DeliveryMode.flag() != 0)?;
-            if flags & CONTINUATION != 0 {
-                bytes.u16()?;
+    /// The delivery mode of an encoded block. Skips the three properties before it and reads no others.
+    pub(crate) fn block_delivery_mode(block: &[u8]) -> Option<u8> {
+        let mut bytes = ByteReader::new(block);
+        let flags = bytes.u16().filter(|flags| flags & Property::DeliveryMode.flag() != 0)?;
+        if flags & CONTINUATION != 0 {
+            bytes.u16()?;
+        }
+        for property in [Property::ContentType, Property::ContentEncoding, Property::Headers] {
+            if flags & property.flag() != 0 {
+                skip(property, &mut bytes).ok()?;
             }
-            for property in [Property::ContentType, Property::ContentEncoding, Property::Headers] {
-                if flags & property.flag() != 0 {
-                    skip(property, &mut bytes).ok()?;
-                }
-            }
-            bytes.rest().first().copied()
-        };
-        delivery_mode() == Some(2)
+        }
+        bytes.rest().first().copied()
     }
 
     /// The block, to replay it verbatim.
@@ -188,6 +185,11 @@ impl<'a> PropertiesRef<'a> {
     /// Whether the publisher asked for persistence.
     pub fn is_persistent(&self) -> bool {
         self.delivery_mode() == Some(2)
+    }
+
+    /// Whether the delivery mode is 1. A message without one is neither persistent nor transient.
+    pub fn is_transient(&self) -> bool {
+        self.delivery_mode() == Some(1)
     }
 
     /// Priority as sent.

@@ -37,6 +37,9 @@ pub const HOLDS: &str = "holds";
 pub const MANDATORY_IN: &str = "mandatory-in";
 /// The name of the queue that a cutover has moved the message into, after another broker had delivered it.
 pub const REDELIVERED_IN: &str = "redelivered-in";
+/// Present if the publisher said that the message is transient, in a protocol without a delivery mode: by MQTT's QoS 0,
+/// STOMP's `persistent:false`, or a `durable` of false in AMQP 1.0.
+pub const TRANSIENT: &str = "transient";
 
 /// Whether consumers see the annotation of this name.
 pub(super) fn is_public(name: &str) -> bool {
@@ -54,6 +57,11 @@ impl Message {
         let mut encoded = BytesMut::new();
         annotations.encode_bare(&mut encoded);
         self.with_fields(Fields { format: Format::Annotated, annotations: &encoded, ..self.fields() })
+    }
+
+    /// The same message with the annotation [`TRANSIENT`].
+    pub fn marked_transient(&self) -> Self {
+        self.with_annotation(TRANSIENT, FieldValue::Bool(true))
     }
 
     /// The same message with the annotation [`REDELIVERED_IN`].

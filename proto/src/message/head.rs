@@ -3,7 +3,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::MessageError;
-use crate::amqp091::PropertiesRef;
+use super::annotations::TRANSIENT;
+use crate::amqp091::{PropertiesRef, TableRef};
 
 // Formats 1 to 3 have no flags field. The format byte itself says which flag is set, if any.
 const FORMAT_PLAIN: u8 = 1;
@@ -75,7 +76,7 @@ impl Fields<'_> {
             Format::Legacy => arena.extend_from_slice(&[legacy_format(flags), protocol, layout.exchange_len]),
             Format::Annotated => {
                 let durable = match protocol {
-                    PROTOCOL_AMQP091 if PropertiesRef::block_is_persistent(content) => DURABLE,
+                    PROTOCOL_AMQP091 if PropertiesRef::block_delivery_mode(content) == Some(2) => DURABLE,
                     PROTOCOL_AMQP091 => 0,
                     _ => flags & DURABLE,
                 };
@@ -191,12 +192,28 @@ fn legacy_format(flags: u8) -> u8 {
     }
 }
 
-/// Whether the message with this head is to survive a restart. One bit test in [`Format::Annotated`].
+/// Whether the publisher of the message with this head asked for persistence. One bit test in [`Format::Annotated`].
 #[inline]
-pub fn head_is_durable(head: &[u8]) -> bool {
+pub(super) fn head_is_durable(head: &[u8]) -> bool {
     match *head {
         [FORMAT_ANNOTATED, _, flags, ..] => flags & DURABLE != 0,
-        _ => Layout::parse(head).is_ok_and(|(layout, _)| PropertiesRef::block_is_persistent(layout.content(head))),
+        _ => Layout::parse(head)
+            .is_ok_and(|(layout, _)| PropertiesRef::block_delivery_mode(layout.content(head)) == Some(2)),
+    }
+}
+
+/// Whether the message with this head says that it need not survive a restart: by delivery mode 1, or else by the
+/// annotation [`TRANSIENT`]. A durable queue keeps all other messages.
+#[inline]
+pub fn head_is_transient(head: &[u8]) -> bool {
+    if flags(head) & DURABLE != 0 {
+        return false;
+    }
+    let Ok((layout, _)) = Layout::parse(head) else { return false };
+    let block = (head[1] == PROTOCOL_AMQP091).then(|| layout.content(head));
+    match block.and_then(PropertiesRef::block_delivery_mode) {
+        Some(mode) => mode == 1,
+        None => TableRef::new(layout.annotations(head)).get(TRANSIENT).is_some(),
     }
 }
 

@@ -117,7 +117,9 @@ fn a_torn_tail_and_a_corrupt_record_are_logged_and_cost_no_other_message() {
     cluster[0].stop(Stop::Kill);
     let segment = &segments(&cluster[0])[0];
     let data = fs::read(segment).unwrap();
-    fs::write(segment, &data[..data.len() - 7]).unwrap();
+    // Preallocated space follows the last record.
+    let last_body = data.windows(400).rposition(|bytes| bytes == body(3, 400)).unwrap();
+    fs::write(segment, &data[..last_body + 393]).unwrap();
     cluster.restart(0);
     let mut data = fs::read(segment).unwrap();
     for _ in ["corrupt", "polled"] {
@@ -178,7 +180,7 @@ fn a_transient_backlog_waits_on_disk() {
 
 #[test]
 fn a_failed_write_or_sync_confirms_nothing_and_stops_the_node() {
-    let mut cluster = Setup::new().line("classic_queue.fsync = true").faulty_disks().start(1);
+    let mut cluster = Setup::new().faulty_disks().start(1);
     for (queue, fault) in [("sync", DiskFault::FailOneSync), ("write", DiskFault::Full)] {
         let client = Client::of(&cluster[0]);
         client.declare(queue, &[]);
@@ -190,4 +192,18 @@ fn a_failed_write_or_sync_confirms_nothing_and_stops_the_node() {
         cluster.restart(0);
         assert_eq!(number(&Client::of(&cluster[0]).get(queue)), 0);
     }
+}
+
+#[test]
+fn a_failed_sync_that_no_confirm_waits_for_stops_the_node_too() {
+    let mut cluster = Setup::new().faulty_disks().start(1);
+    let client = Client::of(&cluster[0]);
+    client.declare("q", &[]);
+    client.publish(("", "q"), 0..1, 4, PERSISTENT);
+    cluster[0].break_disk(DiskFault::FailOneSync);
+    client.runtime.block_on(async {
+        let channel = client.connection.create_channel().await.unwrap();
+        channel.basic_publish("".into(), "q".into(), Default::default(), b"1", Default::default()).await.unwrap();
+    });
+    assert_eq!(wait_for("the node to stop", LIMIT, || cluster[0].exited()).code(), Some(74));
 }

@@ -35,7 +35,7 @@ pub struct QueueSettings {
     pub requeues_to_back: bool,
     /// Whether the key of a topic binding may have more than two `#`, as in RabbitMQ 4.2.
     pub unlimited_wildcards: bool,
-    /// Whether classic queues sync a persistent message before they confirm it.
+    /// Whether classic queues sync the messages that a durable queue must keep, and do so before a confirm.
     pub classic_fsync: bool,
     /// How long a consumer may hold a message.
     pub consumer_timeout: Duration,
@@ -72,7 +72,7 @@ impl Default for QueueSettings {
             default_priority_mode: PriorityMode::Strict,
             requeues_to_back: false,
             unlimited_wildcards: false,
-            classic_fsync: false,
+            classic_fsync: true,
             consumer_timeout: Duration::from_secs(30 * 60),
             consumer_disconnected_timeout: None,
             dead_letter_prefetch: 32,

@@ -8,7 +8,7 @@ use warren_cluster::clock::now_ms;
 use warren_metastore::records::{Handover, Queue};
 use warren_proto::ids::{GroupId, Reference};
 use warren_proto::message::directives::Directives;
-use warren_proto::message::{Message, head_is_durable};
+use warren_proto::message::{Message, head_is_transient};
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::group::{HandoverRequest, HandoverStep, QuorumMachine};
 use warren_queue_host::reservations::Reservation;
@@ -161,7 +161,7 @@ impl<'a> Copier<'a> {
             // Store a message with a deduplication key durably even if it is transient, because a duplicate that was
             // dropped in its favour may have been persistent.
             let has_key = self.has_keys && Directives::of(head).unwrap_or_default().key().is_some();
-            let durable = self.queue.durable && (has_key || head_is_durable(head));
+            let durable = self.queue.durable && (has_key || !head_is_transient(head));
             self.copies.push(old.position, position, head_size, durable);
             messages.push(NewMessage { entry: Entry { position, head_size, durable, ..*old }, head, body });
             self.next_position += 1;
@@ -169,7 +169,7 @@ impl<'a> Copier<'a> {
         }
         if self.classic.store().append(self.queue.group, &messages) {
             let (done, written) = oneshot::channel();
-            self.classic.store().after_writes(move || _ = done.send(()));
+            self.classic.store().after_buffered_writes(move || _ = done.send(()));
             written.await.map_err(|_| StepError::Stopped)?;
         }
         if self.unsynced_bytes >= SYNC_BYTES { self.sync().await } else { Ok(()) }

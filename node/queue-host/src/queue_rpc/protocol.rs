@@ -73,6 +73,9 @@ pub enum QueueItem {
         /// Whether the queue may have stored these messages before it forgot the session. A classic queue marks them as
         /// redelivered.
         may_repeat: bool,
+        /// Whether someone lets go of one of these messages on the queue's reply. Otherwise a classic queue replies
+        /// before it has synced them.
+        needs_sync: bool,
     },
     /// A command of the queue machine, whose reply is [`QueueEvent::Replied`] with the same correlation.
     Command {

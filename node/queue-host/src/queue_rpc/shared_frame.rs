@@ -146,7 +146,7 @@ mod tests {
         let message =
             |body: &&Bytes| QueuedMessage { head: "head".into(), body: Bytes::clone(body), ..Default::default() };
         let messages = bodies.iter().map(message).collect();
-        let publishes = QueueItem::Publishes { first_seq: 1, messages, may_repeat: false };
+        let publishes = QueueItem::Publishes { first_seq: 1, messages, may_repeat: false, needs_sync: true };
         ToQueue::new(GroupId(group), SessionRef::default(), vec![publishes])
     }
 

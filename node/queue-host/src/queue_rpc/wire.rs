@@ -39,11 +39,14 @@ pub fn encode_to_queue(to: ToQueue) -> peer::ToQueue {
         .into_iter()
         .map(|item| {
             let kind = match item {
-                QueueItem::Publishes { first_seq, messages, may_repeat } => Kind::Publishes(peer::Publishes {
-                    first_seq,
-                    may_repeat,
-                    messages: messages.into_iter().map(encode_publish).collect(),
-                }),
+                QueueItem::Publishes { first_seq, messages, may_repeat, needs_sync } => {
+                    Kind::Publishes(peer::Publishes {
+                        first_seq,
+                        may_repeat,
+                        defers_sync: !needs_sync,
+                        messages: messages.into_iter().map(encode_publish).collect(),
+                    })
+                }
                 QueueItem::Command { correlation, request } => {
                     Kind::Command(peer::Command { correlation, request: Some(encode_request(request)) })
                 }
@@ -92,6 +95,7 @@ pub fn decode_to_queue(to: peer::ToQueue) -> Result<ToQueue, WireError> {
             Kind::Publishes(p) => QueueItem::Publishes {
                 first_seq: p.first_seq,
                 may_repeat: p.may_repeat,
+                needs_sync: !p.defers_sync,
                 messages: p.messages.into_iter().map(decode_publish).collect(),
             },
             Kind::Command(c) => QueueItem::Command {

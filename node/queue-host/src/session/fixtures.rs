@@ -67,6 +67,7 @@ pub(super) fn publish(confirm: u64) -> PendingPublish {
         message: message(1),
         addressing: Addressing::Direct,
         awaits_restart: false,
+        needs_sync: true,
         settlements_before: 0,
         charge: None,
     }

@@ -75,8 +75,8 @@ pub(super) const KEYS: &[Key] = &[
     }),
     key(
         "classic_queue.fsync",
-        "false",
-        "syncs messages of [classic queues](../guides/classic-queues.md) before confirming them",
+        "true",
+        "with `false`, a power loss can take messages that a [classic queue](../guides/classic-queues.md#durability) has confirmed",
     )
     .boolean(|s| &mut s.queues.classic_fsync)
     .shown_parsed(),

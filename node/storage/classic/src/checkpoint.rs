@@ -59,6 +59,9 @@ impl Checkpoint {
         }
 
         let checkpoint = segment::scan(directory, segment)?;
+        // A killed process may have left the segment unsynced. The checkpoint must not reach the disk first, and a
+        // confirm may come to rely on these messages, as that of a duplicate does.
+        directory::sync(&records)?;
         save(&path, &checkpoint)?;
         Ok(checkpoint)
     }

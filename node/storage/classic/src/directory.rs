@@ -51,6 +51,10 @@ impl Directory {
         Ok(Directory(path.to_owned()))
     }
 
+    pub fn root(&self) -> &Path {
+        &self.0
+    }
+
     pub fn path(&self, segment: SegmentId, part: Part) -> PathBuf {
         self.0.join(format!("{segment:010}.{}", part.extension()))
     }

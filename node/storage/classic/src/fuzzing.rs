@@ -48,7 +48,7 @@ fn salvage(directory: &Directory) -> crate::error::Result<()> {
 /// Follows a script. A step is its kind, a length byte and that many bytes.
 fn write(directory: &Directory, mut script: &[u8]) -> Result<(), Box<dyn std::error::Error>> {
     let sealed = |content: &[u8]| [content, &crc32c::crc32c(content).to_le_bytes()].concat();
-    let mut active = ActiveSegment::create(directory, 1)?;
+    let mut active = ActiveSegment::create(directory, 1, u32::MAX)?;
     for _ in 0..MAX_STEPS {
         let [kind, length, rest @ ..] = script else { break };
         let bytes;
@@ -56,15 +56,15 @@ fn write(directory: &Directory, mut script: &[u8]) -> Result<(), Box<dyn std::er
         match (kind % 6, bytes) {
             (0, record) => {
                 active.append(&Record::Encoded(record.to_vec().into()).into())?;
-                active.flush(false)?;
+                active.flush()?;
             }
             (1, &[offset, live]) => {
                 let removal = Removal { segment: active.id, offset: offset.into(), live: live.into() };
                 removals::append(directory, vec![removal], false)?;
             }
             (2, _) => {
-                active.flush(false)?;
-                active = ActiveSegment::create(directory, active.id + 1)?;
+                active.flush()?;
+                active = ActiveSegment::create(directory, active.id + 1, u32::MAX)?;
             }
             (3, &[part, offset, ref corruption @ ..]) => {
                 let part = [Part::Records, Part::Removals, Part::Checkpoint][usize::from(part % 3)];
@@ -81,7 +81,7 @@ fn write(directory: &Directory, mut script: &[u8]) -> Result<(), Box<dyn std::er
             _ => {}
         }
     }
-    Ok(active.flush(false)?)
+    Ok(active.flush()?)
 }
 
 /// The queue and position of each message, and whether its block can be read.

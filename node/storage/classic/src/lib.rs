@@ -6,6 +6,8 @@
 //! queues; transient ones only when the cache is full. Only [`Store::open`], [`Store::close`] and [`Reader::read`] wait
 //! for the disk.
 //!
+//! Durable messages are synced at once if a caller [waits for that](Store::after_writes), and otherwise within 200 ms.
+//!
 //! Classic queues do not use the Raft log's store, for two reasons. That store has to sync every write, and it cannot
 //! share a body between queues. `docs/internals/storage-format.md` describes the files.
 
@@ -33,6 +35,7 @@ mod spare;
 mod store;
 mod sync;
 mod traffic;
+mod unsynced;
 mod writer;
 
 pub use corruption::Corruption;

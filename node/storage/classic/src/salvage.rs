@@ -66,7 +66,7 @@ impl Salvage {
                         self.blocks.entry(header.queue).or_default().push(Found { first: header.first, live, place });
                     }
                 }
-                // The end marker in a reused file.
+                // The end marker in a reused or preallocated file.
                 None if record.is_empty() => break,
                 None => corrupt += record.len(),
             }

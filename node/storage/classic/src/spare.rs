@@ -41,15 +41,20 @@ impl Spare {
     }
 
     /// Starts a segment, in the spare file if there is one.
-    pub fn start_segment(&mut self, directory: &Directory, segment: SegmentId) -> Result<ActiveSegment> {
+    pub fn start_segment(
+        &mut self,
+        directory: &Directory,
+        segment: SegmentId,
+        full_size: u32,
+    ) -> Result<ActiveSegment> {
         if !std::mem::take(&mut self.exists) {
-            return ActiveSegment::create(directory, segment);
+            return ActiveSegment::create(directory, segment, full_size);
         }
 
         // Make the rename to the spare file durable before overwriting it. Otherwise a power loss could bring the dead
         // segment back with the new one's content.
         directory.sync()?;
-        let active = ActiveSegment::in_spare(directory, segment)?;
+        let active = ActiveSegment::in_spare(directory, segment, full_size)?;
         let path = directory.path(segment, Part::Records);
         fs::rename(directory.spare(), &path).map_err(at(&path))?;
         self.expires_at = Some(Instant::now() + LIFETIME);

@@ -35,7 +35,7 @@ const SHARED_BODY_BYTES: usize = 4096;
 /// The settings of a store.
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
-    /// Whether a write counts only once it is synced.
+    /// Whether durable messages are synced. Otherwise the operating system decides when they reach the disk.
     pub fsync: bool,
     /// Bytes of messages kept in memory, for all queues together.
     pub cache_bytes: usize,
@@ -49,7 +49,7 @@ pub struct StoreConfig {
 impl Default for StoreConfig {
     fn default() -> Self {
         StoreConfig {
-            fsync: false,
+            fsync: true,
             cache_bytes: 32 << 20,
             segment_bytes: 32 << 20,
             compaction_delay: Duration::from_secs(10),
@@ -82,8 +82,10 @@ pub(crate) struct Shared {
 #[derive(Default)]
 pub(crate) struct State {
     pub index: Index,
-    /// See [`Store::after_writes`].
+    /// See [`Store::after_writes`] and [`Store::after_buffered_writes`].
     pub callbacks: Vec<Callback>,
+    /// Whether one of `callbacks` waits for a sync.
+    pub is_sync_awaited: bool,
     /// See [`Store::after_removals`].
     pub after_removals: Vec<Callback>,
     pub closing: bool,
@@ -129,8 +131,9 @@ impl Store {
 
     /// Adds messages, in ascending order of position. They can be read at once.
     ///
-    /// Returns whether their publisher has to wait for [`after_writes`](Self::after_writes), which starts the write:
-    /// a message is durable, or the disk is behind.
+    /// Returns whether their publisher has to wait, because a message is durable or the disk is behind. It then calls
+    /// [`after_writes`](Self::after_writes) or [`after_buffered_writes`](Self::after_buffered_writes), which start the
+    /// write.
     #[must_use]
     pub fn append(&self, queue: GroupId, mut messages: &[NewMessage<'_>]) -> bool {
         let mut blocks = Vec::new();
@@ -188,13 +191,27 @@ impl Store {
         id
     }
 
-    /// Calls `done` on the writer thread once the durable messages appended so far are written. Callbacks run in order.
+    /// Calls `done` on the writer thread once the durable messages appended so far are written and, with
+    /// [`fsync`](StoreConfig::fsync), synced. Callbacks run in order.
     pub fn after_writes(&self, done: impl FnOnce() + Send + 'static) {
-        self.shared.state.lock().callbacks.push(Box::new(done));
+        self.push_callback(Box::new(done), true);
+    }
+
+    /// Like [`after_writes`](Self::after_writes), and in order with its callbacks, but does not wait for the sync. Use
+    /// it where nobody lets go of another copy when `done` is called.
+    pub fn after_buffered_writes(&self, done: impl FnOnce() + Send + 'static) {
+        self.push_callback(Box::new(done), false);
+    }
+
+    fn push_callback(&self, done: Callback, awaits_sync: bool) {
+        let mut state = self.shared.state.lock();
+        state.callbacks.push(done);
+        state.is_sync_awaited |= awaits_sync;
+        drop(state);
         self.shared.work.notify_one();
     }
 
-    /// Calls `done` on the writer thread once the appends and removals so far are written.
+    /// Like [`after_writes`](Self::after_writes), for the appends and the removals so far.
     pub fn after_removals(&self, done: impl FnOnce() + Send + 'static) {
         self.shared.state.lock().after_removals.push(Box::new(done));
         self.shared.work.notify_one();

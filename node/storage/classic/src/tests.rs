@@ -26,9 +26,9 @@ fn small() -> StoreConfig {
     StoreConfig { fsync: false, cache_bytes: 20_000, segment_bytes: 40_000, compaction_delay: Duration::ZERO }
 }
 
-/// Never compacted, never cached, and one segment.
+/// Never compacted, never cached, never preallocated, and one segment.
 fn plain() -> StoreConfig {
-    StoreConfig { cache_bytes: 0, compaction_delay: Duration::from_secs(3600), ..StoreConfig::default() }
+    StoreConfig { fsync: false, cache_bytes: 0, compaction_delay: Duration::from_secs(3600), ..StoreConfig::default() }
 }
 
 fn content(queue: u64, entry: &Entry) -> Vec<u8> {
@@ -295,14 +295,14 @@ fn a_reused_file_shows_nothing_of_its_dead_segment_and_a_quarantined_one_is_not_
         let write = |mut active: segment::ActiveSegment, count: usize| {
             for _ in 0..count {
                 active.append(&record::Record::body(record::BodyId::MIN, &message).into()).unwrap();
-                active.flush(false).unwrap();
+                active.flush().unwrap();
             }
             u64::from(active.checkpoint.bytes)
         };
-        let dead = write(spare.start_segment(&files, 1).unwrap(), 5);
+        let dead = write(spare.start_segment(&files, 1, u32::MAX).unwrap(), 5);
         assert!(!quarantined || files.quarantine(1));
         spare.retire(&files, 1).unwrap();
-        let live = write(spare.start_segment(&files, 2).unwrap(), 2);
+        let live = write(spare.start_segment(&files, 2, u32::MAX).unwrap(), 2);
         let len = || fs::metadata(files.path(2, directory::Part::Records)).unwrap().len();
         assert_eq!(len(), if quarantined { live } else { dead });
 
@@ -525,4 +525,54 @@ fn a_queue_that_cannot_be_quarantined_is_kept() {
     fs::remove_file(&path).unwrap();
     assert_eq!(store.quarantine_queue(GroupId(1)), Some(1));
     assert_eq!(fs::read_dir(&path).unwrap().count(), 1);
+}
+
+#[test]
+fn small_synced_writes_seldom_grow_the_file_and_its_zeroes_are_no_torn_tail() {
+    const SYNCS: usize = 1500;
+    let mut fixture = Fixture::new(StoreConfig::default());
+    let mut lengths = Vec::new();
+    for _ in 0..SYNCS {
+        fixture.append(1, 1, 1000, true);
+        fixture.flush();
+        lengths.push(fs::metadata(first(&fixture.directory, "seg")).unwrap().len());
+    }
+    lengths.dedup();
+    assert!(lengths.len() < SYNCS / 100, "{lengths:?}");
+
+    // The end marker follows the last record, which is what makes recovery stop there.
+    let records = fixture.store.stats().disk_bytes;
+    let image = fixture.crash_image();
+    let data = fs::read(first(&image, "seg")).unwrap();
+    let marker = segment::unframe(1, records as u32, &data[records as usize..]);
+    assert!(marker.is_some_and(|(_, record)| record.is_empty()) && data.len() > records as usize + 4096);
+
+    let recovered = Fixture::open(image, StoreConfig::default());
+    recovered.check();
+    assert_eq!((recovered.positions().len(), recovered.store.corruption()), (SYNCS, &Corruption::default()));
+    assert_eq!(fs::metadata(first(&fixture.restart().directory, "seg")).unwrap().len(), records);
+}
+
+#[test]
+fn large_synced_writes_are_not_preallocated() {
+    let mut fixture = Fixture::new(StoreConfig::default());
+    fixture.append(1, 1, 100_000, true);
+    fixture.flush();
+    assert_eq!(fs::metadata(first(&fixture.directory, "seg")).unwrap().len(), fixture.store.stats().disk_bytes);
+}
+
+#[test]
+fn the_background_sync_ends_with_the_checkpoint_of_a_sealed_segment() {
+    let fixture = Fixture::new(StoreConfig { fsync: true, segment_bytes: 100, ..plain() });
+    for position in 0..2 {
+        let entry = Entry { position, body_size: 200, durable: true, ..Entry::default() };
+        assert!(fixture.store.append(GroupId(1), &[NewMessage { entry, head: &[], body: &[7; 200] }]));
+    }
+    fixture.store.after_buffered_writes(|| {});
+
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !fixture.directory.path().join("0000000001.idx").exists() {
+        assert!(Instant::now() < deadline);
+        warren_env::blocking::sleep(Duration::from_millis(10));
+    }
 }

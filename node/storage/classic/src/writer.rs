@@ -8,18 +8,20 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustc_hash::FxHashSet;
 use warren_env::time::Instant;
 
 use crate::compaction::Compaction;
 use crate::directory::{self, Part, SegmentId};
 use crate::error::Result;
 use crate::index::Index;
-use crate::record::{Prepared, Record, Summary};
+use crate::manifest;
+use crate::record::{Key, Prepared, Record, Summary};
 use crate::removals::{self, Removal};
 use crate::segment::ActiveSegment;
 use crate::spare::Spare;
 use crate::store::{Callback, Shared, State};
-use crate::{checkpoint, manifest};
+use crate::unsynced::Unsynced;
 
 /// How long removals are gathered. Those that a crash loses cause redeliveries.
 const REMOVAL_DELAY: Duration = Duration::from_millis(20);
@@ -34,6 +36,8 @@ const CHECK_INTERVAL: u64 = 32;
 pub(crate) struct Round {
     records: Vec<Prepared>,
     callbacks: Vec<Callback>,
+    /// Whether one of the callbacks waits for a sync.
+    is_sync_awaited: bool,
     garbage: Garbage,
     after_removals: Vec<Callback>,
     closing: bool,
@@ -48,6 +52,7 @@ struct Garbage {
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     active: Option<ActiveSegment>,
+    unsynced: Unsynced,
     spare: Spare,
     last_segment: SegmentId,
     /// The segments in the manifest.
@@ -71,6 +76,7 @@ impl Writer {
         Writer {
             shared,
             active: None,
+            unsynced: Unsynced::default(),
             spare: Spare::new(last_segment),
             last_segment,
             listed,
@@ -96,20 +102,20 @@ impl Writer {
         }
 
         let timers = self.collect_at.into_iter().chain(self.compaction.next().map(|(due, _)| due));
-        Some(timers.chain(self.spare.expires_at).fold(self.expire_at, Instant::min))
+        Some(timers.chain(self.spare.expires_at).chain(self.unsynced.due_at).fold(self.expire_at, Instant::min))
     }
 
     /// Does one round. Breaks once the store is closed; after that, or after an error, it must not be called again.
     pub fn step(&mut self, round: Round) -> Result<ControlFlow<()>> {
-        let Round { records, callbacks, garbage, after_removals, closing } = round;
-        let fsync = self.shared.config.fsync;
+        let Round { records, callbacks, is_sync_awaited, garbage, after_removals, closing } = round;
 
-        self.write(&records, fsync)?;
-        if !records.is_empty() {
-            self.check_synced();
+        self.write(&records)?;
+        if is_sync_awaited {
+            self.sync()?;
+            self.check_records_synced(&records);
         }
         callbacks.into_iter().for_each(|done| done());
-        self.collect(garbage, fsync && !after_removals.is_empty())?;
+        self.collect(garbage, self.shared.config.fsync && !after_removals.is_empty())?;
         after_removals.into_iter().for_each(|done| done());
         if closing {
             return self.close().map(ControlFlow::Break);
@@ -117,6 +123,7 @@ impl Writer {
 
         // Upkeep comes last, so that this round's confirms do not wait for it.
         self.compact()?;
+        self.unsynced.sync_if_due(&self.shared.directory)?;
         if self.spare.expires_at.is_some_and(|at| Instant::now() >= at) {
             self.spare.release(&self.shared.directory, self.active.as_mut())?;
         }
@@ -141,7 +148,8 @@ impl Writer {
         let collect = !after_removals.is_empty() || self.collect_at.is_some_and(|at| Instant::now() >= at);
         let garbage = if collect { self.take_garbage(&mut state.index) } else { Garbage::default() };
         let callbacks = std::mem::take(&mut state.callbacks);
-        Round { records, callbacks, garbage, after_removals, closing: state.closing }
+        let is_sync_awaited = std::mem::take(&mut state.is_sync_awaited) || !after_removals.is_empty();
+        Round { records, callbacks, is_sync_awaited, garbage, after_removals, closing: state.closing }
     }
 
     fn take_garbage(&mut self, index: &mut Index) -> Garbage {
@@ -167,17 +175,21 @@ impl Writer {
         // Sync the copies that compaction has made before deleting segments, which may hold the only durable version of
         // those records.
         if !garbage.segments.is_empty() && !self.copies.is_empty() {
-            for segment in std::mem::take(&mut self.copies) {
-                directory::sync(&directory.path(segment, Part::Records))?;
+            let copies = std::mem::take(&mut self.copies);
+            for segment in &copies {
+                directory::sync(&directory.path(*segment, Part::Records))?;
             }
             directory.sync()?;
+            // A background sync of the same files may have taken the report of a failed write.
+            self.unsynced.finish_background()?;
+            self.check_synced(copies);
         }
 
         // The manifest changes first, or a crash in between would look like a lost segment.
         if !garbage.segments.is_empty() {
-            self.check_synced();
             for segment in &garbage.segments {
                 self.listed.remove(segment);
+                self.unsynced.forget(*segment);
             }
             manifest::save(directory, &self.listed)?;
         }
@@ -186,20 +198,40 @@ impl Writer {
     }
 
     /// Appends records and enters them in the index.
-    fn write(&mut self, records: &[Prepared], sync: bool) -> Result<()> {
+    fn write(&mut self, records: &[Prepared]) -> Result<()> {
         let mut locations = Vec::with_capacity(records.len());
         for record in records {
             locations.push(self.segment_with_room()?.append(record)?);
         }
         let Some(active) = self.active.as_mut().filter(|_| !records.is_empty()) else { return Ok(()) };
-        active.flush(sync)?;
+        active.flush()?;
 
         // Only now can readers find the records on disk, so only now may the cache drop them.
-        let index = &mut self.shared.state.lock().index;
+        let mut state = self.shared.state.lock();
+        let index = &mut state.index;
         for (Prepared { record, .. }, location) in records.iter().zip(locations) {
-            Summary::parse(record.start()).into_iter().for_each(|summary| index.written(&summary, location));
+            let Some(summary) = Summary::parse(record.start()) else { continue };
+            index.written(&summary, location);
+
+            self.unsynced.wrote(location.segment);
+            if let Summary::Block { header, .. } = summary
+                && header.durable
+                && self.shared.config.fsync
+            {
+                // The body may be in an earlier segment, to which it was spilled for a transient message.
+                let body = header.body.and_then(|id| index.location(Key::Body(id)));
+                body.into_iter().chain([location]).for_each(|at| self.unsynced.require(at.segment));
+            }
         }
-        Ok(())
+        drop(state);
+
+        // Only now is it known whether a segment that was sealed during this write needs a sync first.
+        self.unsynced.save_checkpoints(&self.shared.directory)
+    }
+
+    /// Syncs the durable messages that were written so far. Without `fsync`, none of them requires a sync.
+    fn sync(&mut self) -> Result<()> {
+        self.unsynced.sync(&self.shared.directory, self.active.as_mut())
     }
 
     fn segment_with_room(&mut self) -> Result<&mut ActiveSegment> {
@@ -210,24 +242,24 @@ impl Writer {
             Some(active) => Ok(active),
             vacant => {
                 self.last_segment += 1;
-                let active = self.spare.start_segment(&self.shared.directory, self.last_segment)?;
+                let Shared { directory, config, .. } = &*self.shared;
+                let active = self.spare.start_segment(directory, self.last_segment, config.segment_bytes)?;
                 self.listed.insert(self.last_segment);
-                manifest::save(&self.shared.directory, &self.listed)?;
-                if self.shared.config.fsync {
-                    self.shared.directory.sync()?;
-                }
+                manifest::save(directory, &self.listed)?;
+                self.unsynced.segment_created();
                 Ok(vacant.insert(active))
             }
         }
     }
 
-    /// Ends the active segment and writes its checkpoint.
+    /// Ends the active segment. Its checkpoint is written later, by [`Unsynced`].
     fn seal(&mut self) -> Result<()> {
         let Some(mut active) = self.active.take() else { return Ok(()) };
         active.trim()?;
-        active.flush(self.shared.config.fsync)?;
+        active.flush()?;
         self.collect_at = Some(Instant::now());
-        checkpoint::save(&self.shared.directory.path(active.id, Part::Checkpoint), &active.checkpoint)
+        self.unsynced.sealed(active.id, active.checkpoint);
+        Ok(())
     }
 
     /// Does one step of compaction, if one is due.
@@ -238,6 +270,10 @@ impl Writer {
             };
             if segment == self.last_segment {
                 self.seal()?;
+                self.unsynced.save_checkpoints(&self.shared.directory)?;
+            }
+            if self.unsynced.holds_checkpoint(segment) {
+                self.sync()?;
             }
             self.compaction.begin(&self.shared, segment);
         }
@@ -245,7 +281,7 @@ impl Writer {
         let records = self.compaction.step(&self.shared);
         let from = self.last_segment;
         if !records.is_empty() {
-            self.write(&Vec::from_iter(records.into_iter().map(Record::Encoded).map(Prepared::from)), false)?;
+            self.write(&Vec::from_iter(records.into_iter().map(Record::Encoded).map(Prepared::from)))?;
             self.copies.extend(from..=self.last_segment);
         }
         Ok(())
@@ -256,6 +292,7 @@ impl Writer {
         let shared = Arc::clone(&self.shared);
         let garbage = self.take_garbage(&mut shared.state.lock().index);
         self.collect(garbage, false)?;
+        self.sync()?;
         self.spare.release(&shared.directory, None)?;
 
         for segment in shared.directory.segments()? {
@@ -265,16 +302,41 @@ impl Writer {
         shared.directory.sync()
     }
 
-    /// With `fsync`, panics if a simulated disk could still lose part of the active segment. It comes before publishes
-    /// are confirmed, and before the originals of copied records are deleted.
-    fn check_synced(&self) {
+    /// With `fsync`, panics if a simulated disk could still lose a live durable block among `records`, or its body. It
+    /// comes before publishes are confirmed.
+    fn check_records_synced(&self, records: &[Prepared]) {
+        if !warren_env::is_simulated() || !self.shared.config.fsync {
+            return;
+        }
+        let summaries = || records.iter().filter_map(|prepared| Summary::parse(prepared.record.start()));
+        let written: FxHashSet<Key> = summaries().map(|summary| summary.key()).collect();
+
+        let mut segments = BTreeSet::new();
+        let index = &mut self.shared.state.lock().index;
+        for summary in summaries() {
+            if let Summary::Block { header, .. } = summary
+                && header.durable
+            {
+                // An older body is left out: transient messages may have been spilled to its segment since its sync.
+                let body = header.body.map(Key::Body).filter(|body| written.contains(body));
+                if let Some(block) = index.location(summary.key()) {
+                    let body = body.and_then(|body| index.location(body));
+                    segments.extend(body.into_iter().chain([block]).map(|at| at.segment));
+                }
+            }
+        }
+        self.check_synced(segments);
+    }
+
+    /// Panics if a simulated disk could still lose part of these segments.
+    #[cfg_attr(not(feature = "simulation"), allow(unused_variables, reason = "only a simulated disk can tell"))]
+    fn check_synced(&self, segments: BTreeSet<SegmentId>) {
         #[cfg(feature = "simulation")]
-        if self.shared.config.fsync
-            && let Some(active) = &self.active
-            && let Some(disk) = warren_files::simulation::Disk::current()
-        {
-            let path = self.shared.directory.path(active.id, Part::Records);
-            assert!(!disk.is_dirty(&path), "segment {} is relied on before it is synced", active.id);
+        if let Some(disk) = warren_files::simulation::Disk::current() {
+            for segment in segments {
+                let path = self.shared.directory.path(segment, Part::Records);
+                assert!(!disk.is_dirty(&path), "segment {segment} is relied on before it is synced");
+            }
         }
     }
 

@@ -23,16 +23,26 @@ impl Message {
     /// Writes what precedes [`body`](Self::body) in an AMQP 1.0 delivery. The bare message of an AMQP 1.0 publisher is
     /// copied byte for byte.
     pub fn write_amqp10_prefix(&self, redelivered: bool, counts: DeliveryCounts, out: &mut BytesMut) {
+        self.write_prefix(Some(self.is_persistent()), redelivered, counts, out);
+    }
+
+    /// Like [`write_amqp10_prefix`](Self::write_amqp10_prefix), for a publish to another broker. A message that is
+    /// neither persistent nor transient gets no `durable`, since false would allow that broker to drop it in a restart.
+    pub fn write_forwarded_amqp10_prefix(&self, out: &mut BytesMut) {
+        let durable = if self.is_transient() { Some(false) } else { self.is_persistent().then_some(true) };
+        self.write_prefix(durable, false, DeliveryCounts::default(), out);
+    }
+
+    fn write_prefix(&self, durable: Option<bool>, redelivered: bool, counts: DeliveryCounts, out: &mut BytesMut) {
         let sections = self.sections();
         let failed = counts.failed.map_or(0, |n| n.try_into().unwrap_or(u32::MAX));
         let header = sections.map(|sections| sections.header).unwrap_or_else(|| Header {
-            durable: Some(self.is_persistent()),
             priority: self.priority(),
             ttl: self.expiration_ms().map(|ms| ms.try_into().unwrap_or(u32::MAX)),
             ..Header::default()
         });
         let first_acquirer = Some(!redelivered && failed == 0 && !self.is_dead_lettered());
-        Header { first_acquirer, delivery_count: Some(failed), ..header }.encode(out);
+        Header { durable, first_acquirer, delivery_count: Some(failed), ..header }.encode(out);
 
         let headers = self.headers().and_then(|table| table.to_table().ok()).unwrap_or_default();
         write_descriptor(out, descriptor::MESSAGE_ANNOTATIONS);

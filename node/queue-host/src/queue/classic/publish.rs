@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use warren_classic_store::NewMessage;
 use warren_metastore::records::MqttShare;
 use warren_proto::ids::SessionRef;
-use warren_proto::message::head_is_durable;
+use warren_proto::message::head_is_transient;
 use warren_queues::Origin;
 use warren_queues::classic::{Content, Publish, Published};
 use warren_queues::outbox::Stamp;
@@ -21,13 +21,14 @@ use crate::queue::put::Mark;
 type OutcomeRuns = SmallVec<(u64, u64, EnqueueOutcome), 1>;
 
 impl ClassicQueue {
-    /// Whether persistent messages must outlast a restart. The queue of an MQTT shared subscription can become durable
-    /// while it holds them, and before this node learns of that.
+    /// Whether messages must outlast a restart, unless they are transient. The queue of an MQTT shared subscription can
+    /// become durable while it holds them, and before this node learns of that.
     pub(super) fn is_durable(&self) -> bool {
         self.record.durable || self.record.name.starts_with(MqttShare::QUEUE_PREFIX)
     }
 
-    /// Takes messages with consecutive sequence numbers from `first` on.
+    /// Takes messages with consecutive sequence numbers from `first` on. With `needs_sync`, the reply waits until
+    /// those that must outlast a restart are synced.
     pub(super) fn publish(
         self: &Arc<Self>,
         state: &mut State,
@@ -35,12 +36,14 @@ impl ClassicQueue {
         first: Origin,
         messages: &[QueuedMessage],
         may_repeat: bool,
+        needs_sync: bool,
     ) {
         let durable_queue = self.is_durable();
         let deduplicates = state.machine.deduplication().is_some();
         let counts_before = state.machine.gate_counts();
 
         let mut outcomes = OutcomeRuns::new();
+        let mut has_durable = false;
         let mut content = Vec::with_capacity(messages.len());
         for (seq, QueuedMessage { head, body, attributes }) in (first.seq..).zip(messages) {
             let (stamp, head) = Stamp::split(head);
@@ -50,7 +53,7 @@ impl ClassicQueue {
 
             let origin = Some(Origin { seq, ..first });
             // A message with a deduplication key is stored durably, since it may suppress persistent duplicates.
-            let durable = durable_queue && (head_is_durable(head) || handling.key.is_some());
+            let durable = durable_queue && (!head_is_transient(head) || handling.key.is_some());
             let message = Content { head_size: head.len() as u32, body_size: body.len() as u32, durable };
             let publish =
                 Publish { origin, content: message, attributes: *attributes, handling, redelivered: may_repeat };
@@ -60,6 +63,13 @@ impl ClassicQueue {
                 (None, None) => state.machine.enqueue(now_ms, publish, &mut state.events),
             };
 
+            // A duplicate is confirmed on the strength of its original, which may have come without a confirm and still
+            // be unsynced.
+            has_durable |= match &published {
+                Published::Enqueued(entry) | Published::DeadLettered(entry) => entry.durable,
+                Published::Duplicate => durable,
+                Published::Rejected | Published::OutOfSequence { .. } | Published::UnknownEnqueuer => false,
+            };
             let outcome = match published {
                 Published::Enqueued(entry) => {
                     content.push(NewMessage { entry, head, body });
@@ -91,16 +101,18 @@ impl ClassicQueue {
 
         // Confirm at once only if neither these messages nor an earlier confirm must wait for a write. That keeps
         // confirms in order.
-        let must_wait = self.cx.store.append(self.record.group, &content);
+        let awaits_sync = needs_sync && has_durable;
+        let must_wait = self.cx.store.append(self.record.group, &content) || awaits_sync;
         if !must_wait && self.awaiting_writes.load(Ordering::Acquire) == 0 {
             return self.confirm(first.session, outcomes);
         }
         self.awaiting_writes.fetch_add(1, Ordering::Relaxed);
         let queue = Arc::clone(self);
-        self.cx.store.after_writes(move || {
+        let reply = move || {
             queue.confirm(first.session, outcomes);
             queue.awaiting_writes.fetch_sub(1, Ordering::Release);
-        });
+        };
+        if awaits_sync { self.cx.store.after_writes(reply) } else { self.cx.store.after_buffered_writes(reply) }
     }
 
     fn confirm(&self, session: SessionRef, outcomes: OutcomeRuns) {

@@ -35,8 +35,8 @@ impl ClassicQueue {
         state.advance(now_ms);
         for item in to.items {
             match item {
-                QueueItem::Publishes { first_seq, messages, may_repeat } => {
-                    self.publish(state, now_ms, Origin { session, seq: first_seq }, &messages, may_repeat);
+                QueueItem::Publishes { first_seq, messages, may_repeat, needs_sync } => {
+                    self.publish(state, now_ms, Origin { session, seq: first_seq }, &messages, may_repeat, needs_sync);
                 }
                 QueueItem::Command { correlation, request: request @ QueueRequest::Credit { key, drain, .. } } => {
                     // Send the deliveries that the new credit allows first, because the reply reports the state after

@@ -39,6 +39,8 @@ pub(in crate::session) struct PendingPublish {
     pub addressing: Addressing,
     /// Whether the publish waits for a planned restart of its queue's node. Otherwise its publisher gets a rejection.
     pub awaits_restart: bool,
+    /// Whether a classic queue has to sync the message before it replies.
+    pub needs_sync: bool,
     /// How many settlements the session's [gate](crate::session::gate) had passed when the message was published.
     pub settlements_before: u32,
     /// Counts a large message against the intake.
@@ -293,7 +295,10 @@ impl SendBuffer {
         // A message goes in before its size is counted, so one that is larger than a request is still sent.
         let count = room.operations.min((end - start) as usize);
         let mut messages = Vec::with_capacity(count);
-        for PendingPublish { message, .. } in self.publishes.range((start - self.head) as usize..).take(count) {
+        let mut needs_sync = false;
+        for publish in self.publishes.range((start - self.head) as usize..).take(count) {
+            let message = &publish.message;
+            needs_sync |= publish.needs_sync;
             messages.push(message.clone());
             self.bytes_in_flight += message.len();
             room.bytes = room.bytes.saturating_sub(message.len());
@@ -309,7 +314,7 @@ impl SendBuffer {
             self.resent_below = self.resent_below.max(self.cursor.min(self.high_water));
         }
         self.high_water = self.high_water.max(self.cursor);
-        QueueItem::Publishes { first_seq: self.seq_of(start), messages, may_repeat }
+        QueueItem::Publishes { first_seq: self.seq_of(start), messages, may_repeat, needs_sync }
     }
 
     /// Treats all that is in flight as lost, so that the next request begins at the oldest operation.

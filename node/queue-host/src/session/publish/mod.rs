@@ -17,6 +17,7 @@ use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
 
+use warren_cluster::feature_flags::Release;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 use warren_raft::defect::Defect;
@@ -205,8 +206,13 @@ impl Publishing {
         let charge = driver.router.sessions().budget().intake.charge(&targets[0].vhost, message.len());
         let awaits_restart =
             driver.options.waits_for_restarts || token.is_none_or(|token| token & confirms::UNREPORTED != 0);
+        // A client's publish with an unreported token gets no confirm. A direct one is a handover from another queue,
+        // whose copy is deleted on the reply.
+        let needs_sync =
+            token.is_some_and(|token| token & confirms::UNREPORTED == 0 || addressing == Addressing::Direct);
         let settlements_before = driver.streams.gate.stamp();
-        let publish = PendingPublish { confirm, message, addressing, awaits_restart, settlements_before, charge };
+        let publish =
+            PendingPublish { confirm, message, addressing, awaits_restart, needs_sync, settlements_before, charge };
         self.enqueue_at_all(driver, targets, publish);
     }
 
@@ -230,6 +236,11 @@ impl Publishing {
     /// Appends a publish to one queue's stream, unless the stream refuses publishes.
     fn enqueue_at(&mut self, driver: &mut Driver, target: &Arc<QueueTarget>, mut publish: PendingPublish) {
         let needs_confirm = publish.addressing == Addressing::Direct && !driver.options.skips_unavailable_qos0;
+        // Only from 0.10 on can a request to another node say that it needs no sync.
+        let router = &driver.router;
+        publish.needs_sync = publish.needs_sync
+            || !router.feature_flags().has(Release::V0_10) && target.sole_node() != Some(router.me());
+
         let mut stream = driver.stream_to(target);
         if needs_confirm {
             stream.require_confirms();

@@ -11,7 +11,7 @@ use warren_proto::amqp10::{
     Accepted, DeliveryId, DeliveryState, Encode, Encoded, Role, Sections, Symbol, Value, address,
 };
 use warren_proto::amqp091::{FieldTable, Method, QueueDeclareOk};
-use warren_proto::message::{DeliveryCounts, Message};
+use warren_proto::message::Message;
 
 use super::{Delivery, End, Event, Sink, Subscription};
 use crate::error::{Error, Result};
@@ -150,7 +150,7 @@ impl End for Remote {
 
     fn publish(&mut self, message: &Message) -> Result<Option<u64>> {
         self.scratch.clear();
-        message.write_amqp10_prefix(false, DeliveryCounts::default(), &mut self.scratch);
+        message.write_forwarded_amqp10_prefix(&mut self.scratch);
         if !self.client.can_send(self.handle, self.scratch.len() + message.body_size()) {
             return Ok(None);
         }

@@ -102,9 +102,15 @@ mod tests {
     use warren_proto::ids::GroupId;
     use warren_queues::classic::Entry;
 
-    use crate::{NewMessage, Recovered, Store, StoreConfig, StoreError};
+    use crate::unsynced::SYNC_DELAY;
+    use crate::{Corruption, NewMessage, Recovered, Store, StoreConfig, StoreError};
 
     const QUEUE: GroupId = GroupId(1);
+    const MOMENT: Duration = Duration::from_millis(2);
+
+    fn is_dirty(segment: u32) -> bool {
+        Disk::current().unwrap().is_dirty(Path::new(&format!("/classic/{segment:010}.seg")))
+    }
 
     /// A process on the current host.
     struct Node {
@@ -117,11 +123,14 @@ mod tests {
 
     impl Node {
         fn start(fsync: bool) -> Node {
+            Node::with(StoreConfig { fsync, ..StoreConfig::default() })
+        }
+
+        fn with(config: StoreConfig) -> Node {
             let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
             let mut recovered = Vec::new();
             let (failed, failures) = mpsc::channel();
             let store = runtime.block_on(async {
-                let config = StoreConfig { fsync, ..StoreConfig::default() };
                 let restore = |found: Recovered<'_>| recovered.extend(found.entries);
                 Store::open(Path::new("/classic"), config, restore, move |error| failed.send(error).unwrap()).unwrap()
             });
@@ -129,7 +138,29 @@ mod tests {
         }
 
         fn run_for_a_second(&self) {
-            self.runtime.block_on(async { tokio::time::sleep(Duration::from_secs(1)).await });
+            self.run_for(Duration::from_secs(1));
+        }
+
+        fn run_for(&self, time: Duration) {
+            self.runtime.block_on(async { tokio::time::sleep(time).await });
+        }
+
+        /// Appends a message with a shared body, and lets the writer do a round.
+        fn write(&self, position: u64, durable: bool, fill: u8) {
+            let entry = Entry { position, body_size: 5000, expires_at_ms: Entry::NEVER, durable, ..Entry::default() };
+            let _must_wait = self.store.append(QUEUE, &[NewMessage { entry, head: &[], body: &[fill; 5000] }]);
+
+            let (done, written) = mpsc::channel();
+            self.store.after_buffered_writes(move || done.send(()).unwrap());
+            self.run_for(MOMENT);
+            written.try_recv().unwrap();
+        }
+
+        fn sync(&self) {
+            let (done, synced) = mpsc::channel();
+            self.store.after_writes(move || done.send(()).unwrap());
+            self.run_for(MOMENT);
+            synced.try_recv().unwrap();
         }
 
         fn append(&self, position: u64) {
@@ -182,6 +213,104 @@ mod tests {
     }
 
     #[test]
+    fn writes_that_nobody_waits_for_share_one_sync_after_a_delay() {
+        let _entered = Host::new(1).enter();
+        let node = Node::with(StoreConfig::default());
+        for position in 0..20 {
+            node.write(position, true, position as u8);
+            assert!(is_dirty(1));
+        }
+        node.run_for(SYNC_DELAY - 19 * MOMENT);
+        node.lose_power();
+        assert_eq!(Node::start(true).positions(), Vec::from_iter(0..20));
+    }
+
+    #[test]
+    fn a_confirm_covers_the_earlier_writes_of_all_segments() {
+        let _entered = Host::new(1).enter();
+        let node = Node::with(StoreConfig { segment_bytes: 8000, ..StoreConfig::default() });
+        (0..6).for_each(|position| node.write(position, true, position as u8));
+        assert!(is_dirty(1) && is_dirty(3));
+        node.sync();
+        node.lose_power();
+        assert_eq!(Node::start(true).positions(), Vec::from_iter(0..6));
+    }
+
+    #[test]
+    fn transient_messages_are_synced_only_as_the_body_of_a_durable_one() {
+        let _entered = Host::new(1).enter();
+        let node = Node::with(StoreConfig { segment_bytes: 4000, cache_bytes: 0, ..StoreConfig::default() });
+        node.write(0, false, 0);
+        node.sync();
+        node.run_for_a_second();
+        assert!(is_dirty(1));
+
+        // These two share a body, which fills a segment of its own.
+        for (position, durable) in [(1, false), (2, true)] {
+            let entry = Entry { position, body_size: 5000, expires_at_ms: Entry::NEVER, durable, ..Entry::default() };
+            let _must_wait = node.store.append(QUEUE, &[NewMessage { entry, head: &[], body: &[1; 5000] }]);
+        }
+        node.sync();
+        assert!(is_dirty(1));
+        node.lose_power();
+
+        let node = Node::start(true);
+        assert_eq!(node.positions(), [2]);
+        assert_eq!(node.store.reader(QUEUE).read(2).unwrap().unwrap(), [1; 5000][..]);
+    }
+
+    #[test]
+    fn a_power_loss_before_the_delayed_sync_is_no_corruption() {
+        for seed in 0..50 {
+            let _entered = Host::new(seed).enter();
+            let node = Node::with(StoreConfig { segment_bytes: 20_000, ..StoreConfig::default() });
+            assert!(node.publish(0));
+            (1..12).for_each(|position| node.write(position, true, position as u8));
+            assert!(!warren_files::exists("/classic/0000000001.idx") && is_dirty(2));
+            drop(node);
+            Disk::current().unwrap().crash_torn();
+
+            let node = Node::start(true);
+            assert_eq!(node.positions()[0], 0);
+            assert!(!node.store.corruption().unattributed, "seed {seed}");
+            assert!(node.positions().iter().all(|position| node.store.reader(QUEUE).read(*position).is_ok()));
+        }
+    }
+
+    #[test]
+    fn a_segment_that_one_write_fills_gets_its_checkpoint_only_after_its_sync() {
+        let _entered = Host::new(1).enter();
+        let node = Node::with(StoreConfig { segment_bytes: 4000, ..StoreConfig::default() });
+        // The body fills the first segment, and its block begins the second.
+        node.write(0, true, 0);
+        assert!(is_dirty(1) && !warren_files::exists("/classic/0000000001.idx"));
+        node.run_for_a_second();
+        assert!(!is_dirty(1) && warren_files::exists("/classic/0000000001.idx"));
+    }
+
+    #[test]
+    fn a_start_syncs_what_a_killed_process_has_written() {
+        let _entered = Host::new(1).enter();
+        let node = Node::start(true);
+        node.write(0, true, 0);
+        drop(node);
+        Node::start(true).lose_power();
+
+        let node = Node::start(true);
+        assert_eq!((node.positions(), node.store.corruption()), (vec![0], &Corruption::default()));
+    }
+
+    #[test]
+    fn a_disk_without_room_for_preallocation_still_takes_messages() {
+        let _entered = Host::new(1).enter();
+        let node = Node::start(true);
+        Disk::current().unwrap().set_limit(Some(2000));
+        assert!(node.publish(0) && node.publish(1));
+        node.lose_power();
+        assert_eq!(Node::start(true).positions(), [0, 1]);
+    }
+
+    #[test]
     fn closing_syncs_what_the_task_has_not_written() {
         let _entered = Host::new(1).enter();
         let node = Node::start(false);
@@ -208,10 +337,11 @@ mod tests {
         let node = Node::start(true);
         assert!(node.publish(0));
         Disk::current().unwrap().set_limit(Some(0));
-        assert!(!node.publish(1));
+        // The preallocated space still takes some messages.
+        let refused = (1..1000).find(|position| !node.publish(*position)).unwrap();
         let failure = node.failures.try_recv().unwrap();
         assert!(matches!(failure, StoreError::Io { source, .. } if source.kind() == ErrorKind::StorageFull));
         Disk::current().unwrap().set_limit(None);
-        assert!(!node.publish(2));
+        assert!(!node.publish(refused + 1));
     }
 }

@@ -90,6 +90,7 @@ impl Client {
             message,
             addressing: Addressing::Direct,
             awaits_restart: self.awaits_restart,
+            needs_sync: true,
             settlements_before: 0,
             charge: None,
         });
@@ -187,7 +188,7 @@ fn describe(item: &QueueItem) -> String {
     let span =
         |first: u64, count: u64| if count == 1 { first.to_string() } else { format!("{first}-{}", first + count - 1) };
     match item {
-        QueueItem::Publishes { first_seq, messages, may_repeat } => {
+        QueueItem::Publishes { first_seq, messages, may_repeat, .. } => {
             format!("{} {}", if *may_repeat { "repeat" } else { "publish" }, span(*first_seq, messages.len() as u64))
         }
         QueueItem::Command { request: QueueRequest::Settle { settlement, ids, .. }, .. } => {
