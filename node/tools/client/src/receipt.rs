@@ -24,7 +24,7 @@ pub struct Receipt {
     pub confirmed: u64,
     /// Further ones that it may have confirmed to a run that was killed.
     pub uncounted: u64,
-    /// Whether any of the confirmed ones is not persistent.
+    /// Whether any of the confirmed ones says that it is transient.
     pub has_transient: bool,
 }
 
@@ -76,8 +76,9 @@ impl Receipt {
 
         let expected = before.depth.saturating_add(self.confirmed);
         if self.spans_restart(after) {
-            // Persistent messages survive a restart of the process if the host did not reboot. But a restart forgets
-            // purges and may find corrupt files, so also require exactly the expected depth.
+            // Messages that are not transient survive a restart of the process. A reboot may have lost them, since the
+            // node may run without `classic_queue.fsync`. A restart also forgets purges and may find corrupt files, so
+            // require exactly the expected depth.
             let is_written = !self.has_transient && self.uncounted == 0 && after.boot.is_some();
             let is_kept = is_written && after.boot == before.boot && after.depth == expected;
             return if is_kept { Ok(()) } else { Err(Loss::Restarted) };

@@ -10,7 +10,7 @@ pub struct Tally {
     pub epoch: u32,
     /// Messages that the link has brought from the upstream.
     pub forwarded: u64,
-    /// The forwarded messages that were not persistent.
+    /// The forwarded messages that said that they are transient.
     pub transient: u64,
     /// Messages that the link has moved to the upstream.
     pub returned: u64,

@@ -27,7 +27,7 @@ pub struct LinkReceipt {
     counters: Counters,
     #[serde(default)]
     tallies: Tallies,
-    /// How many of the receipt's messages are known to be persistent.
+    /// How many of the receipt's messages are known not to be transient.
     #[serde(default)]
     persistent: u64,
     /// The target queue may hold messages that the link forwarded, but did not answer the latest poll.

@@ -80,7 +80,7 @@ impl Taken {
         let head = is_exact.then(|| message.head().clone());
         Some(Delivery {
             tag,
-            is_persistent: message.is_persistent(),
+            is_transient: message.is_transient(),
             is_redelivered: false,
             exchange: message.exchange().to_owned(),
             routing_key: message.routing_key().to_vec(),

@@ -40,7 +40,7 @@ impl Counter {
         match self.direction {
             Direction::Forward => {
                 tally.forwarded += 1;
-                tally.transient += u64::from(!message.is_persistent());
+                tally.transient += u64::from(message.is_transient());
             }
             Direction::Back => tally.returned += 1,
         }
