@@ -16,7 +16,11 @@ struct Nodes {
 
 impl Nodes {
     fn start(count: usize, lines: &str) -> Nodes {
-        let mut cluster = Setup::new().line("auth_failure_delay = 10").lay_out(count);
+        Nodes::start_with(Setup::new(), count, lines)
+    }
+
+    fn start_with(setup: Setup, count: usize, lines: &str) -> Nodes {
+        let mut cluster = setup.line("auth_failure_delay = 10").lay_out(count);
         let ports = PortBlock::new();
         for index in 0..count {
             let tcp = ports.amqp(index);
@@ -80,6 +84,30 @@ fn quorum_sessions_survive_the_loss_of_nodes() {
     nodes.cluster.kill_all();
     nodes.cluster.start_all();
     nodes.pass("faults:after_restart", &Value::Null);
+}
+
+#[test]
+fn a_durable_queue_keeps_and_syncs_the_messages_of_every_protocol() {
+    let claim = PortBlock::new();
+    let stomp = claim.amqp(0);
+    let mut nodes = Nodes::start_with(Setup::new().http(), 1, &format!("stomp.listeners.tcp.1 = 127.0.0.1:{stomp}"));
+    let extra = json!({"stomp": stomp, "http": nodes.cluster.http_port(0)});
+    nodes.pass("durability:hurries,durability:before_the_kill", &extra);
+    nodes.cluster.flush();
+    nodes.pass("durability:after_the_kill", &extra);
+}
+
+#[test]
+fn long_absent_sessions_keep_to_their_share_of_the_queue_limit() {
+    let nodes = Nodes::start(1, "mqtt.min_session_retention_seconds = 1");
+    nodes.pass("eviction:queue_limit", &Value::Null);
+    assert!(nodes.cluster[0].log().contains("evicted a long-absent MQTT session"));
+}
+
+#[test]
+fn long_absent_sessions_keep_to_their_share_of_the_disk() {
+    let lines = "mqtt.min_session_retention_seconds = 1\ndisk_free_limit.absolute = 1MB";
+    Nodes::start_with(Setup::new().own_disks(512), 1, lines).pass("eviction:of_the_disk", &Value::Null);
 }
 
 #[test]

@@ -26,7 +26,7 @@ const RESTRICTIONS: &str = r#"
     channel_max = 5 | max_channels_per_connection = 5
     channel_max_per_node = 5
     channel_tx_message_max = 5
-    classic_queue.fsync = true
+    classic_queue.fsync = false
     cluster_exchange_limit = 50
     cluster_partition_handling = pause_minority
     cluster_queue_limit = 5
@@ -188,6 +188,7 @@ const OTHERS: &str = "
     metadata_store. mnesia_ mqtt.disconnect_on_unauthorized
     mqtt.durable_queue_type mqtt.exchange mqtt.ignore_colons_in_username mqtt.listeners.ssl mqtt.mailbox_soft_limit
     mqtt.max_keepalive mqtt.max_qos mqtt.max_session_expiry mqtt.max_topic_slashes mqtt.message_interceptors.
+    mqtt.min_session_retention_seconds
     mqtt.prefetch mqtt.receive_maximum mqtt.retained_message_store mqtt.shared_subscriptions mqtt.sparkplug
     mqtt.ssl_cert_login mqtt.tcp_listen_options. mqtt.topic_ mqtt.validation mqtt.vhost node_tags. peer.port
     mqtt.star_is_wildcard peer.accept_previous_secret

@@ -260,8 +260,16 @@ const KEYS: &[Key] = &[
         .unset("`0`"),
     key("mqtt.disconnect_on_unauthorized", "true", "otherwise a refusal gets reason code 0x87")
         .boolean(|s| &mut s.frontends.mqtt.frontend.disconnect_on_unauthorized),
-    key("mqtt.max_session_expiry_interval_seconds", "86400", "or `infinity`; also the expiry of MQTT 3 sessions")
-        .parsed(|d, _, v| set(&mut protocol(d).max_session_expiry, limit(v).map(|n| n.try_into().unwrap_or(u32::MAX)))),
+    key("mqtt.max_session_expiry_interval_seconds", "", "or `infinity`; also the expiry of MQTT 3 sessions")
+        .parsed(|d, _, v| set(&mut protocol(d).max_session_expiry, seconds_or_infinity(v).map(Some)))
+        .unset("no limit"),
+    key(
+        "mqtt.min_session_retention_seconds",
+        "",
+        "or `infinity`; a session that is away for longer can be [evicted](mqtt.md#long-absent-sessions)",
+    )
+    .parsed(|d, _, v| set(&mut protocol(d).min_session_retention, seconds_or_infinity(v).map(Some)))
+    .unset("a day, or `infinity` if the key above is set"),
     key("mqtt.durable_queue_type", "classic", "or `quorum`, for persistent sessions and shared subscriptions").parsed(
         |d, _, v| {
             let kinds = [("classic", QueueKind::Classic), ("quorum", QueueKind::Quorum)];
@@ -421,6 +429,11 @@ fn packet_size(text: &str) -> Result<usize, ValueError> {
 
 fn short(text: &str, min: u64) -> Result<u16, ValueError> {
     Ok(value::integer(text, min..=u16::MAX.into())? as u16)
+}
+
+/// `infinity` is `u32::MAX`, as in MQTT's session expiry interval.
+fn seconds_or_infinity(text: &str) -> Result<u32, ValueError> {
+    Ok(limit(text)?.try_into().unwrap_or(u32::MAX))
 }
 
 fn protocol(draft: &mut NodeDraft) -> &mut warren_mqtt::Settings {

@@ -11,7 +11,7 @@ def test_offline_messages_wait_for_any_version_on_any_node(case: Case) -> None:
     equal([first.subscribe(str(qos), options=qos) for qos in range(3)], [[0], [1], [2]])
     first.disconnect()
     equal(case.queues(), {"mqtt-subscription-cqos0": "classic", "mqtt-subscription-cqos1": "classic"})
-    assert all("86400000" in str(arguments) for arguments in case.queues("arguments").values())
+    assert all("x-expires" not in str(arguments) for arguments in case.queues("arguments").values())
     for qos in range(3):
         publisher.publish(str(qos), qos=2)
     second = case.paho("c", 2, persistent=True)
@@ -29,7 +29,7 @@ def test_offline_messages_wait_for_any_version_on_any_node(case: Case) -> None:
 def test_disconnect_changes_the_expiry(case: Case) -> None:
     for client_id, before, after in [("longer", 4, 600), ("ended", 600, 0), ("shorter", 0xFFFFFFFF, 5)]:
         raw = case.session(client_id, expiry=before)
-        equal(raw.granted["SessionExpiryInterval"], min(before, 86400))
+        equal(raw.granted["SessionExpiryInterval"], before)
         raw.subscribe("t")
         raw.disconnect(SessionExpiryInterval=after)
     becomes(lambda: list(case.queues()), ["mqtt-subscription-longerqos1"])

@@ -5,6 +5,7 @@
 //! promotion, as `x-expires` does.
 
 use warren_broker::Broker;
+use warren_broker::clock::now_ms;
 use warren_metastore::records::{MqttSession, Standby, StandbyOrigin, StandbyRole};
 use warren_metastore::tree::Tree;
 
@@ -21,13 +22,22 @@ impl<'a> Expiry<'a> {
 
     /// The cluster time at which a session expires; `None` if it is connected or never expires.
     pub fn expires_ms(&self, record: &MqttSession) -> Option<u64> {
+        Some(record.expires_ms()?.saturating_add(self.uncounted_ms(record)?))
+    }
+
+    /// For how long a session's client has been away, as far as that time counts; `None` if it is connected.
+    pub fn away_ms(&self, record: &MqttSession) -> Option<u64> {
+        Some(now_ms().saturating_sub(record.disconnected_ms?).saturating_sub(self.uncounted_ms(record)?))
+    }
+
+    /// The time since a session's disconnect in which its client could not have returned.
+    fn uncounted_ms(&self, record: &MqttSession) -> Option<u64> {
         let disconnected_ms = record.disconnected_ms?;
         let promotion =
             self.promotion.as_ref().filter(|promotion| promotion.vhosts.binary_search(&record.vhost).is_ok());
         let since_ms = promotion.map_or(disconnected_ms, |promotion| promotion.at_ms.max(disconnected_ms));
 
-        let uncounted_ms = (since_ms - disconnected_ms).saturating_add(self.broker.clock().stopped_ms_since(since_ms));
-        Some(record.expires_ms()?.saturating_add(uncounted_ms))
+        Some((since_ms - disconnected_ms).saturating_add(self.broker.clock().stopped_ms_since(since_ms)))
     }
 
     /// A session's next deadline. It does not end before its will is published.

@@ -9,6 +9,7 @@
 
 mod connection;
 mod encoder;
+mod eviction;
 mod expiry;
 mod fault;
 mod flows;

@@ -32,6 +32,11 @@ pub fn metrics(broker: &Broker) -> Vec<MetricFamily> {
             "Redelivered messages that QoS 0 did not allow to send.",
             stats.dropped_redeliveries.load(Relaxed),
         ),
+        (
+            "warren_mqtt_sessions_evicted_total",
+            "Long-absent MQTT sessions ended for lack of room.",
+            stats.evicted_sessions.load(Relaxed),
+        ),
         ("warren_mqtt_sessions", "Stored MQTT sessions in the cluster.", sessions),
         ("warren_mqtt_shared_groups", "Shared subscriptions in the cluster.", shares),
         ("warren_mqtt_retained_messages", "Retained messages in the cluster.", messages),

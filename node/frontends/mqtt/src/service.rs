@@ -18,7 +18,7 @@ use crate::settings::Settings;
 use crate::transport::{OPTIONS, endpoint};
 use crate::warnings::Warnings;
 use crate::writes::Writes;
-use crate::{connection, sweeper};
+use crate::{connection, eviction, sweeper};
 
 /// The MQTT frontend of a node.
 pub struct Mqtt {
@@ -34,7 +34,7 @@ pub struct Mqtt {
 }
 
 impl Mqtt {
-    /// Starts the task that expires sessions and retained messages. It ends when the frontend is dropped.
+    /// Starts the tasks that end sessions and expire retained messages. They end when the frontend is dropped.
     pub fn start(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
         let limits = [settings.max_connections, settings.websocket.max_connections];
         let [connections, websockets] = limits.map(Slots::new);
@@ -50,6 +50,9 @@ impl Mqtt {
             tasks: Default::default(),
         });
         mqtt.tasks.spawn("mqtt sweeper", Arc::downgrade(&mqtt), sweeper::run);
+        if let Some(retention) = mqtt.settings.session_retention() {
+            mqtt.tasks.spawn("mqtt eviction", Arc::downgrade(&mqtt), move |mqtt| eviction::run(mqtt, retention));
+        }
         mqtt
     }
 

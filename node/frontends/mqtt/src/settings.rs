@@ -39,8 +39,10 @@ pub struct Settings {
     pub prefetch: u16,
     /// Unfinished publishes with QoS 1 or 2 per MQTT 5 connection.
     pub receive_maximum: u16,
-    /// In seconds; `u32::MAX` is no limit.
-    pub max_session_expiry: u32,
+    /// In seconds, if the operator has set it; `u32::MAX` is no limit.
+    pub max_session_expiry: Option<u32>,
+    /// Seconds for which an absent session is safe from eviction, if the operator has set that; `u32::MAX` is for ever.
+    pub min_session_retention: Option<u32>,
     /// In seconds, for MQTT 5; 0 is no limit.
     pub max_keep_alive: u16,
     /// The highest QoS that is granted.
@@ -77,6 +79,21 @@ pub struct Settings {
     pub websocket: WebSocketSettings,
 }
 
+impl Settings {
+    /// The session expiry interval that a client gets if it asks for `wanted` seconds.
+    pub(crate) fn granted_expiry(&self, wanted: u32) -> u32 {
+        self.max_session_expiry.map_or(wanted, |max| wanted.min(max))
+    }
+
+    /// Seconds for which an absent session is safe from eviction; `None` is for ever. An operator who has set only the
+    /// maximum expiry has said how long sessions last, so none is evicted then.
+    pub(crate) fn session_retention(&self) -> Option<u32> {
+        const DAY: u32 = 86_400;
+        let default = self.max_session_expiry.is_none().then_some(DAY);
+        self.min_session_retention.or(default).filter(|seconds| *seconds != u32::MAX)
+    }
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Settings {
@@ -94,7 +111,8 @@ impl Default for Settings {
             max_connections: usize::MAX,
             prefetch: 10,
             receive_maximum: u16::MAX,
-            max_session_expiry: 86_400,
+            max_session_expiry: None,
+            min_session_retention: None,
             max_keep_alive: 0,
             max_qos: Qos::Two,
             max_connect_size: 65_536,

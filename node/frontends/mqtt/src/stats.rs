@@ -29,6 +29,8 @@ pub struct MqttStats {
     pub takeovers: AtomicU64,
     /// Redelivered messages that were not sent with QoS 0, because the client may have had them.
     pub dropped_redeliveries: AtomicU64,
+    /// Long-absent sessions that this node has ended, because they exceeded their share.
+    pub evicted_sessions: AtomicU64,
     violations: [AtomicU64; VIOLATIONS.len()],
 }
 

@@ -214,7 +214,7 @@ fn max_packet_size(connect: &Connect<'_>) -> usize {
 fn session_expiry(connect: &Connect<'_>, settings: &Settings) -> u32 {
     let persistent = connect.version != Version::V5 && !connect.clean_start;
     let wanted = if persistent { u32::MAX } else { connect.properties.number(id::SESSION_EXPIRY).unwrap_or(0) };
-    wanted.min(settings.max_session_expiry)
+    settings.granted_expiry(wanted)
 }
 
 fn keep_alive(connect: &Connect<'_>, settings: &Settings) -> u16 {

@@ -225,7 +225,7 @@ impl Connection {
         if self.expiry == 0 && session_expiry > Some(0) {
             return Violation::protocol("a session expiry interval of 0 cannot be raised").into();
         }
-        let wanted = session_expiry.unwrap_or(self.expiry).min(self.mqtt.settings.max_session_expiry);
+        let wanted = self.mqtt.settings.granted_expiry(session_expiry.unwrap_or(self.expiry));
         let shares = self.shares().to_vec();
         if wanted >= self.expiry || self.may_end(&shares).await {
             self.expiry = wanted;

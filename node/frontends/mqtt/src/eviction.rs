@@ -1,0 +1,222 @@
+//! Ends long-absent sessions beyond their share of the node.
+//!
+//! By default a session has no expiry, so a fleet with random client identifiers would fill the disk or the memory, or
+//! use up the limit on queues. Sessions that have been away for longer than their retention therefore share a part of
+//! each. Every node measures its own queues. An eviction is conditional on the record that was read, so it does no harm
+//! if the client returns meanwhile, or if two nodes choose the same session.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use warren_broker::queue_rpc::protocol::QueueStats;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{MqttSession, Stored};
+use warren_proto::ids::GroupId;
+
+use crate::expiry::Expiry;
+use crate::service::Mqtt;
+use crate::sessions;
+use crate::stats::MqttStats;
+
+/// The time between two checks, unless the retention is shorter.
+const INTERVAL_SECONDS: u32 = 60;
+/// Evictions in flight. They take their turns with the sessions that expire.
+const CONCURRENCY: usize = 32;
+
+/// Long-absent sessions may take this fraction of the memory watermark, and of the disk space that is free or theirs.
+const SPACE_DIVISOR: u64 = 4;
+/// They may take this fraction of a limit on queues.
+const QUEUES_DIVISOR: u64 = 2;
+
+// Estimates, from the sizes in `docs/reference/memory-use.md`. A session's record counts together with two bindings.
+const SESSION_MEMORY: u64 = 4_000;
+const QUEUE_MEMORY: u64 = 11_000;
+const MESSAGE_MEMORY: u64 = 50;
+/// The bytes on disk of a message besides its body.
+const MESSAGE_OVERHEAD: u64 = 150;
+
+/// A session that has been away for longer than the retention.
+struct Absent {
+    record: Stored<MqttSession>,
+    away_ms: u64,
+    /// Its own queues, and those of its shared subscriptions that have only long-absent members. Each member is charged
+    /// for the whole of such a queue, because the queue goes only with the last of them.
+    queues: Vec<GroupId>,
+}
+
+/// A session to evict.
+struct Excess {
+    session: Absent,
+    /// The resource or limit whose share it does not fit into.
+    resource: &'static str,
+}
+
+/// What a queue takes on this node.
+#[derive(Clone, Copy)]
+struct Usage {
+    disk: u64,
+    memory: u64,
+}
+
+impl Usage {
+    fn of(stats: &QueueStats) -> Self {
+        let bodies = stats.ready_bytes + stats.unacknowledged_bytes;
+        let messages = stats.ready + stats.unacknowledged;
+        Usage { disk: bodies + messages * MESSAGE_OVERHEAD, memory: QUEUE_MEMORY + messages * MESSAGE_MEMORY }
+    }
+}
+
+/// Checks the shares of sessions that have been away for more than `retention` seconds, until the frontend is dropped.
+pub async fn run(mqtt: Weak<Mqtt>, retention: u32) {
+    let interval = Duration::from_secs(retention.clamp(1, INTERVAL_SECONDS).into());
+    loop {
+        warren_env::tick::sleep(interval).await;
+        let Some(mqtt) = mqtt.upgrade() else { return };
+        if !mqtt.broker.metadata().has_majority() {
+            continue;
+        }
+
+        let absent = mqtt.long_absent(u64::from(retention) * 1000).await;
+        if !absent.is_empty() {
+            let excess = mqtt.beyond_shares(absent).await;
+            futures_util::stream::iter(excess)
+                .map(|excess| mqtt.evict(excess))
+                .buffer_unordered(CONCURRENCY)
+                .count()
+                .await;
+        }
+    }
+}
+
+/// Removes and returns the sessions that do not fit into `share`. Earlier sessions get their room first. One that does
+/// not fit leaves the room to later ones, so that a single large session does not take all older ones with it.
+fn take_excess<T>(sessions: &mut Vec<T>, mut share: u64, cost: impl Fn(&T) -> u64) -> Vec<T> {
+    let is_excess = |session: &mut T| {
+        let left = share.checked_sub(cost(session));
+        share = left.unwrap_or(share);
+        left.is_none()
+    };
+    sessions.extract_if(.., is_excess).collect()
+}
+
+impl Mqtt {
+    /// The sessions that have been away for more than `retention_ms`, the most recently seen first.
+    async fn long_absent(&self, retention_ms: u64) -> Vec<Absent> {
+        let metadata = self.broker.metadata();
+        let expiry = Expiry::new(&self.broker);
+        let vhosts: Vec<Arc<str>> = metadata.projections().peek().vhosts().map(|vhost| vhost.name.clone()).collect();
+
+        let mut absent = Vec::new();
+        for vhost in vhosts.into_iter().filter(|vhost| !metadata.is_standby_vhost(vhost)) {
+            let tree = metadata.tree();
+            let mut records = Vec::new();
+            let mut attended_shares = BTreeSet::new();
+            for record in MqttSession::list(&tree, &vhost) {
+                tokio::task::consume_budget().await;
+                // A session does not end before its will is published.
+                match expiry.away_ms(&record).filter(|ms| *ms > retention_ms && record.will_due_ms.is_none()) {
+                    Some(away_ms) => records.push((record, away_ms)),
+                    None => attended_shares.extend(record.shares.iter().map(|share| share.queue.clone())),
+                }
+            }
+
+            for (record, away_ms) in records {
+                tokio::task::consume_budget().await;
+                let shares = record.shares.iter().filter(|share| !attended_shares.contains(&share.queue));
+                let shared = shares.map(|share| metadata.queue_target(&vhost, &share.queue));
+                let all = self.queues_of(&vhost, &record.client_id).into_iter().chain(shared).flatten();
+                let queues = all.map(|queue| queue.group).collect();
+                absent.push(Absent { record, away_ms, queues });
+            }
+        }
+        absent.sort_by_key(|session| session.away_ms);
+        absent
+    }
+
+    /// The sessions that do not fit into one of the shares.
+    async fn beyond_shares(&self, mut absent: Vec<Absent>) -> Vec<Excess> {
+        let groups: BTreeSet<GroupId> = absent.iter().flat_map(|session| session.queues.iter().copied()).collect();
+        let usage = self.local_usage(&Vec::from_iter(groups)).await;
+        let sum = |session: &Absent, part: fn(&Usage) -> u64| -> u64 {
+            session.queues.iter().filter_map(|group| usage.get(group)).map(part).sum()
+        };
+
+        let mut excess = Vec::new();
+        let mut apply = |resource: &'static str, share: u64, cost: &dyn Fn(&Absent) -> u64| {
+            excess
+                .extend(take_excess(&mut absent, share, cost).into_iter().map(|session| Excess { session, resource }));
+        };
+
+        // The share follows the free space and not the volume's size, or other files could leave too little for it.
+        let resources = self.broker.alarms().stats();
+        if let Some(free) = resources.disk_free {
+            let theirs: u64 = usage.values().map(|queue| queue.disk).sum();
+            apply("disk", free.saturating_add(theirs) / SPACE_DIVISOR, &|session| sum(session, |queue| queue.disk));
+        }
+        let memory = |session: &Absent| SESSION_MEMORY + sum(session, |queue| queue.memory);
+        apply("memory", resources.memory_limit / SPACE_DIVISOR, &memory);
+
+        // A virtual host's limit also bounds the number of its sessions, so a session without queues counts as one.
+        let view = self.broker.metadata().projections().load();
+        for vhost in view.vhosts() {
+            if let Some(limit) = vhost.max_queues.and_then(|limit| u64::try_from(limit).ok()) {
+                let is_here = |session: &Absent| session.record.vhost == *vhost.name;
+                let queues = |session: &Absent| if is_here(session) { session.queues.len().max(1) as u64 } else { 0 };
+                apply("max-queues", limit / QUEUES_DIVISOR, &queues);
+            }
+        }
+        if let Some(limit) = self.broker.config().limits.queues {
+            apply("cluster_queue_limit", limit as u64 / QUEUES_DIVISOR, &|session| session.queues.len() as u64);
+        }
+        excess
+    }
+
+    /// The usage of those queues that this node has, or has a replica of.
+    async fn local_usage(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Usage> {
+        let mut usage = BTreeMap::new();
+        // Ask in chunks, so that other work on this thread and on the queues' shards goes on in between.
+        for chunk in groups.chunks(256) {
+            usage.extend(self.broker.queues().inspect(chunk, |machine| Usage::of(&machine.stats())).await);
+            let classic = self.broker.classic().stats(Some(chunk));
+            usage.extend(classic.iter().map(|(group, stats)| (*group, Usage::of(stats))));
+            tokio::task::yield_now().await;
+        }
+        usage
+    }
+
+    /// Deletes a session with its queues, unless its record has changed. After a failure, the next check tries again.
+    async fn evict(&self, Excess { session, resource }: Excess) {
+        let Absent { record, away_ms, .. } = session;
+        let vhost = record.vhost.as_str();
+        let client_id = record.client_id.as_str();
+        let lines = self.writes_of(vhost);
+        let Some(_turn) = lines.expiring.turn_with_majority(self).await else { return };
+
+        let queues: Vec<Arc<QueueTarget>> = self.queues_of(vhost, client_id).into_iter().flatten().collect();
+        let mut writes = vec![record.require_unchanged(record.mod_revision), sessions::delete_record(&record)];
+        writes.extend(queues.iter().map(sessions::delete_queue));
+        match self.write(vhost, writes).await {
+            Ok(()) => {
+                self.broker.stats().totals::<MqttStats>().evicted_sessions.fetch_add(1, Relaxed);
+                let away_seconds = away_ms / 1000;
+                tracing::warn!(vhost, client_id, away_seconds, resource, "evicted a long-absent MQTT session");
+            }
+            Err(fault) => tracing::debug!(vhost, client_id, reason = fault.text, "MQTT session not evicted"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_sessions_go_first_but_not_for_one_that_is_too_large_or_if_they_cost_nothing() {
+        let mut newest_first = vec![4, 50, 3, 3, 1, 0, 2];
+        assert_eq!(take_excess(&mut newest_first, 10, |cost| *cost), [50, 1, 2]);
+        assert_eq!(newest_first, [4, 3, 3, 0]);
+    }
+}
