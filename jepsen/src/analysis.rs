@@ -394,6 +394,7 @@ fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'sta
         ]),
         "log" => vec![("offsets", crate::check::log::check(records)), failovers(false)],
         // A classic queue is unavailable while its node is down, and a crash may bring acknowledged messages back.
+        // Stored histories of 0.9 also have the workload `classic-fsync`.
         "classic" | "classic-fsync" | "backlog" => vec![("total-queue", queue_records::total_queue(records, faults))],
         "atomic-commit" | "plain-commit" => vec![("commits", commits::check(records)), failovers(false)],
         "shovel" => vec![("shovel", crate::check::shovel::check(records)), failovers(false)],

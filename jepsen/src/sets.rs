@@ -82,7 +82,7 @@ const CI: &[(&str, &str)] = &[
     ("--workload queue,meta-set,members --nemesis partition-random-node --rate 10 --time-limit 50", LONG_CUTS),
     ("--workload migrate,meta-set,queue --nemesis kill --rate 10 --time-limit 30", OFTEN),
     ("--workload classic --nemesis kill-all --rate 20 --time-limit 20 --calm 0", OFTEN),
-    ("--workload classic-fsync --nemesis power-loss-all --rate 20 --time-limit 20 --calm 0", OFTEN),
+    ("--workload classic --nemesis power-loss-all --rate 20 --time-limit 20 --calm 0", OFTEN),
     (
         "--workload queue-order,register-local,unique-create,meta-refs,flag-enable --nemesis kill --rate 10 --pipeline 8 --time-limit 30",
         OFTEN,
@@ -177,7 +177,8 @@ const CONTROLS: &[(&str, &str, &str)] = &[
     ),
     (
         "classic-no-fsync",
-        "--workload classic --nemesis power-loss-all --expect invalid:total-queue --rate 20 --time-limit 20 --calm 0",
+        "--workload classic --nemesis power-loss-all --node-setting classic_queue.fsync=false --expect invalid:total-queue \
+         --rate 20 --time-limit 20 --calm 0",
         OFTEN,
     ),
     (
@@ -215,7 +216,7 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("dead-letter", "clock", ""),
     ("dead-letter-once", "kill", ""),
     ("dead-letter-default", "kill", ""),
-    ("classic-fsync", "kill,power-loss", ""),
+    ("classic", "kill,power-loss", ""),
     ("log", "kill,power-loss", ""),
     ("sac", "clock", ""),
     ("sac", "kill,partition-random-node", ""),

@@ -332,7 +332,7 @@ impl Faults {
             // First, so that the sockets that close tell nobody.
             let others = (0..world.plan.nodes).filter(|other| *other != node).map(ip).chain([CLIENTS_IP]);
             others.for_each(|other| world.network.cut(ip(node), other));
-            if !world.plan.classic_fsync && world.nodes[node].borrow().status() != Status::Down {
+            if world.plan.turns_fsync_off && world.nodes[node].borrow().status() != Status::Down {
                 expose(world, node, Loss::Unsynced);
             }
             world.nodes[node].borrow_mut().kill(pick(&mut self.rng, &[Unsynced::Lost, Unsynced::Torn]));

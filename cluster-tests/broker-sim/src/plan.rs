@@ -52,7 +52,8 @@ pub struct Plan {
     pub stays_on_legacy_store: bool,
     /// A letter for each node's zone, or none.
     pub zones: &'static str,
-    pub classic_fsync: bool,
+    /// The configuration has `classic_queue.fsync = false`. Only then may a power loss take a confirmed message.
+    pub turns_fsync_off: bool,
     /// How often the kernel syncs all files.
     pub writeback_ms: u64,
     /// The size of segments, caches and log tails. `None`: as shipped.
@@ -211,7 +212,7 @@ impl Plan {
             partition_handling: None,
             stays_on_legacy_store: false,
             zones: "",
-            classic_fsync: rng.bool(),
+            turns_fsync_off: !rng.bool(),
             writeback_ms: pick(rng, &[1_000, 5_000, 30_000]),
             segment_bytes: pick(rng, &[None, Some(SMALLEST_SEGMENT_BYTES), Some(32 << 10)]),
             small_bounds: false,

@@ -37,6 +37,8 @@ pub struct UserQueue {
     pub named_replicas: Option<usize>,
     /// Whether it is a classic queue without mirrors, and so has no Raft log.
     pub is_plain_classic: bool,
+    /// Whether the nodes sync classic queues before they confirm, as they do unless the configuration turns that off.
+    pub syncs_classic: bool,
     /// What its owner lets it remove.
     pub limits: Limits,
     /// The number under which the history has the load on it, if it was loaded.
@@ -81,7 +83,7 @@ impl UserQueue {
         let happened =
             |names: &[&str]| faults.all.iter().any(|fault| names.iter().any(|name| fault.nemesis.starts_with(name)));
         let lost_its_disk = self.replicas < 3 && (happened(&["wipe"]) || !faults.departures.is_empty());
-        let lost_its_tail = self.is_plain_classic && happened(&["power-loss", "disk-"]);
+        let lost_its_tail = self.is_plain_classic && !self.syncs_classic && happened(&["power-loss", "disk-"]);
         let was_deleted = self.is_plain_classic && !self.durable && !faults.all.is_empty();
         lost_its_disk || lost_its_tail || was_deleted
     }

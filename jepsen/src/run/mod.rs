@@ -211,7 +211,9 @@ async fn on_host(
         return Err(Failure::Lacking("RabbitMQ nodes need network namespaces".to_owned()));
     }
 
-    if let Some(load) = definitions.as_ref().and_then(Definitions::new).filter(|_| program != Program::RabbitMq) {
+    let written: Vec<&String> = lines.iter().chain(&options.node_setting).collect();
+    let load = definitions.as_ref().and_then(|definitions| Definitions::new(definitions, &written));
+    if let Some(load) = load.filter(|_| program != Program::RabbitMq) {
         workloads.push(Arc::new(load));
     }
     workloads.push(Arc::new(Bystanders::new(options.nodes)));

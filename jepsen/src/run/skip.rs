@@ -11,18 +11,8 @@ const WARREN_ONLY: &str = "works with Warren only";
 /// Workloads that call the test service.
 const TEST_SERVICE_WORKLOADS: [&str; 3] = ["register", "register-local", "meta-append"];
 /// Workloads that use another protocol than AMQP 0-9-1, or Warren's own settings and commands.
-const WARREN_WORKLOADS: [&str; 10] = [
-    "amqp10",
-    "atomic-commit",
-    "classic-fsync",
-    "flag-enable",
-    "log",
-    "members",
-    "migrate",
-    "mqtt",
-    "mqtt-shared",
-    "shovel",
-];
+const WARREN_WORKLOADS: [&str; 9] =
+    ["amqp10", "atomic-commit", "flag-enable", "log", "members", "migrate", "mqtt", "mqtt-shared", "shovel"];
 /// Nemeses that use Warren's own commands, or rely on a node rejoining without its data.
 const WARREN_NEMESES: [&str; 6] = ["all", "leader-transfer", "member", "relocation", "rolling-upgrade", "wipe"];
 

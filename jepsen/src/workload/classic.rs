@@ -1,4 +1,4 @@
-//! Durable classic queues keep confirmed messages across a crash of their node.
+//! Durable classic queues keep confirmed messages across a crash or a power loss of their node.
 
 use std::sync::Arc;
 
@@ -20,34 +20,20 @@ const QUEUES: usize = 2;
 pub struct Classic {
     consumers: QueueWorkload,
     publisher: Publisher,
-    settings: Vec<String>,
 }
 
 impl Classic {
-    /// With default settings, under which confirmed messages survive `kill -9`.
     pub fn new(options: &Options) -> Self {
-        Self::with_settings("classic", Vec::new(), options)
-    }
-
-    /// With a sync before each confirm, so that they also survive power loss.
-    pub fn fsync(options: &Options) -> Self {
-        Self::with_settings("classic-fsync", vec!["classic_queue.fsync = true".to_owned()], options)
-    }
-
-    fn with_settings(workload: &'static str, settings: Vec<String>, options: &Options) -> Self {
+        let workload = "classic";
         let pipeline = options.pipeline.max(1);
         let publisher = Publisher { workload, queues: (0..QUEUES).collect(), pipeline, nack: Nack::SaysNothing };
-        Classic { consumers: QueueWorkload::with_queues(workload, 1, options), publisher, settings }
+        Classic { consumers: QueueWorkload::with_queues(workload, 1, options), publisher }
     }
 }
 
 impl Workload for Classic {
     fn name(&self) -> &'static str {
         self.consumers.name()
-    }
-
-    fn settings(&self) -> Vec<String> {
-        self.settings.clone()
     }
 
     fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {

@@ -126,9 +126,6 @@ const ALL: &[(&str, &str, Make)] = &[
     ("classic", "two durable classic queues, one consumed and one with a backlog", |options| {
         Arc::new(classic::Classic::new(options))
     }),
-    ("classic-fsync", "the same with classic_queue.fsync = true, for power loss", |options| {
-        Arc::new(classic::Classic::fsync(options))
-    }),
     ("mqtt", "MQTT sessions with QoS 1 and 2 that move between nodes", |_| Arc::new(mqtt::Mqtt::plain())),
     ("mqtt-shared", "the same with three members of a shared subscription", |_| Arc::new(mqtt::Mqtt::shared())),
     ("dead-letter", "messages that expire, are rejected or returned too often, and the queue they go to", |options| {

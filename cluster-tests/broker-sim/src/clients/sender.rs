@@ -80,8 +80,9 @@ impl Sender {
         }
     }
 
-    /// AMQP 1.0 and STOMP send only the priority and the TTL of `properties`.
+    /// AMQP 1.0 and STOMP send only the delivery mode, the priority and the TTL of `properties`.
     pub fn send(&mut self, id: u64, body: &Bytes, properties: &Properties) {
+        let durable = properties.delivery_mode.map(|mode| mode == 2);
         let priority = properties.priority;
         let ttl: Option<u32> = properties.expiration.as_ref().and_then(|ms| ms.parse().ok());
 
@@ -93,14 +94,17 @@ impl Sender {
             }
             Wire::Amqp10(client) => {
                 let mut message = BytesMut::new();
-                Header { durable: Some(true), priority, ttl, ..Header::default() }.encode(&mut message);
+                Header { durable, priority, ttl, ..Header::default() }.encode(&mut message);
                 Sections::begin_data(&mut message, body.len());
                 message.extend_from_slice(body);
                 client.send(0, &message);
             }
             Wire::Stomp(client) => {
                 let mut send = client.write("SEND");
-                send.header("destination", format!("/amq/queue/{}", self.queue)).header("persistent", "true");
+                send.header("destination", format!("/amq/queue/{}", self.queue));
+                if let Some(durable) = durable {
+                    send.header("persistent", durable.to_string());
+                }
                 if let Some(priority) = priority {
                     send.number("priority", priority);
                 }

@@ -12,7 +12,8 @@ use crate::system::now;
 pub enum Loss {
     /// It was in an unreplicated queue, on the disk that was lost.
     Disk,
-    /// It was in an unreplicated queue, and had not reached the disk when that lost power.
+    /// It was in an unreplicated queue, and had not reached the disk when that lost power. The plan must have turned
+    /// `classic_queue.fsync` off.
     Unsynced,
     /// It was dead-lettered with a written `at-most-once`, to an unreplicated queue whose node was gone, and a drop was
     /// counted just then.
@@ -66,7 +67,7 @@ impl History<'_> {
         let plan = &self.world.plan;
         let synced_at = (deleted_at + 1).next_multiple_of(plan.writeback_ms);
         let lost_power = |home: usize| self.health.had(&[Incident::PowerLoss], Some(home), rejected_at, synced_at);
-        !plan.classic_fsync
+        plan.turns_fsync_off
             && self.world.placements.homes(self.queue(0), rejected_at, deleted_at).into_iter().any(lost_power)
     }
 

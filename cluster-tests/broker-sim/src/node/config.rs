@@ -68,9 +68,12 @@ fn queue_settings(plan: &Plan) -> QueueSettings {
         member_placement_tag: (!plan.zones.is_empty()).then(|| ZONE_TAG.to_owned()),
         consumer_disconnected_timeout: timeout_ms.map(Duration::from_millis),
         dead_letter_retry: Duration::from_millis(plan.dead_letter_retry_ms),
-        classic_fsync: plan.classic_fsync,
         ..Default::default()
     };
+
+    if plan.turns_fsync_off {
+        queues.classic_fsync = false;
+    }
 
     // A small window makes an outbox take longer to drain than its queue takes to be deleted.
     if plan.workloads.contains(&Workload::Teardown) {

@@ -13,7 +13,7 @@ fn replicated(replicas: usize) -> UserQueue {
 }
 
 fn classic(durable: bool) -> UserQueue {
-    UserQueue { durable, is_plain_classic: true, ..replicated(1) }
+    UserQueue { durable, is_plain_classic: true, syncs_classic: true, ..replicated(1) }
 }
 
 /// The verdict and the number of losses if the queue's only message is missing after a fault, three seconds later.
@@ -34,7 +34,8 @@ fn a_loss_is_counted_and_fails_unless_the_queues_type_allows_it() {
     assert_eq!(loses(replicated(3), "power-loss"), (Validity::Invalid, 1));
     assert_eq!(loses(replicated(1), "power-loss"), (Validity::Invalid, 1));
     assert_eq!(loses(classic(true), "kill"), (Validity::Invalid, 1));
-    assert_eq!(loses(classic(true), "power-loss"), (Validity::Valid, 1));
+    assert_eq!(loses(classic(true), "power-loss"), (Validity::Invalid, 1));
+    assert_eq!(loses(UserQueue { syncs_classic: false, ..classic(true) }, "power-loss"), (Validity::Valid, 1));
     assert_eq!(loses(classic(false), "kill"), (Validity::Valid, 1));
     assert_eq!(loses(replicated(1), "wipe"), (Validity::Valid, 1));
 }

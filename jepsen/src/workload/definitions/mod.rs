@@ -41,15 +41,20 @@ const LOADED_FILE: &str = "loaded-queues.json";
 pub struct Definitions {
     /// The entries of the file's list `queues`.
     imported: Vec<Value>,
+    /// False if the user's settings turn `classic_queue.fsync` off.
+    syncs_classic: bool,
     /// The queues that get the load, by their numbers in the history. Known after the set-up.
     loaded: OnceLock<Vec<UserQueue>>,
 }
 
 impl Definitions {
-    /// The load for a file's queues, or `None` if it has none.
-    pub fn new(definitions: &Value) -> Option<Self> {
+    /// The load for a file's queues, or `None` if it has none. Of the user's `settings`, later lines win.
+    pub fn new(definitions: &Value, settings: &[&String]) -> Option<Self> {
         let imported = definitions["queues"].as_array().filter(|queues| !queues.is_empty())?;
-        Some(Definitions { imported: imported.clone(), loaded: OnceLock::new() })
+        let mut pairs = settings.iter().filter_map(|line| line.split_once('='));
+        let fsync = pairs.rfind(|(key, _)| key.trim() == "classic_queue.fsync");
+        let syncs_classic = fsync.is_none_or(|(_, value)| warren_config::value::boolean(value.trim()).unwrap_or(false));
+        Some(Definitions { imported: imported.clone(), syncs_classic, loaded: OnceLock::new() })
     }
 
     fn loaded(&self) -> &[UserQueue] {
@@ -59,6 +64,7 @@ impl Definitions {
     async fn prepare(&self, context: &Context) -> io::Result<()> {
         let node = context.cluster.node(0);
         let mut queues = survey::survey(node, context.options.nodes, &self.imported).await?;
+        queues.iter_mut().for_each(|queue| queue.syncs_classic = self.syncs_classic);
         context.note(LISTING, json!(queues));
         queues.retain(|queue| queue.load.is_some());
         queues.sort_by_key(|queue| queue.load);

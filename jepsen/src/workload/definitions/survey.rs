@@ -106,6 +106,7 @@ fn describe(vhost: &str, row: &Value) -> UserQueue {
         replicas: replicas(row),
         named_replicas: named.map(Vec::len),
         is_plain_classic: row["type"] == "classic" && !(is_mirrored && replicas(row) > 1),
+        syncs_classic: true,
         limits: limits(row),
         load: None,
         is_covered: false,
