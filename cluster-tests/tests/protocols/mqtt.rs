@@ -90,8 +90,13 @@ fn quorum_sessions_survive_the_loss_of_nodes() {
 fn a_durable_queue_keeps_and_syncs_the_messages_of_every_protocol() {
     let claim = PortBlock::new();
     let stomp = claim.amqp(0);
-    let mut nodes = Nodes::start_with(Setup::new().http(), 1, &format!("stomp.listeners.tcp.1 = 127.0.0.1:{stomp}"));
-    let extra = json!({"stomp": stomp, "http": nodes.cluster.http_port(0)});
+    let prometheus = claim.peer(0);
+    let lines = [
+        format!("stomp.listeners.tcp.1 = 127.0.0.1:{stomp}"),
+        format!("prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = {prometheus}"),
+    ];
+    let mut nodes = Nodes::start_with(Setup::new().http(), 1, &lines.join("\n"));
+    let extra = json!({"stomp": stomp, "prometheus": prometheus, "http": nodes.cluster.http_port(0)});
     nodes.pass("durability:hurries,durability:before_the_kill", &extra);
     nodes.cluster.flush();
     nodes.pass("durability:after_the_kill", &extra);

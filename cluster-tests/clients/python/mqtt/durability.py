@@ -3,9 +3,8 @@
 import socket
 import time
 
-import amqp10.case
 import pika
-from amqp10.raw import BODY, encode, make, section
+from amqp10.raw import BODY, Raw, encode, make, section
 from harness.api import expect
 
 from mqtt.case import Case, becomes, equal
@@ -28,6 +27,19 @@ KEPT = {
 TRANSIENT = [b"0-9-1 transient", b"1.0 transient", b"stomp transient", b"http transient", b"mqtt qos 0"]
 
 
+def open_amqp10(case: Case) -> Raw:
+    raw = Raw(case.port())
+    case.callback(raw.socket.close)
+    raw.login(case.vhost)
+    raw.begun = raw.begin()
+    return raw
+
+
+def syncs_so_far(case: Case) -> int:
+    page = expect(case.nodes[0]["extra"]["prometheus"], "GET", "/metrics", login="").text
+    return next(int(line.split()[1]) for line in page.splitlines() if line.startswith("rabbitmq_io_sync_ops_total"))
+
+
 def send_stomp(case: Case, messages: dict[str, str]) -> None:
     """Sends each body with its further headers, and waits for the receipts."""
     with socket.create_connection(("127.0.0.1", case.nodes[0]["extra"]["stomp"]), timeout=30) as connection:
@@ -47,7 +59,7 @@ def test_before_the_kill_every_protocol_publishes(case: Case) -> None:
     for name, mode in [("silent", None), ("transient", 1), ("persistent", 2)]:
         case.channel.basic_publish("", "kept", f"0-9-1 {name}", pika.BasicProperties(delivery_mode=mode))
 
-    raw = amqp10.case.Case.raw(case)
+    raw = open_amqp10(case)
     link = raw.sender(address)
     raw.publish(link, section(0x75, b"1.0 without a header"))
     for name, durable in [(b"silent", None), (b"transient", False), (b"persistent", True)]:
@@ -86,17 +98,17 @@ def test_only_a_confirm_or_a_commit_hurries_a_sync(case: Case) -> None:
     address = case.queue()
     plain, transactional = (case.channel.connection.channel() for _ in range(2))
     transactional.tx_select()
-    raw = amqp10.case.Case.raw(case)
+    raw = open_amqp10(case)
     link = raw.sender(address)
 
     def syncs_of(publish) -> tuple[int, float]:
         """The syncs for messages that arrive one by one, and the most that the timer can have made meanwhile."""
-        began, before, depth = time.monotonic(), case.metric("rabbitmq_io_sync_ops_total"), case.depth()
+        began, before, depth = time.monotonic(), syncs_so_far(case), case.depth()
         for number in range(1, count + 1):
             publish()
             while case.depth() < depth + number:
                 assert time.monotonic() - began < 120
-        return case.metric("rabbitmq_io_sync_ops_total") - before, 5 * (time.monotonic() - began) + 5
+        return syncs_so_far(case) - before, 5 * (time.monotonic() - began) + 5
 
     transient = pika.BasicProperties(delivery_mode=1)
     for publish in [

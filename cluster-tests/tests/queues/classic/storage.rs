@@ -29,7 +29,8 @@ fn an_orderly_restart_keeps_persistent_messages_their_flags_and_their_expiry() {
     let mut cluster = Cluster::start(1);
     let client = Client::of(&cluster[0]);
     let dead_letters = [("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text("expired"))];
-    client.declare("expiring", &[&dead_letters[..], &[("x-message-ttl", 500.into())]].concat());
+    // The stop must come before the expiry, because a dead letter that is on its way during a stop may be repeated.
+    client.declare("expiring", &[&dead_letters[..], &[("x-message-ttl", 5000.into())]].concat());
     client.declare("expired", &[]);
     client.declare("q", &[]);
     client.bind("q", "amq.fanout");
