@@ -4,7 +4,7 @@ import socket
 import time
 
 import pika
-from amqp10.raw import BODY, Raw, encode, make, section
+from amqp10.raw import BODY, SETTLED, TIMEOUT, Raw, encode, make, section
 from harness.api import expect
 
 from mqtt.case import Case, becomes, equal
@@ -99,21 +99,23 @@ def test_only_a_confirm_or_a_commit_hurries_a_sync(case: Case) -> None:
     plain, transactional = (case.channel.connection.channel() for _ in range(2))
     transactional.tx_select()
     raw = open_amqp10(case)
-    link = raw.sender(address)
+    link, presettled = raw.sender(address), raw.sender(address, mode=SETTLED)
 
     def syncs_of(publish) -> tuple[int, float]:
         """The syncs for messages that arrive one by one, and the most that the timer can have made meanwhile."""
         began, before, depth = time.monotonic(), syncs_so_far(case), case.depth()
         for number in range(1, count + 1):
             publish()
+            deadline = time.monotonic() + TIMEOUT
             while case.depth() < depth + number:
-                assert time.monotonic() - began < 120
+                assert time.monotonic() < deadline, number
         return syncs_so_far(case) - before, 5 * (time.monotonic() - began) + 5
 
     transient = pika.BasicProperties(delivery_mode=1)
     for publish in [
         lambda: plain.basic_publish("", "q", "x"),
-        lambda: raw.transfer(link, BODY, settled=True),
+        # Reading flushes the frame.
+        lambda: (raw.transfer(presettled, BODY, settled=True), raw.read(0)),
         lambda: case.channel.basic_publish("", "q", "x", transient),
     ]:
         syncs, by_timer = syncs_of(publish)
