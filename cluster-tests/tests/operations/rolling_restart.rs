@@ -341,10 +341,13 @@ fn a_release_that_cannot_take_over_restarts_no_node() {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "new").await.unwrap();
     });
-    wait_for("the queue's replicas", SOON, || {
-        let replicas = cluster[0].ctl_rows(&["versions"])?;
-        (replicas.iter().filter(|replica| replica["effective"] == 9).count() == 3).then_some(())
-    });
+    let wait_for_version = |version: u64| {
+        wait_for("the queue's replicas", SOON, || {
+            let replicas = cluster[0].ctl_rows(&["versions"])?;
+            (replicas.iter().filter(|replica| replica["effective"] == version).count() == 3).then_some(())
+        })
+    };
+    wait_for_version(9);
     cluster[0].ctl_ok(&["rolling_restart", "--dry-run"]);
     cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.10.0"]);
     assert_fails(&cluster[0], &[], 69, "release 0.9.0 cannot start, because warren_0.10.0 is enabled");
@@ -352,7 +355,8 @@ fn a_release_that_cannot_take_over_restarts_no_node() {
     // A limit that is set too late has the effect of an old release.
     install(&warren_binary(), &installed);
     add_line(&cluster[1], LIMIT);
-    assert_fails(&cluster[0], &[], 69, "machine version 9, and it would offer only 8");
+    wait_for_version(10);
+    assert_fails(&cluster[0], &[], 69, "machine version 10, and it would offer only 8");
     assert_eq!(boots(&cluster), [1, 1, 1]);
 
     // A supervisor makes no check, so the next plan has to name the node.

@@ -205,6 +205,12 @@ pub trait StateMachine: Send + 'static {
         *self.supported().start()
     }
 
+    /// The newest version to which a leader raises its group for now. A group that has reached it may hibernate, so
+    /// whoever lifts this limit must wake the group.
+    fn newest_allowed(&self) -> MachineVersion {
+        *self.supported().end()
+    }
+
     /// Ready leader only: all members support a higher version. Returns whether the group may move to it now. A machine
     /// that declines is asked again, and its group does not hibernate meanwhile.
     fn may_upgrade(&self) -> bool {

@@ -11,7 +11,7 @@ use warren_cluster::membership::{callers, contacts, removal, voters};
 use warren_cluster::metadata::leader_watch;
 use warren_proto::ids::GroupId;
 use warren_queue_host::dead_letter::DeletedQueueNames;
-use warren_queue_host::queue::{key_eviction, policies};
+use warren_queue_host::queue::{key_eviction, policies, versions};
 use warren_queue_host::symptoms::UnroutableCleanup;
 
 use super::queues::QueueReports;
@@ -91,6 +91,8 @@ pub(super) fn spawn(
 
     let state = (Arc::clone(&broker.hosts), Arc::clone(broker.replicas.may_grow()));
     tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));
+    let state = (Arc::clone(&broker.hosts), Arc::clone(&broker.flags));
+    tasks.spawn("machine versions", state, |(hosts, flags)| versions::raise_when_allowed(hosts, flags));
     let state = (Arc::clone(&broker.hosts), broker.transport.clone());
     tasks.spawn("key eviction", state, |(hosts, transport)| key_eviction::run(hosts, transport));
     broker.metadata.observe(Arc::new(DeletedQueueNames(Arc::clone(&broker.sessions))));

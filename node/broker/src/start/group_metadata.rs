@@ -2,16 +2,19 @@
 
 use std::sync::Arc;
 
+use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::{Authority, Metadata};
 use warren_cluster::policy::QuorumSettings;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
 use warren_queue_host::queue::group::GroupMetadata;
+use warren_queue_host::queue::versions;
 
 use crate::forget::Unreachable;
 
 pub(super) struct NodeMetadata {
     pub metadata: Metadata,
+    pub flags: Arc<FeatureFlags>,
     /// Whether the node's configuration sets a timeout for disconnected consumers.
     pub has_timeout_key: bool,
     pub unreachable: Arc<Unreachable>,
@@ -22,6 +25,10 @@ impl GroupMetadata for NodeMetadata {
         // A node that is starting may know of no nodes yet. Version 0 means that a node has recorded none.
         let recorded = self.metadata.nodes().into_iter().map(|node| node.machine_version).filter(|known| *known > 0);
         recorded.min().is_some_and(|lowest| lowest >= version.0)
+    }
+
+    fn newest_version(&self) -> MachineVersion {
+        versions::newest_allowed(&self.flags)
     }
 
     fn is_deleted(&self, group: GroupId) -> bool {

@@ -55,6 +55,7 @@ pub(super) fn start_hosts(
 
     let group_metadata = NodeMetadata {
         metadata: metadata.clone(),
+        flags: Arc::clone(&boot.flags),
         has_timeout_key: config.queues.consumer_disconnected_timeout.is_some(),
         unreachable: Arc::clone(&unreachable),
     };

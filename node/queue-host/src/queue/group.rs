@@ -133,11 +133,15 @@ impl StateMachine for QuorumMachine {
         OLDEST_SERVED
     }
 
+    fn newest_allowed(&self) -> MachineVersion {
+        self.replica.context.newest_allowed()
+    }
+
     fn may_upgrade(&self) -> bool {
         let context = &self.replica.context;
         // Upgrade a mirrored queue only once all nodes support the new version, not just its members. A policy may add
         // a mirror on any node at any time, and a machine version cannot be lowered.
-        self.replica.kind() != QueueKind::Classic || context.metadata.all_nodes_support(*context.supported.end())
+        self.replica.kind() != QueueKind::Classic || context.metadata.all_nodes_support(context.newest_allowed())
     }
 
     fn prepare(&mut self, request: GroupRequest, out: &mut BatchBuilder, cx: &GroupCx<'_>) {

@@ -7,7 +7,7 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Delta, Queue, QueueKind};
 use warren_proto::ids::{GroupId, Incarnation, MachineVersion, NodeId};
-use warren_queues::quorum::{LATEST, Overflow};
+use warren_queues::quorum::{MV9, Overflow};
 use warren_raft::driver::{GroupSpec, GroupStatus, OpenError};
 use warren_raft::log_store::{Member, MemberRole};
 use warren_raft::runtime::{CreateError, Host, HostError};
@@ -86,7 +86,8 @@ impl QueueHosts {
             me,
             members,
             version: match queue.machine_version {
-                0 => LATEST,
+                // Every founding member must choose the same version, so this cannot depend on a feature flag.
+                0 => MV9,
                 version => MachineVersion(version),
             },
             init: init.clone(),

@@ -117,6 +117,10 @@ impl StateMachine for GroupMachine {
         forward!(self.oldest_served())
     }
 
+    fn newest_allowed(&self) -> MachineVersion {
+        forward!(self.newest_allowed())
+    }
+
     fn may_upgrade(&self) -> bool {
         forward!(self.may_upgrade())
     }

@@ -24,6 +24,7 @@ mod room;
 pub mod scan;
 mod stream;
 pub mod unattended;
+pub mod versions;
 
 pub use crate::queue_rpc::{protocol, queue_transport};
 pub use heads::Head;

@@ -363,6 +363,10 @@ impl<M: Content> StateMachine for Member<M> {
         self.machine.oldest_served()
     }
 
+    fn newest_allowed(&self) -> MachineVersion {
+        self.machine.newest_allowed()
+    }
+
     fn may_upgrade(&self) -> bool {
         self.is_passive() || self.machine.may_upgrade()
     }

@@ -9,6 +9,7 @@ use warren_metastore::records::{Definition, Member, Queue, QueueKind, SessionOwn
 use warren_proto::ids::{Incarnation, MemberUid, NodeId};
 use warren_proto::table::FieldTable;
 use warren_queue_host::capabilities::Capabilities;
+use warren_queue_host::queue::versions;
 use warren_queues::quorum::OLDEST_SERVED;
 
 use super::QueueSpec;
@@ -157,11 +158,12 @@ impl Topology {
             .collect()
     }
 
-    /// The machine version that a new group begins with: the newest one that all of its members' nodes support.
+    /// The machine version that a new group begins with: the newest one that all of its members' nodes support, and
+    /// that the feature flags allow.
     fn version_for(&self, members: &[Member]) -> u16 {
         let nodes = self.metadata.nodes();
         let supported = |node| nodes.iter().find(|n| n.id == node).map_or(0, |n| n.machine_version);
         let newest = members.iter().map(|m| supported(m.node)).min().unwrap_or_default();
-        newest.clamp(OLDEST_SERVED.0, self.config.queues.machine_version.0)
+        newest.min(versions::newest_allowed(&self.flags).0).clamp(OLDEST_SERVED.0, self.config.queues.machine_version.0)
     }
 }

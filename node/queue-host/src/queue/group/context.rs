@@ -46,6 +46,13 @@ pub struct GroupContext {
     pub standby: Arc<StandbyContext>,
 }
 
+impl GroupContext {
+    /// The newest machine version that this node supports and the cluster's feature flags allow.
+    pub fn newest_allowed(&self) -> MachineVersion {
+        self.metadata.newest_version().min(*self.supported.end())
+    }
+}
+
 /// What a member asks of its node's metadata. No method blocks.
 ///
 /// Nodes may answer differently. So an answer can decide what a leader appends or replies, but never what an entry does
@@ -53,6 +60,9 @@ pub struct GroupContext {
 pub trait GroupMetadata: Send + Sync {
     /// Whether every node of the cluster supports a machine version.
     fn all_nodes_support(&self, version: MachineVersion) -> bool;
+
+    /// The newest machine version that the cluster's feature flags allow.
+    fn newest_version(&self) -> MachineVersion;
 
     /// Whether the group's queue is gone.
     fn is_deleted(&self, group: GroupId) -> bool;

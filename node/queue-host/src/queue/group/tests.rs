@@ -37,6 +37,10 @@ impl GroupMetadata for FakeMetadata {
         true
     }
 
+    fn newest_version(&self) -> MachineVersion {
+        *SUPPORTED.end()
+    }
+
     fn is_deleted(&self, _: GroupId) -> bool {
         false
     }

@@ -134,6 +134,10 @@ impl StateMachine for StreamMachine {
         self.context.supported.clone()
     }
 
+    fn newest_allowed(&self) -> MachineVersion {
+        self.context.newest_allowed()
+    }
+
     fn prepare(&mut self, request: GroupRequest, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         if self.leader.config.is_none() {
             self.configure(out, cx);

@@ -43,7 +43,7 @@ impl MemberVersions {
     }
 
     /// The version that a ready leader is to raise its group to: the oldest that its machine serves, or else the newest
-    /// that all members are known to support. `appended` is the version at the end of its log.
+    /// that it allows and all members are known to support. `appended` is the version at the end of its log.
     pub fn target(&self, replica: &Replica<impl StateMachine>, appended: MachineVersion) -> Option<MachineVersion> {
         if replica.role != Role::Leader || replica.raw.raft.lead_transferee.is_some() {
             return None;
@@ -58,7 +58,7 @@ impl MemberVersions {
 
         let own = replica.state.supported();
         let mut lowest = own.start().0;
-        let mut highest = own.end().0;
+        let mut highest = own.end().0.min(replica.state.machine.newest_allowed().0);
         for member in replica.state.membership.members.iter().filter(|m| m.uid != replica.me) {
             let (min, max) = self.of(member.uid)?;
             lowest = lowest.max(min);
@@ -89,5 +89,19 @@ mod tests {
         versions.note(3, 1, 3);
         assert_eq!(versions.target(&replica, MachineVersion(1)), Some(MachineVersion(2)));
         assert_eq!(versions.target(&replica, MachineVersion(2)), None);
+    }
+
+    #[test]
+    fn the_version_is_raised_only_as_far_as_the_machine_allows() {
+        let (mut replica, _) = fixture::leader();
+        replica.state.machine.supported = MachineVersion(1)..=MachineVersion(3);
+        let mut versions = MemberVersions::default();
+        versions.note(2, 1, 3);
+        versions.note(3, 1, 3);
+
+        for (allowed, target) in [(1, None), (2, Some(2)), (4, Some(3))] {
+            replica.state.machine.allowed = MachineVersion(allowed);
+            assert_eq!(versions.target(&replica, MachineVersion(1)), target.map(MachineVersion));
+        }
     }
 }

@@ -31,6 +31,7 @@ pub enum Ask {
 
 pub struct TestMachine {
     pub supported: RangeInclusive<MachineVersion>,
+    pub allowed: MachineVersion,
     /// (value, log index) of what was pushed and not popped.
     pub waiting: VecDeque<(u64, u64)>,
     pub digest: u64,
@@ -53,6 +54,7 @@ impl TestMachine {
     pub fn new(max: u16) -> Self {
         TestMachine {
             supported: MachineVersion(1)..=MachineVersion(max),
+            allowed: MachineVersion(u16::MAX),
             waiting: VecDeque::new(),
             digest: 0,
             pushed: 0,
@@ -74,6 +76,10 @@ impl StateMachine for TestMachine {
 
     fn supported(&self) -> RangeInclusive<MachineVersion> {
         self.supported.clone()
+    }
+
+    fn newest_allowed(&self) -> MachineVersion {
+        self.allowed
     }
 
     fn applies_unsynced(&self) -> bool {
