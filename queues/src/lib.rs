@@ -48,6 +48,7 @@ mod consumers;
 mod credit;
 mod defect;
 mod drops;
+mod early_expiry;
 mod effects;
 mod enqueuer;
 mod inventory;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use crate::selection::{Page, Selection};
+use crate::selection::{Page, Selection, count_steps};
 use crate::wire::{DecodeError, Reader, put_varint, put_zigzag};
 
 /// Bytes of one chunk of a [`Packed`] list.
@@ -173,6 +173,13 @@ impl Packed {
         before(positions.start).saturating_sub(1)..before(positions.end)
     }
 
+    /// The entries with these positions, which must ascend in the list.
+    pub fn range(&self, positions: Range<u64>) -> impl Iterator<Item = Entry> {
+        let packed = self.chunks_with(&positions).flat_map(|at| self.entries_of(at));
+        let all = self.front.into_iter().chain(packed).inspect(|_| count_steps(1));
+        all.filter(move |entry| positions.contains(&entry.position))
+    }
+
     /// Offers its entries to a page. Positions must ascend in the list.
     pub fn fill(&self, page: &mut Page<Entry>) {
         let packed = self.chunks_with(&page.ids).flat_map(|at| self.entries_of(at));
@@ -189,6 +196,12 @@ impl Packed {
         // Visit the chunks from the back, so that removing one does not shift the indexes that are still to be visited.
         for at in self.chunks_with(&selection.span()).rev() {
             let mut before = self.chunks[at].base;
+            let last = self.chunks.get(at + 1).map_or(u64::MAX, |next| next.base.position);
+            let later = selection.ids().partition_point(|position| *position <= before.position);
+            if selection.ids().get(later).is_none_or(|position| *position > last) {
+                continue;
+            }
+
             let mut bytes = Vec::new();
             for entry in self.entries_of(at) {
                 match selection.contains(entry.position) {

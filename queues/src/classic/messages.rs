@@ -2,7 +2,11 @@
 
 use super::entry::{Entry, Packed};
 use super::returned::Returned;
+use crate::early_expiry::{ExpiryBounds, LatestExpiry, sweep_cutoff, sweep_time};
 use crate::selection::{Page, Selection};
+
+/// The positions that share a bound on their expiry times: about as many as one packed chunk holds.
+const STRETCH: u64 = 1024;
 
 /// A number of messages, and the bytes of their bodies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -47,6 +51,9 @@ struct Band {
     fresh: Packed,
     /// The position behind the last message that was marked as redelivered while it was fresh.
     marked_end: u64,
+    latest: LatestExpiry,
+    /// Covers the requeued messages, and the fresh ones that expire before a fresh one ahead of them.
+    early: ExpiryBounds,
 }
 
 impl Band {
@@ -54,15 +61,50 @@ impl Band {
         if entry.redelivered {
             self.marked_end = entry.position + 1;
         }
+        if self.latest.append(entry.position, entry.expires_at_ms, self.fresh.front().map(|head| head.position)) {
+            self.mark(&entry);
+        }
         self.fresh.push(entry);
+    }
+
+    fn insert_returned(&mut self, entry: Entry) {
+        if entry.expires_at_ms != Entry::NEVER {
+            self.mark(&entry);
+        }
+        self.returned.insert(entry);
+    }
+
+    fn mark(&mut self, entry: &Entry) {
+        let lowest = self.heads().map(|head| head.position).min().unwrap_or(entry.position);
+        self.early.mark(entry.position - entry.position % STRETCH, entry.position, entry.expires_at_ms, lowest);
+    }
+
+    /// The first requeued message and the first fresh one.
+    fn heads(&self) -> impl Iterator<Item = &Entry> {
+        self.returned.front().into_iter().chain(self.fresh.front())
     }
 
     fn front(&self) -> Option<&Entry> {
         self.returned.front().or(self.fresh.front())
     }
 
-    fn pop(&mut self) -> Option<Entry> {
-        self.returned.pop().or_else(|| self.fresh.pop())
+    fn pop_if(&mut self, wanted: impl Fn(&Entry) -> bool) -> Option<Entry> {
+        if self.returned.front().is_some_and(&wanted) {
+            return self.returned.pop();
+        }
+        if self.fresh.front().is_some_and(&wanted) { self.fresh.pop() } else { None }
+    }
+
+    /// Removes up to `limit` marked messages that expire by `cutoff_ms`.
+    fn sweep(&mut self, cutoff_ms: u64, limit: usize, expired: &mut Vec<Entry>) {
+        let selection = self.early.sweep(cutoff_ms, limit, |positions| {
+            let entries = self.returned.range(positions.clone()).chain(self.fresh.range(positions));
+            entries.map(|entry| (entry.position, entry.expires_at_ms))
+        });
+        if !selection.ids().is_empty() {
+            self.returned.delete(&selection, expired);
+            self.fresh.delete(&selection, expired);
+        }
     }
 }
 
@@ -101,7 +143,7 @@ impl Messages {
     pub fn restore_ready(&mut self, entry: Entry) {
         let band = self.admit(&entry);
         // A message that was marked as redelivered when it was published keeps its place among the fresh ones.
-        if entry.redelivered && band.fresh.front().is_none() { band.returned.insert(entry) } else { band.push(entry) }
+        if entry.redelivered && band.fresh.front().is_none() { band.insert_returned(entry) } else { band.push(entry) }
     }
 
     /// Counts a message that a consumer got from another machine.
@@ -119,9 +161,9 @@ impl Messages {
         &mut self.bands[at]
     }
 
-    /// Removes the head of the highest priority whose head is `wanted`.
+    /// Removes the first head that is `wanted`. Each priority has one of its requeued and one of its fresh messages.
     pub fn pop_if(&mut self, wanted: impl Fn(&Entry) -> bool) -> Option<Entry> {
-        let entry = self.bands.iter_mut().find(|band| band.front().is_some_and(&wanted))?.pop()?;
+        let entry = self.bands.iter_mut().find_map(|band| band.pop_if(&wanted))?;
         self.totals.ready.count(-1, &entry);
         Some(entry)
     }
@@ -153,7 +195,7 @@ impl Messages {
     /// A held message returns to its position as it is, without a mark.
     pub fn put_back(&mut self, entry: Entry) {
         self.release(&entry);
-        self.admit(&entry).returned.insert(entry);
+        self.admit(&entry).insert_returned(entry);
     }
 
     /// Offers the ready messages to a page.
@@ -180,9 +222,29 @@ impl Messages {
         self.bands.iter().filter_map(Band::front).map(|entry| entry.position).min()
     }
 
-    /// When the first head expires.
+    /// Removes up to `limit` expired messages from behind the heads, in the order of their expiry.
+    pub fn take_swept(&mut self, now_ms: u64, limit: usize) -> Vec<Entry> {
+        let mut expired = Vec::new();
+        let ready = self.ready();
+        for band in &mut self.bands {
+            if band.early.earliest_ms().is_some_and(|earliest_ms| earliest_ms <= sweep_cutoff(now_ms, ready)) {
+                band.sweep(sweep_cutoff(now_ms, ready), limit - expired.len(), &mut expired);
+            }
+        }
+
+        expired.sort_unstable_by_key(|entry| (entry.expires_at_ms, entry.position));
+        expired.iter().for_each(|entry| self.totals.ready.count(-1, entry));
+        expired
+    }
+
+    /// When the first head expires, or a sweep may find a message.
     pub fn next_expiry(&self) -> u64 {
-        self.bands.iter().filter_map(Band::front).map(|entry| entry.expires_at_ms).min().unwrap_or(Entry::NEVER)
+        if self.totals.ready.expiring == 0 {
+            return Entry::NEVER;
+        }
+        let heads = self.bands.iter().flat_map(Band::heads).map(|entry| entry.expires_at_ms);
+        let early = self.bands.iter().filter_map(|band| band.early.earliest_ms());
+        heads.chain(early.map(|expiry_ms| sweep_time(expiry_ms, self.ready()))).min().unwrap_or(Entry::NEVER)
     }
 
     /// Ready messages in the order in which they will leave.

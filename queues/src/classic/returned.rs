@@ -4,6 +4,7 @@
 //! are in a map, which is packed into a sorted run whenever it is full, and the runs are merged as they are read.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::entry::{Entry, Packed};
 use crate::selection::{Page, Selection, count_steps};
@@ -66,6 +67,12 @@ impl Returned {
     pub fn fill(&self, page: &mut Page<Entry>) {
         self.runs.values().for_each(|run| run.fill(page));
         page.offer_ascending(self.loose.range(page.ids.start..).map(|(_, entry)| *entry), |entry| entry.position);
+    }
+
+    /// The entries with these positions, in no order.
+    pub fn range(&self, positions: Range<u64>) -> impl Iterator<Item = Entry> {
+        let loose = self.loose.range(positions.clone()).map(|(_, entry)| *entry);
+        self.runs.range(..positions.end).flat_map(move |(_, run)| run.range(positions.clone())).chain(loose)
     }
 
     /// Moves the selected entries to `deleted`.

@@ -7,6 +7,9 @@ use super::state::Machine;
 use crate::msg_ids::MsgIds;
 use crate::quorum::DeadReason;
 
+/// Expired messages that are unpacked at once, which bounds the memory of a sweep.
+const SWEEP_BATCH: usize = 16_384;
+
 impl Machine {
     /// The queue is in use: its expiry counts from now.
     pub fn renew(&mut self, now_ms: u64) {
@@ -26,9 +29,19 @@ impl Machine {
         (due != u64::MAX).then_some(due).into_iter().chain(sweep).min()
     }
 
-    /// Takes expired messages from the head of every priority.
+    /// Dead-letters the expired messages: those at the heads, and then those behind them.
     pub(super) fn expire(&mut self, now_ms: u64, fx: &mut Events) {
-        self.expire_if(|entry| entry.expires_at_ms <= now_ms, fx);
+        loop {
+            self.expire_if(|entry| entry.expires_at_ms <= now_ms, fx);
+            let expired = self.messages.take_swept(now_ms, SWEEP_BATCH);
+            if expired.is_empty() {
+                return;
+            }
+            for entry in expired {
+                self.drops.count_expiry();
+                self.departures.dead_letter(&self.config, DeadReason::Expired, entry, fx);
+            }
+        }
     }
 
     pub(super) fn expire_if(&mut self, expired: impl Fn(&Entry) -> bool, fx: &mut Events) {

@@ -60,9 +60,9 @@ class Client:
 def message_ttl(c):
     dead = c.queue("expired")
     queue = c.queue("own-ttl", dead)
-    c.publish(queue, "a", expiration="400")
+    c.publish(queue, "a", expiration="3600000")
     c.publish(queue, "b", expiration="1")
-    c.expect("a short TTL waits behind a long one", dead, "ab", "expired")
+    c.expect("a short TTL ends behind a long one", dead, "b", "expired")
     queue = c.queue("queue-ttl", dead, message_ttl=50)
     c.publish(queue, "c", expiration="3600000")
     properties = c.get(dead)[1]

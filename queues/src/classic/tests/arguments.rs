@@ -76,14 +76,72 @@ fn priorities_are_strict_and_capped_and_a_requeued_message_keeps_its_own() {
 }
 
 #[test]
-fn a_message_expires_at_the_head_and_never_early() {
+fn a_message_expires_at_its_deadline_and_never_early() {
     let mut h = Host::new(Config { message_ttl_ms: Some(100), ..Config::default() });
     h.publish(1, None, Some(500));
     h.publish(1, None, Some(10));
-    h.at(100);
-    assert_eq!((h.dead(), h.machine.next_timer()), (vec![], Some(101)));
+    h.at(10);
+    assert_eq!((h.dead(), h.machine.next_timer()), (vec![], Some(11)));
+    h.at(11);
+    assert_eq!((h.dead(), h.machine.next_timer()), (vec![(Expired, 1)], Some(101)));
     h.at(101);
-    assert_eq!((h.dead(), h.machine.next_timer()), (vec![(Expired, 0), (Expired, 1)], None));
+    assert_eq!((h.dead(), h.machine.next_timer()), (vec![(Expired, 0)], None));
+}
+
+/// Publishes without a look at the whole state.
+fn publish_unchecked(h: &mut Host, ttl_ms: Option<u64>) {
+    h.machine.publish(h.now_ms, None, Content::default(), &Attributes { ttl_ms, ..Attributes::default() }, &mut h.fx);
+    h.machine.advance(h.now_ms, &mut h.fx);
+}
+
+#[test]
+fn a_queue_with_one_ttl_is_never_searched() {
+    let mut h = Host::new(Config { message_ttl_ms: Some(100), ..Config::default() });
+    crate::selection::STEPS.set(0);
+    for number in 0..30_000 {
+        h.now_ms = number / 100;
+        publish_unchecked(&mut h, None);
+    }
+    assert_eq!((h.machine.overview().ready, crate::selection::STEPS.get()), (10_100, 0));
+}
+
+#[test]
+fn a_long_backlog_with_mixed_ttls_keeps_exactly_its_live_messages() {
+    let ttl_ms = |position: u64| Some(position * 7919 % 1000).filter(|_| !position.is_multiple_of(3));
+    let mut h = Host::new(Config::default());
+    (0..30_000).for_each(|position| publish_unchecked(&mut h, ttl_ms(position)));
+
+    // These times are multiples of the interval between sweeps.
+    for now_ms in [16, 512, 1008] {
+        h.at(now_ms);
+        let live = (0..30_000).filter(|position| ttl_ms(*position).is_none_or(|ttl_ms| ttl_ms >= now_ms));
+        assert!(h.machine.peek().map(|entry| entry.position).eq(live));
+    }
+}
+
+proptest! {
+    #[test]
+    fn no_expired_message_stays_ready_and_no_timer_is_late(steps in prop::collection::vec((0..8_u8, 0..60_u64), 1..150)) {
+        let mut h = Host::new(Config { max_priority: 1, ..Config::default() });
+        let mut deadlines = Vec::new();
+        for (kind, number) in steps {
+            match kind {
+                0..4 => {
+                    let ttl_ms = (number < 50).then_some(number + 1);
+                    h.publish(1, Some(kind / 3), ttl_ms);
+                    deadlines.push(ttl_ms.map_or(u64::MAX, |ttl_ms| h.now_ms + ttl_ms + 1));
+                }
+                4 => _ = h.attach(plain(&consumer(1, "c"), 1 + number as u32 % 5)),
+                5 => _ = h.act(|m, now, fx| m.remove(now, &consumer(1, "c").into(), fx)),
+                _ => h.at(h.now_ms + number / 4),
+            }
+
+            prop_assert!(h.dead().iter().all(|(_, position)| deadlines[*position as usize] <= h.now_ms));
+            let first = h.machine.peek().map(|entry| deadlines[entry.position as usize]).min().unwrap_or(u64::MAX);
+            let timer = h.machine.next_timer().unwrap_or(u64::MAX);
+            prop_assert!(h.now_ms < timer && timer <= first, "{timer} for {first} at {}", h.now_ms);
+        }
+    }
 }
 
 #[test]
