@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lapin::options::{
     BasicGetOptions, BasicPublishOptions, BasicRejectOptions, ExchangeDeclareOptions, QueueBindOptions,
-    QueueDeclareOptions,
+    QueueDeclareOptions, QueuePurgeOptions,
 };
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, ExchangeKind};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use warren_cluster_tests::{Cluster, Node, Stop, amqp, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
-/// Deliveries of a message that is rejected again and again, where nothing else is set.
+/// Deliveries of a message that is rejected again and again, until it pauses in a queue without a limit.
 const BY_DEFAULT: usize = 21;
 
 fn runtime() -> tokio::runtime::Runtime {
@@ -26,8 +26,9 @@ async fn deliveries(channel: &Channel, queue: &str) -> usize {
     while let Some(message) = channel.basic_get(queue.into(), BasicGetOptions::default()).await.unwrap() {
         count += 1;
         message.acker.reject(BasicRejectOptions { requeue: true }).await.unwrap();
-        assert!(count < 100, "it is dropped at some time");
+        assert!(count < 100, "it is dropped or pauses at some time");
     }
+    channel.queue_purge(queue.into(), QueuePurgeOptions::default()).await.unwrap();
     count
 }
 

@@ -6,6 +6,7 @@ mod classic_queues;
 pub mod gates;
 pub mod message_safety;
 mod outbox;
+mod poison;
 mod queue_actions;
 mod quorum_queues;
 mod redeclared_queues;

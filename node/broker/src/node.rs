@@ -410,6 +410,11 @@ impl Broker {
         &self.hosts.groups.takeovers
     }
 
+    /// The queues with poison messages that this node leads.
+    pub fn poisoned_queues(&self) -> &warren_queue_host::symptoms::PoisonedQueues {
+        &self.hosts.groups.poisoned
+    }
+
     /// All messages that a queue has now, without consuming them. `None` unless it runs here.
     #[warren_env::boxed]
     pub async fn scan_local(&self, queue: &QueueTarget) -> Option<Scan> {

@@ -2,7 +2,7 @@
 
 use warren_proto::ids::{Reference, SessionRef};
 
-use super::messages::When;
+use super::messages::{Message, When};
 use super::state::Queue;
 use crate::ConsumerKey;
 use crate::backlog::{Arrival, Depth, OldestDelivery, Outlook, SEARCH_DEPTH};
@@ -17,20 +17,24 @@ impl Queue {
     /// Counts the expiry times and failed deliveries that may get messages dead-lettered later. This reads each message
     /// outside the packed bands, so it is too slow for listings.
     pub fn outlook(&self) -> Outlook {
-        let gates = || self.messages.gates().into_iter();
-        let not_ready = || {
-            let held = self.consumers.iter().flat_map(|consumer| consumer.held.iter()).map(|(_, message)| message);
-            held.chain(self.messages.delayed().values()).chain(gates().flat_map(|gates| gates.optional.fair.messages()))
-        };
-
-        let pending = gates().flat_map(|gates| gates.never_ready()).map(|pending| pending.expiry);
-        let expiries = not_ready().map(|message| message.expiry).chain(pending);
+        let pending = self.messages.gates().into_iter().flat_map(|gates| gates.never_ready());
+        let expiries = self.not_ready().map(|message| message.expiry).chain(pending.map(|pending| pending.expiry));
         let expiring = self.messages.expiring() + expiries.filter(|expiry| *expiry != When::NEVER).count() as u64;
+        Outlook { expiring, most_failures: self.unpacked().map(|message| message.delivery_count).max().unwrap_or(0) }
+    }
 
+    /// The messages that are held, wait for a retry, or are blocked in a fair group.
+    fn not_ready(&self) -> impl Iterator<Item = &Message> {
+        let held = self.consumers.iter().flat_map(|consumer| consumer.held.iter()).map(|(_, message)| message);
+        let blocked = self.messages.gates().into_iter().flat_map(|gates| gates.optional.fair.messages());
+        held.chain(self.messages.delayed().values()).chain(blocked)
+    }
+
+    /// All messages that may have been delivered before.
+    pub(super) fn unpacked(&self) -> impl Iterator<Item = &Message> {
         let admitted = self.messages.bands().admitted().map(|(.., message)| message);
-        let blocked = gates().flat_map(|gates| gates.groups.requeued.values());
-        let delivered = not_ready().chain(self.messages.returns().iter()).chain(admitted).chain(blocked);
-        Outlook { expiring, most_failures: delivered.map(|message| message.delivery_count).max().unwrap_or(0) }
+        let blocked = self.messages.gates().into_iter().flat_map(|gates| gates.groups.requeued.values());
+        self.not_ready().chain(self.messages.returns().iter()).chain(admitted).chain(blocked)
     }
 
     /// The arrival of the oldest message that is ready or unacknowledged.

@@ -5,7 +5,7 @@ use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
 
 use super::config::{Config, PriorityMode};
 use super::effects::TimerKey;
-use super::version::{MV1, MV2, MV3};
+use super::version::{MV1, MV2, MV3, MV10};
 use crate::consumer::{ConsumerId, ConsumerMeta, ConsumerRef};
 use crate::enqueuer::Origin;
 use crate::message::StoredMessage;
@@ -257,6 +257,7 @@ impl Command {
     /// both: version 1 counts it as a plain one.
     pub fn min_version(&self) -> MachineVersion {
         match self {
+            Command::UpdateConfig(config) if config.keeps_poison => MV10,
             Command::Timeout(TimerKey::ConsumerDisconnected(_) | TimerKey::ConsumerDeadlines)
             | Command::DelayedRetryNow { .. } => MV2,
             Command::PurgeOnce { .. }

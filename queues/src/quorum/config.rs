@@ -1,11 +1,18 @@
 //! A quorum queue's configuration, as its arguments and policies set it.
 
+use warren_proto::ids::MachineVersion;
+
+use super::version::MV10;
+
 /// A queue's effective configuration. Every member must start from the same one; later changes come through the log
 /// ([`Command::UpdateConfig`](super::Command::UpdateConfig)).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// A returned message leaves the queue when its count exceeds this; `None` = never.
     pub delivery_limit: Option<u32>,
+    /// Takes the place of the default delivery limit in a queue without a dead-letter exchange. A message that has failed
+    /// more often stays, waits a moment after each failure, and then goes behind the ready messages. From version 10.
+    pub keeps_poison: bool,
     /// How long a consumer that is cut off keeps its messages, in ms.
     pub consumer_disconnected_timeout_ms: u64,
     /// How long a consumer may hold a message, in ms, if it does not say so itself; `None` = as its node is configured.
@@ -95,8 +102,17 @@ pub enum RetryOn {
 }
 
 impl Config {
-    /// The delivery limit of a queue that does not say another.
+    /// The delivery limit of a queue that does not say another, unless it [keeps poison messages](Self::keeps_poison).
     pub const DEFAULT_DELIVERY_LIMIT: u32 = 20;
+
+    /// This configuration with the defaults of a machine version in place of those that the version lacks.
+    pub fn at_version(mut self, version: MachineVersion) -> Self {
+        if version < MV10 && self.keeps_poison {
+            self.keeps_poison = false;
+            self.delivery_limit = Some(Self::DEFAULT_DELIVERY_LIMIT);
+        }
+        self
+    }
 
     /// Whether dead messages count as the queue's own until their new queues have confirmed them.
     pub fn at_least_once(&self) -> bool {
@@ -109,6 +125,7 @@ impl Default for Config {
     fn default() -> Self {
         Config {
             delivery_limit: Some(Self::DEFAULT_DELIVERY_LIMIT),
+            keeps_poison: false,
             consumer_disconnected_timeout_ms: 60_000,
             consumer_timeout_ms: None,
             max_length: None,

@@ -7,6 +7,7 @@ use warren_proto::ids::MachineVersion;
 use super::command::Mode;
 use super::effects::Delivered;
 use super::messages::{Message, When};
+use super::poison::Isolation;
 use super::version::MV9;
 use crate::checked_out::CheckedOut;
 use crate::consumer::ConsumerMeta;
@@ -77,6 +78,8 @@ pub(super) struct Consumer {
     pub unsent: Option<u32>,
     /// Only a mirrored queue withholds its consumers.
     pub withholding: Withholding,
+    /// From version 10.
+    pub isolation: Option<Isolation>,
 }
 
 impl Consumer {
@@ -176,7 +179,8 @@ impl Schedulable for Consumer {
     fn can_receive(&self) -> bool {
         let up = self.lifecycle == Lifecycle::Up
             || (self.lifecycle == Lifecycle::Quiescing && broken(Defect::QuiescingServed));
-        up && !self.waiting && !self.withholding.is_in_force() && self.is_responsive() && self.credit() > 0
+        let is_held_back = self.withholding.is_in_force() || self.isolated_until().is_some();
+        up && !self.waiting && !is_held_back && self.is_responsive() && self.credit() > 0
     }
 }
 

@@ -24,5 +24,6 @@ impl Queue {
                 consumer.held.values_mut().for_each(Message::carry_over_failures);
             }
         }
+        self.find_poison();
     }
 }

@@ -35,7 +35,13 @@ impl Queue {
             let deadline = When::from(timeout.map(|timeout| meta.ts_ms.saturating_add(timeout)));
             let key = consumer.common.key;
             let followers = self.messages.followers(&message);
+            let isolation_ms = self.config.isolation_ms(&message);
             deliver(consumer, message, deadline, fx);
+
+            let isolated_until = When::from(isolation_ms.map(|ms| meta.ts_ms.saturating_add(ms)));
+            if isolation_ms.is_some() {
+                consumer.isolate(isolated_until);
+            }
 
             // Deliver later messages of the same group to this consumer too, up to the batch size and the consumer's
             // credit.
@@ -51,6 +57,7 @@ impl Queue {
                 self.consumers.reschedule(key);
             }
             self.arm_deadline(deadline, fx);
+            self.arm_deadline(isolated_until, fx);
 
             // Another message is at the head now, and it may have expired.
             if !broken(Defect::ExpiredServed) {

@@ -196,6 +196,9 @@ impl Queue {
         same("dead bytes", self.dlx.bytes(), dead.1)?;
         let returned_expiring = self.messages.returns().iter().filter(|m| m.expiry != When::NEVER).count() as u64;
         same("messages that expire", self.messages.expiring(), ready.expiring + returned_expiring)?;
+        let earliest = self.messages.returns().iter().filter_map(|m| m.expiry.get()).chain(ready.earliest_expiry).min();
+        let bound = self.messages.earliest_expiry();
+        same("bound on expiry times", bound.into_iter().chain(earliest).min(), bound)?;
 
         if dead.0 > 0 && !self.keeps_dead_letters() {
             return Err(Violation::DeadMessagesKept { count: dead.0 });
@@ -224,6 +227,9 @@ impl Queue {
         if let Some(message) = self.scattered().find(|m| m.delivery_count > m.acquired_count) {
             return Err(Violation::MoreFailuresThanDeliveries(message.clone()));
         }
+        let poison = self.unpacked().filter(|message| self.config.keeps_poison && message.is_poison());
+        same("poison messages", self.poison_messages(), poison.count() as u64)?;
+
         let waiting = self.messages.returns().iter().chain(self.messages.delayed().values());
         if let Some(message) = waiting.chain(self.dlx.iter().map(|(_, m)| m)).find(|m| m.deadline != When::NEVER) {
             return Err(Violation::DeadlineWithoutConsumer(message.clone()));
@@ -368,6 +374,7 @@ struct BandTotals {
     messages: u64,
     bytes: u64,
     expiring: u64,
+    earliest_expiry: Option<u64>,
 }
 
 impl BandTotals {
@@ -375,6 +382,7 @@ impl BandTotals {
         self.messages += 1;
         self.bytes += u64::from(size);
         self.expiring += u64::from(expiry != When::NEVER);
+        self.earliest_expiry = self.earliest_expiry.into_iter().chain(expiry.get()).min();
     }
 }
 

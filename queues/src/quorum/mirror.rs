@@ -130,6 +130,7 @@ impl Config {
     pub fn mirrored(config: &classic::Config) -> Self {
         Config {
             delivery_limit: None,
+            keeps_poison: false,
             consumer_disconnected_timeout_ms: 0,
             consumer_timeout_ms: config.consumer_timeout_ms,
             max_length: config.max_length,

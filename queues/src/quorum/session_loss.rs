@@ -5,8 +5,9 @@ use warren_proto::ids::{NodeId, SessionRef};
 use super::Reply;
 use super::effects::{Effect, Effects, TimerKey};
 use super::leadership::{announce_leader, repeat_timeout_notice};
+use super::messages::ReturnRule;
 use super::state::{Meta, Queue};
-use super::version::MV2;
+use super::version::{MV2, MV10};
 use crate::consumer::ConsumerKey;
 use crate::session::SessionLoss;
 
@@ -43,7 +44,8 @@ impl Queue {
     }
 
     fn session_gone(&mut self, meta: &Meta, session: SessionRef, fx: &mut Effects) {
-        let rule = self.return_rule(meta, true);
+        let crashed = meta.version >= MV10 && self.config.finds_culprits() && self.classic_rules().is_none();
+        let rule = ReturnRule { crashed, ..self.return_rule(meta, true) };
         for key in self.consumers.of_session(session) {
             self.return_all(key, &rule, fx);
             self.remove_consumer(meta, key, fx);

@@ -38,6 +38,8 @@
 //! Format 5 is that of a queue that is or was mirrored: its rules, custody, base of consumer keys, exclusive consumer,
 //! whether it has had a consumer, and rejected publishes, followed by a whole state of another format. A message
 //! outside the bands has its priority above the 32 bits of its size.
+//!
+//! From machine version 10, such a message has its crashes above its priority, and a consumer can have an isolation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -57,6 +59,7 @@ use super::messages::{
 use super::mirror::Mirror;
 use super::moved::Moves;
 use super::outbox::codec::SnapshotPrefix;
+use super::poison::Isolation;
 use super::put::Puts;
 use super::state::Queue;
 use super::version::MV1;
@@ -346,6 +349,7 @@ impl Queue {
         // Timers are not stored. They follow from the state, and the invariants expect them to be set.
         queue.armed_expiry = queue.next_due();
         queue.armed_deadline = queue.next_deadline();
+        queue.find_poison();
         queue.check_invariants().map_err(|_| DecodeError::Value("state"))?;
         Ok(queue)
     }
@@ -442,7 +446,7 @@ fn admitted(r: &mut Reader<'_>, bytes: &Bytes, messages: &mut Messages) -> Resul
 pub(super) fn put_message(out: &mut Vec<u8>, last: &mut u64, message: &Message) {
     put_zigzag(out, message.reference.0.wrapping_sub(*last) as i64);
     *last = message.reference.0;
-    put_varint(out, u64::from(message.priority()) << 32 | u64::from(message.size));
+    put_varint(out, u64::from(message.crashes()) << 40 | u64::from(message.priority()) << 32 | u64::from(message.size));
     for field in [message.acquired_count, message.delivery_count, message.carried()] {
         put_varint(out, u64::from(field));
     }
@@ -461,7 +465,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, last: &mut u64, message: &Message) 
 pub(super) fn message(r: &mut Reader<'_>, bytes: &Bytes, last: &mut u64) -> Result<Message, DecodeError> {
     *last = last.wrapping_add(r.zigzag()? as u64);
     let size = r.varint()?;
-    let priority = u8::try_from(size >> 32).map_err(|_| DecodeError::Value("size"))?;
+    let [priority, crashes] = u16::try_from(size >> 32).map_err(|_| DecodeError::Value("size"))?.to_le_bytes();
     let acquired_count = r.u32("acquired count")?;
     let delivery_count = r.u32("delivery count")?;
     let carried = r.u32("carried delivery count")?;
@@ -475,6 +479,7 @@ pub(super) fn message(r: &mut Reader<'_>, bytes: &Bytes, last: &mut u64) -> Resu
 
     let mut message = Message::fresh(Reference(*last), size as u32, carried, expiry).with_priority(priority);
     (message.acquired_count, message.delivery_count, message.deadline) = (acquired_count, delivery_count, deadline);
+    message.set_crashes(crashes);
     message.annotate(&notes);
     Ok(message)
 }
@@ -573,6 +578,8 @@ const WITH_UNSENT: u8 = 4;
 const WITH_WITHHOLDING: u8 = 8;
 /// From version 9: the consumer follows the queue's timeout, and its node's default is stored after its timeout.
 const FOLLOWS_TIMEOUT: u8 = 16;
+/// From version 10.
+const WITH_ISOLATION: u8 = 32;
 
 fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
     put_varint(out, consumer.common.key.0);
@@ -592,10 +599,15 @@ fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
     });
     let flags = if consumer.waiting { WAITING } else { 0 } | if consumer.drain { DRAIN } else { 0 };
     let flags = flags | if consumer.timeout_source == TimeoutSource::Fixed { 0 } else { FOLLOWS_TIMEOUT };
+    let flags = flags | consumer.isolation.map_or(0, |_| WITH_ISOLATION);
     let withholding = Some(consumer.withholding).filter(|withholding| *withholding != Withholding::default());
     out.put_u8(flags | consumer.unsent.map_or(0, |_| WITH_UNSENT) | withholding.map_or(0, |_| WITH_WITHHOLDING));
     consumer.unsent.into_iter().for_each(|unsent| put_varint(out, unsent.into()));
     withholding.iter().for_each(|withholding| withholding.encode(out));
+    if let Some(Isolation { msg_id, until }) = consumer.isolation {
+        put_varint(out, msg_id);
+        put_option(out, until.get());
+    }
     put_option(out, consumer.suspected);
     put_option(out, consumer.timeout_ms);
     if let TimeoutSource::Queue { default_ms } = consumer.timeout_source {
@@ -637,11 +649,15 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
         _ => return Err(DecodeError::Value("consumer status")),
     };
     let flags = r.u8()?;
-    if flags & !(WAITING | DRAIN | WITH_UNSENT | WITH_WITHHOLDING | FOLLOWS_TIMEOUT) != 0 {
+    if flags & !(WAITING | DRAIN | WITH_UNSENT | WITH_WITHHOLDING | FOLLOWS_TIMEOUT | WITH_ISOLATION) != 0 {
         return Err(DecodeError::Value("consumer flags"));
     }
     let unsent = (flags & WITH_UNSENT != 0).then(|| r.u32("unsent messages")).transpose()?;
     let withholding = (flags & WITH_WITHHOLDING != 0).then(|| Withholding::decode(r)).transpose()?.unwrap_or_default();
+    let isolation = match flags & WITH_ISOLATION {
+        0 => None,
+        _ => Some(Isolation { msg_id: r.varint()?, until: When::from(option(r)?) }),
+    };
     let suspected = option(r)?;
     let timeout_ms = option(r)?;
     let timeout_source = match flags & FOLLOWS_TIMEOUT {
@@ -678,5 +694,6 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
         drain: flags & DRAIN != 0,
         unsent,
         withholding,
+        isolation,
     })
 }

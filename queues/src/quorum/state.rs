@@ -514,6 +514,8 @@ impl Queue {
             deliver_at: None,
             token: None,
             to_back: false,
+            crashed: false,
+            keeps_poison: self.config.keeps_poison,
             now_ms: meta.ts_ms,
         }
     }
@@ -555,7 +557,9 @@ impl Queue {
             count += self.messages.purge_delayed() + self.dlx_purge() + self.purge_outbox();
         }
         let held = self.consumers.iter().flat_map(|c| c.held.iter()).map(|(_, message)| message.reference);
-        count + self.messages.purge_gated(held)
+        count += self.messages.purge_gated(held);
+        self.find_poison();
+        count
     }
 
     fn update_config(&mut self, meta: &Meta, config: Config, fx: &mut Effects) -> Reply {
@@ -577,7 +581,11 @@ impl Queue {
 
         // Keep the setting for a single active consumer, which is fixed when the queue is declared.
         let single_active = self.config.single_active;
+        let kept_poison = self.config.keeps_poison;
         self.config = Config { single_active, ..config };
+        if self.config.keeps_poison != kept_poison {
+            self.find_poison();
+        }
 
         if self.outbox.next_id() > 0 {
             self.outbox.set_address(self.config.dead_letter.as_ref());

@@ -212,5 +212,6 @@ pub(super) fn new_consumer(key: ConsumerKey, id: &ConsumerId, kind: Kind, mode: 
         drain: false,
         unsent: None,
         withholding: Withholding::default(),
+        isolation: None,
     }
 }

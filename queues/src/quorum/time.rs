@@ -1,11 +1,13 @@
 //! Timed events: message expiry, the end of delays, and consumer timeouts.
 
+use warren_proto::ids::MachineVersion;
+
 use super::Reply;
 use super::consumer::{Consumer, Kind};
 use super::effects::{DeadReason, Effect, Effects, TimerKey};
 use super::messages::When;
 use super::state::{Meta, Queue};
-use super::version::MV2;
+use super::version::{MV2, MV10};
 use crate::consumer::ConsumerKey;
 use crate::drops::Drops;
 use crate::msg_ids::MsgIds;
@@ -20,7 +22,7 @@ impl Queue {
         }
     }
 
-    /// Makes delayed messages ready that are due, and takes expired ones from every head. Takes from `budget` what it
+    /// Makes delayed messages ready that are due, and dead-letters expired ones. Takes from `budget` what it
     /// moves.
     pub(super) fn pass_time(&mut self, meta: &Meta, budget: &mut usize, fx: &mut Effects) {
         while *budget > 0
@@ -36,6 +38,31 @@ impl Queue {
             self.forward(meta);
         }
         self.expire(meta, budget, fx);
+        if meta.version >= MV10 {
+            self.sweep(meta, budget, fx);
+        }
+    }
+
+    /// Dead-letters the expired messages behind the heads.
+    #[inline]
+    fn sweep(&mut self, meta: &Meta, budget: &mut usize, fx: &mut Effects) {
+        let expired = self.messages.take_swept(meta.ts_ms, *budget);
+        if expired.is_empty() {
+            return;
+        }
+
+        *budget -= expired.len();
+        for message in expired {
+            self.count_drop(Drops::count_expiry);
+            self.dead_letter(DeadReason::Expired, message, fx);
+        }
+        // A group whose message has left offers its next one, which may have expired too.
+        self.expire(meta, budget, fx);
+    }
+
+    /// Whether a group at `version` needs a command to start expiring the messages behind its heads.
+    pub fn awaits_sweep(&self, version: MachineVersion) -> bool {
+        version >= MV10 && self.messages.has_unarmed_sweep()
     }
 
     /// Makes the first delayed message ready if it is due by `until`. An expired one is dead-lettered instead; without
@@ -48,7 +75,12 @@ impl Queue {
             self.dead_letter(DeadReason::Expired, message, fx);
             return Some(false);
         }
-        self.messages.push_returned(message);
+        if self.config.keeps_poison && message.is_poison() {
+            // Ahead of the others, it would crash a restarted consumer before that has done any work.
+            self.messages.push_last(meta, message);
+        } else {
+            self.messages.push_returned(message);
+        }
         Some(true)
     }
 
@@ -108,9 +140,10 @@ impl Queue {
         self.arm_deadline(When::from(self.next_deadline()), fx);
     }
 
-    /// The first deadline of all.
+    /// When the first delivery times out, or the first consumer's isolation ends.
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.consumers.iter().flat_map(|c| c.held.iter()).filter_map(|(_, message)| message.deadline.get()).min()
+        let held = self.consumers.iter().flat_map(|c| c.held.iter()).filter_map(|(_, message)| message.deadline.get());
+        held.chain(self.consumers.iter().filter_map(Consumer::isolated_until)).min()
     }
 
     pub(super) fn consumer_deadlines(&mut self, meta: &Meta, fx: &mut Effects) -> Reply {
@@ -119,6 +152,7 @@ impl Queue {
         }
 
         self.armed_deadline = None;
+        self.end_isolations(meta.ts_ms);
         let overdue: Vec<(ConsumerKey, MsgIds)> = self
             .consumers
             .iter()

@@ -98,13 +98,14 @@ def interleave(run: Scenario) -> None:
 
 
 def expire(run: Scenario) -> None:
-    """Expired messages wait behind one that does not expire, until that is taken."""
+    """Messages do not expire while a consumer holds them, so all expire when it requeues them."""
     channel, body = declare(run, "q"), body_of(run.options.size)
     channel.queue_declare("source", durable=True, arguments=QUORUM | TO_Q)
-    channel.basic_publish("", "source", b"head")
     for _ in range(run.options.count):
-        channel.basic_publish("", "source", body, pika.BasicProperties(expiration="1"))
-    channel.basic_get("source", auto_ack=True)
+        channel.basic_publish("", "source", body, pika.BasicProperties(expiration="3000"))
+        channel.basic_get("source")
+    channel.connection.sleep(3)
+    channel.basic_nack(multiple=True)
     run.check("all are dead-lettered", eventually(lambda: ready(channel, "q") == run.options.count, 300))
 
 

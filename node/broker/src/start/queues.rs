@@ -61,6 +61,7 @@ pub(super) fn start_hosts(
     };
     let groups = Arc::new(GroupContext {
         takeovers: Default::default(),
+        poisoned: Default::default(),
         default_priority_mode: config.queues.default_priority_mode,
         requeues_to_back: config.queues.requeues_to_back,
         me,

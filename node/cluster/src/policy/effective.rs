@@ -4,7 +4,7 @@ use serde_json::Value;
 use warren_metastore::records::{Definition, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::classic;
-use warren_queues::quorum::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, RetryOn};
+use warren_queues::quorum::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, MV9, Overflow, RetryOn};
 
 use super::LeaderLocator;
 use super::merge::delivery_limit;
@@ -21,11 +21,15 @@ pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Co
     let sources = Sources { kind: QueueKind::Quorum, arguments, policies };
     let declared_limit = arguments.get("x-delivery-limit");
     let policy_limit = policies.get("delivery-limit").and_then(Value::as_i64);
+    let dead_letter = dead_letter(&sources);
+    // The default limit applies only where it moves a message, and never where it would drop one.
+    let keeps_poison = declared_limit.is_none() && policy_limit.is_none() && dead_letter.is_none();
+
     Config {
+        keeps_poison,
         delivery_limit: match (declared_limit.and_then(FieldValue::as_int), policy_limit) {
-            // RabbitMQ treats a limit that is not a number as no limit. The default would drop messages that RabbitMQ
-            // keeps.
-            (None, None) if declared_limit.is_some() => None,
+            // RabbitMQ treats a limit that is not a number as no limit.
+            (None, None) if declared_limit.is_some() || keeps_poison => None,
             (None, None) => default.delivery_limit,
             (Some(argument), Some(policy)) => u32::try_from(delivery_limit(argument, policy)).ok(),
             (Some(limit), None) | (None, Some(limit)) => u32::try_from(limit).ok(),
@@ -43,9 +47,15 @@ pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Co
         message_ttl_ms: sources.number("message-ttl"),
         expires_ms: sources.number("expires").filter(|_| !super::protection::protects(policies)),
         single_active: arguments.get("x-single-active-consumer").and_then(FieldValue::as_bool).unwrap_or_default(),
-        dead_letter: dead_letter(&sources),
+        dead_letter,
         delayed_retry: delayed_retry(&sources),
     }
+}
+
+/// The configuration with which a replica begins, before its log has set any. Every release must derive the same one
+/// from the arguments, so it has the defaults of machine version 9.
+pub fn founding_config(arguments: &FieldTable) -> Config {
+    quorum_config(arguments, &Definition::new(), &Config::default()).at_version(MV9)
 }
 
 /// The configuration of a classic queue's machine. `policies` is its [effective definition](super::merged).
@@ -170,6 +180,17 @@ mod tests {
         assert_eq!(numbers("expires", |c| c.expires_ms), least);
         assert_eq!(numbers("consumer-timeout", |c| c.consumer_timeout_ms), least);
         assert_eq!(numbers("consumer-disconnected-timeout", |c| Some(c.consumer_disconnected_timeout_ms)), least);
+    }
+
+    #[test]
+    fn the_default_delivery_limit_applies_only_with_a_dead_letter_exchange() {
+        let limit = |config: Config| (config.delivery_limit, config.keeps_poison);
+        assert_eq!(limit(config(json!({}), json!({}))), (None, true));
+        assert_eq!(limit(config(json!({"dead-letter-exchange": ""}), json!({}))), (Some(20), false));
+        assert_eq!(limit(config(json!({}), json!({"dead-letter-exchange": "failed"}))), (Some(20), false));
+        assert_eq!(limit(config(json!({"delivery-limit": 20}), json!({}))), (Some(20), false));
+        assert_eq!(limit(config(json!({}), json!({"delivery-limit": -1}))), (None, false));
+        assert_eq!(limit(founding_config(&FieldTable::new())), (Some(20), false));
     }
 
     #[test]

@@ -174,6 +174,7 @@ impl StateMachine for QuorumMachine {
         }
         self.ensure_workers(cx);
         self.replica.charge_keys(cx);
+        self.replica.report_poison(cx.group, cx.role == Role::Leader);
 
         let queue = &self.replica.queue;
         self.unattended.update(|| queue.depth().ready > 0 && matches!(queue.ready_and_consumers(), (_, 0)));
@@ -200,6 +201,7 @@ impl StateMachine for QuorumMachine {
 
     fn role_changed(&mut self, cx: &GroupCx<'_>) {
         let leads = cx.role == Role::Leader;
+        self.replica.report_poison(cx.group, leads);
         if let Some(leader) = self.leader.take_if(|leader| !leads || leader.term() != cx.term) {
             leader.step_down(&self.replica, cx);
         }
@@ -278,6 +280,7 @@ impl StateMachine for QuorumMachine {
 
     fn stopped(&mut self, cx: &GroupCx<'_>) {
         self.replica.retire_log();
+        self.replica.report_poison(cx.group, false);
         self.leader = None;
         if self.replica.deleted.is_none() && self.replica.context.metadata.is_deleted(cx.group) {
             self.replica.end_sessions(cx);

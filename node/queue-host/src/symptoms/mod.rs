@@ -6,6 +6,7 @@
 
 mod commits;
 mod loops;
+mod poison;
 mod retry_loops;
 mod takeovers;
 mod unroutable;
@@ -16,6 +17,7 @@ use warren_proto::message::Message;
 pub use commits::{AtomicCommits, RefusedCommits};
 pub use loops::{Loop, Loops};
 pub(crate) use loops::{MIN_RETURNS, Return, fingerprint};
+pub use poison::PoisonedQueues;
 pub(crate) use retry_loops::Rejections;
 pub use retry_loops::{RetryLoop, RetryLoops};
 pub use takeovers::Takeovers;

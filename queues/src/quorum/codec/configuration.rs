@@ -7,6 +7,8 @@ use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_varint
 
 const REJECT_PUBLISH: u8 = 1;
 const SINGLE_ACTIVE: u8 = 2;
+/// From version 10.
+const KEEPS_POISON: u8 = 4;
 const DEAD_LETTER: u8 = 1;
 const AT_LEAST_ONCE: u8 = 2;
 const WITH_KEY: u8 = 4;
@@ -25,7 +27,8 @@ pub(in crate::quorum) fn put_config(out: &mut impl BufMut, config: &Config) {
 
     let reject = if config.overflow == Overflow::RejectPublish { REJECT_PUBLISH } else { 0 };
     let single = if config.single_active { SINGLE_ACTIVE } else { 0 };
-    out.put_u8(reject | single);
+    let poison = if config.keeps_poison { KEEPS_POISON } else { 0 };
+    out.put_u8(reject | single | poison);
 
     match &config.dead_letter {
         None => out.put_u8(0),
@@ -67,13 +70,14 @@ pub(in crate::quorum) fn config(r: &mut Reader<'_>) -> Result<Config, DecodeErro
     let expires_ms = option(r)?;
 
     let flags = r.u8()?;
-    if flags & !(REJECT_PUBLISH | SINGLE_ACTIVE) != 0 {
+    if flags & !(REJECT_PUBLISH | SINGLE_ACTIVE | KEEPS_POISON) != 0 {
         return Err(DecodeError::Value("configuration flags"));
     }
     let overflow = if flags & REJECT_PUBLISH != 0 { Overflow::RejectPublish } else { Overflow::DropHead };
 
     Ok(Config {
         delivery_limit,
+        keeps_poison: flags & KEEPS_POISON != 0,
         consumer_disconnected_timeout_ms,
         consumer_timeout_ms,
         max_length,

@@ -255,7 +255,13 @@ fn decode(version: MachineVersion, bytes: Bytes) -> Result<Command, DecodeError>
             let nodes = (0..count).map(|_| Ok(NodeId(r.u64_le()?))).collect::<Result<_, DecodeError>>()?;
             Command::PurgeNodes { nodes }
         }
-        UPDATE_CONFIG => Command::UpdateConfig(config(&mut r)?),
+        UPDATE_CONFIG => {
+            let update = Command::UpdateConfig(config(&mut r)?);
+            if version < update.min_version() {
+                return Err(DecodeError::NotInVersion { tag, version });
+            }
+            update
+        }
         CONSUMER_DISCONNECTED => Command::Timeout(TimerKey::ConsumerDisconnected(ConsumerKey(r.varint()?))),
         CONTINUE => Command::Continue,
         MODIFY => Command::Modify(Box::new(modify(&mut r, &bytes)?)),

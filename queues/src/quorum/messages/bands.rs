@@ -265,6 +265,28 @@ impl Bands {
         Some(message)
     }
 
+    /// Takes up to `limit` messages that expire by `cutoff_ms` from anywhere in the bands, the highest band first.
+    pub fn take_swept(&mut self, cutoff_ms: u64, limit: usize) -> Vec<Message> {
+        let mut expired = Vec::new();
+        for band in &mut self.bands {
+            expired.extend(band.fifo.take_expired(cutoff_ms, limit - expired.len()));
+            let admitted = band.admitted.take_expired(cutoff_ms, limit - expired.len());
+            expired.extend(admitted.into_iter().map(|(_, message)| message));
+        }
+        self.len -= expired.len();
+        expired
+    }
+
+    /// No message expires before this time.
+    #[inline]
+    pub fn earliest_expiry(&self) -> Option<u64> {
+        self.bands
+            .iter()
+            .flat_map(|band| [band.fifo.earliest_expiry(), band.admitted.earliest_expiry()])
+            .flatten()
+            .min()
+    }
+
     /// When the first head expires.
     pub fn next_expiry(&self) -> Option<u64> {
         self.bands.iter().filter_map(|band| band.head_expiry().get()).min()

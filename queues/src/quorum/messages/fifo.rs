@@ -7,17 +7,23 @@ use std::collections::{BTreeSet, VecDeque};
 use warren_proto::ids::Reference;
 
 use super::lazy_index::{Index, LazyIndex};
-use super::{Message, Pending};
+use super::{Message, Pending, When};
 use crate::selection::{Page, Selection, count_steps};
 
 /// What stands for a message in a FIFO.
 pub(in crate::quorum) trait Item: Clone {
     fn reference(&self) -> Reference;
+
+    fn expiry(&self) -> When;
 }
 
 impl Item for Message {
     fn reference(&self) -> Reference {
         self.reference
+    }
+
+    fn expiry(&self) -> When {
+        self.expiry
     }
 }
 
@@ -25,12 +31,20 @@ impl Item for Pending {
     fn reference(&self) -> Reference {
         self.reference
     }
+
+    fn expiry(&self) -> When {
+        self.expiry
+    }
 }
 
 /// A message that had to wait for its group or its time, with the log position at which it became ready.
 impl Item for (Reference, Message) {
     fn reference(&self) -> Reference {
         self.1.reference
+    }
+
+    fn expiry(&self) -> When {
+        self.1.expiry
     }
 }
 
@@ -135,15 +149,52 @@ pub(in crate::quorum) struct IndexedFifo<T> {
     fifo: Fifo<T>,
     /// Has copies rather than positions, which each insertion would shift.
     index: LazyIndex<T>,
+    early: EarlyItems,
 }
 
-impl<T> From<VecDeque<T>> for IndexedFifo<T> {
-    fn from(items: VecDeque<T>) -> Self {
-        IndexedFifo { fifo: Fifo { items, tombstones: None }, index: LazyIndex::default() }
+/// The items that expire before one ahead of them, and perhaps others. It stays empty while items expire in their order.
+#[derive(Debug, Default)]
+struct EarlyItems {
+    by_expiry: BTreeSet<(u64, Reference)>,
+    /// The latest expiry time since the FIFO was last empty.
+    latest_ms: u64,
+    /// Whether all items with an expiry time are listed, because some were not added at the back.
+    has_all: bool,
+}
+
+impl EarlyItems {
+    #[inline]
+    fn add(&mut self, item: &impl Item) {
+        let expiry_ms = item.expiry().or_max();
+        if expiry_ms < self.latest_ms {
+            self.by_expiry.insert((expiry_ms, item.reference()));
+        }
+        self.latest_ms = self.latest_ms.max(expiry_ms);
+    }
+
+    #[inline]
+    fn remove(&mut self, item: &impl Item) {
+        self.by_expiry.remove(&(item.expiry().or_max(), item.reference()));
+    }
+
+    /// Comes before a change of the order, after which any item can be behind one that lives longer.
+    fn add_all<T: Item>(&mut self, fifo: &Fifo<T>) {
+        if !std::mem::replace(&mut self.has_all, true) {
+            self.latest_ms = u64::MAX;
+            fifo.iter().for_each(|item| self.add(item));
+        }
     }
 }
 
-impl<T> Default for IndexedFifo<T> {
+impl<T: Item> From<VecDeque<T>> for IndexedFifo<T> {
+    fn from(items: VecDeque<T>) -> Self {
+        let mut early = EarlyItems::default();
+        items.iter().for_each(|item| early.add(item));
+        IndexedFifo { fifo: Fifo { items, tombstones: None }, index: LazyIndex::default(), early }
+    }
+}
+
+impl<T: Item> Default for IndexedFifo<T> {
     fn default() -> Self {
         VecDeque::new().into()
     }
@@ -163,17 +214,45 @@ impl<T: Item> IndexedFifo<T> {
     }
 
     pub fn memory(&self) -> usize {
-        self.fifo.items.capacity() * size_of::<T>() + self.index.memory()
+        let early = 2 * self.early.by_expiry.len() * size_of::<(u64, Reference)>();
+        self.fifo.items.capacity() * size_of::<T>() + self.index.memory() + early
     }
 
     pub fn push_back(&mut self, item: T) {
+        if self.front().is_none() {
+            self.early = EarlyItems::default();
+        }
+        self.early.add(&item);
         self.index.insert(item.reference(), || item.clone());
         self.fifo.push_back(item);
     }
 
     #[inline]
     pub fn pop_front(&mut self) -> Option<T> {
-        self.fifo.pop_front().inspect(|item| self.index.remove(item.reference()))
+        let item = self.fifo.pop_front()?;
+        self.index.remove(item.reference());
+        self.early.remove(&item);
+        Some(item)
+    }
+
+    /// No item expires before this time.
+    #[inline]
+    pub fn earliest_expiry(&self) -> Option<u64> {
+        let front_ms = self.front()?.expiry().get();
+        front_ms.into_iter().chain(self.early.by_expiry.first().map(|(expiry_ms, _)| *expiry_ms)).min()
+    }
+
+    /// Takes up to `limit` items that expire by `cutoff_ms`: those at the front, and then those that expire first.
+    pub fn take_expired(&mut self, cutoff_ms: u64, limit: usize) -> Vec<T> {
+        let at_front = std::iter::from_fn(|| self.pop_front_if(|item| item.expiry().is_past(cutoff_ms)));
+        let mut expired: Vec<T> = at_front.take(limit).collect();
+
+        let due = self.early.by_expiry.iter().take_while(|(expiry_ms, _)| *expiry_ms <= cutoff_ms);
+        let selection: Selection = due.take(limit - expired.len()).map(|(_, reference)| reference.0).collect();
+        if !selection.ids().is_empty() {
+            expired.extend(self.delete(&selection));
+        }
+        expired
     }
 
     pub fn pop_front_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
@@ -195,11 +274,17 @@ impl<T: Item> IndexedFifo<T> {
     }
 
     pub fn insert(&mut self, at: usize, item: T) {
+        if at == self.fifo.items.len() {
+            return self.push_back(item);
+        }
+        self.early.add_all(&self.fifo);
+        self.early.add(&item);
         self.index.insert(item.reference(), || item.clone());
         self.fifo.items.insert(at, item);
     }
 
     pub fn sort_by_key<K: Ord>(&mut self, key: impl FnMut(&T) -> K) {
+        self.early.add_all(&self.fifo);
         self.fifo.compact();
         self.fifo.items.make_contiguous().sort_by_key(key);
     }
@@ -215,6 +300,7 @@ impl<T: Item> IndexedFifo<T> {
         let deleted: Vec<T> = selection.references().filter_map(|reference| index.get(reference).cloned()).collect();
         for item in &deleted {
             self.index.remove(item.reference());
+            self.early.remove(item);
             self.fifo.delete(item.reference());
         }
         deleted

@@ -16,7 +16,7 @@ use super::{ENQUEUE_OVERHEAD, Message, Messages, Pending, When};
 use crate::quorum::handling::{Deduplication, Features, Handling, Key};
 use crate::quorum::options::Schedule;
 use crate::quorum::state::Meta;
-use crate::quorum::version::MV5;
+use crate::quorum::version::{MV5, MV10};
 use crate::selection::{Page, Selection};
 use crate::wire::{DecodeError, Reader};
 
@@ -198,6 +198,7 @@ impl Messages {
     /// Comes before each command, so that no publish is dropped for a key that has expired.
     #[inline]
     pub fn begin(&mut self, meta: &Meta) {
+        self.expires_only_heads = meta.version < MV10;
         if let Some(gates) = &mut self.gates {
             gates.begin(meta);
             gates.keys.expire(meta.ts_ms);
@@ -302,6 +303,7 @@ impl Messages {
     /// A message has left the queue, consumed or not: its key may expire, its id and token are free, and its group goes on.
     #[inline]
     pub fn depart(&mut self, reference: Reference) {
+        self.poison.remove(&reference);
         let Some(gates) = &mut self.gates else { return };
         gates.keys.depart(reference, gates.now_ms);
         gates.optional.ids.remove(reference);

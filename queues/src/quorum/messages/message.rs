@@ -6,6 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use warren_proto::ids::Reference;
 
+use crate::quorum::config::Config;
+
 /// What consumers noted on a message: opaque values by name. Shared, since it goes out with every delivery.
 pub type Annotations = Arc<BTreeMap<Bytes, Bytes>>;
 
@@ -26,6 +28,12 @@ impl When {
     pub fn get(self) -> Option<u64> {
         let [a, b, c, d, e, f] = self.0;
         Some(u64::from_le_bytes([a, b, c, d, e, f, 0, 0])).filter(|ms| *ms != 0)
+    }
+
+    /// The time, or the end of time for none.
+    #[inline]
+    pub fn or_max(self) -> u64 {
+        self.get().unwrap_or(u64::MAX)
     }
 
     /// Whether it has come.
@@ -54,6 +62,8 @@ pub(in crate::quorum) struct Extra {
     pub annotations: Annotations,
     /// The message's priority in a mirrored queue; 0 in other queues.
     pub priority: u8,
+    /// How many of its latest deliveries in a row ended with their consumer. From version 10.
+    pub crashes: u8,
 }
 
 /// A message outside the packed bands.
@@ -97,6 +107,23 @@ impl Message {
             self.extra.get_or_insert_default().priority = priority;
         }
         self
+    }
+
+    /// How many of its latest deliveries in a row ended with their consumer.
+    #[inline]
+    pub fn crashes(&self) -> u8 {
+        self.extra.as_ref().map_or(0, |extra| extra.crashes)
+    }
+
+    pub fn set_crashes(&mut self, crashes: u8) {
+        if crashes != self.crashes() {
+            self.extra.get_or_insert_default().crashes = crashes;
+        }
+    }
+
+    /// Whether it has failed more often than the default delivery limit allows.
+    pub fn is_poison(&self) -> bool {
+        self.delivery_count > Config::DEFAULT_DELIVERY_LIMIT
     }
 
     /// What consumers noted on it.

@@ -9,6 +9,7 @@ mod block;
 mod claims;
 mod classic_order;
 mod deferrals;
+mod expiry;
 mod fair;
 mod fifo;
 mod gates;
@@ -24,12 +25,14 @@ mod schedule_ids;
 mod selected;
 mod throttle;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use warren_proto::ids::{MachineVersion, Reference};
 
 use super::config::{DelayedRetry, PriorityMode, RetryOn};
 use super::handling::Key;
+use super::poison::POISON_PAUSE_MS;
+use super::state::Meta;
 use crate::defect::{Defect, broken};
 
 pub(super) use bands::{Bands, MAX_PRIORITY};
@@ -70,6 +73,10 @@ pub(super) struct ReturnRule {
     pub token: Option<Key>,
     /// See [`Options::requeues_to_back`](super::Options::requeues_to_back).
     pub to_back: bool,
+    /// Whether its consumer has ended, and that counts towards making it a [suspect](super::poison).
+    pub crashed: bool,
+    /// See [`Config::keeps_poison`](super::Config::keeps_poison).
+    pub keeps_poison: bool,
     pub now_ms: u64,
 }
 
@@ -136,6 +143,12 @@ pub(super) struct Messages {
     reclaimable: u64,
     /// Whether the current command has left `returns` of a mirrored queue out of order. It is false between commands.
     unsorted: bool,
+    /// Whether the last command's version is below 10. Snapshots do not store this, so it is false after a restore, which
+    /// at worst sets one needless timer.
+    expires_only_heads: bool,
+    /// The poison messages of a queue that keeps them, also those that consumers hold. It only feeds reports, and is
+    /// rebuilt when a snapshot is read.
+    poison: BTreeSet<Reference>,
 }
 
 impl Messages {
@@ -316,14 +329,14 @@ impl Messages {
         if *at <= now_ms { self.take_delayed() } else { None }
     }
 
-    /// When something has to be done: a message expires at a head, or a delayed one gets ready.
+    /// When something has to be done: a message expires, or a delayed one gets ready.
     pub fn next_due(&self) -> Option<u64> {
         let expiry = match self.expiring {
             0 => None,
             _ => self.returns.front().and_then(|m| m.expiry.get()).into_iter().chain(self.bands.next_expiry()).min(),
         };
         let delayed = self.delayed.first_key_value().map(|((at, _), _)| *at);
-        expiry.into_iter().chain(delayed).chain(self.gates().and_then(Gates::next_due)).min()
+        expiry.into_iter().chain(self.next_sweep()).chain(delayed).chain(self.gates().and_then(Gates::next_due)).min()
     }
 
     /// A held message is gone for good.
@@ -356,7 +369,16 @@ impl Messages {
             return None;
         }
 
-        let ready_at = rule.ready_at(&message);
+        message.set_crashes(if rule.crashed { message.crashes().saturating_add(1) } else { 0 });
+        let mut ready_at = rule.ready_at(&message);
+        if rule.keeps_poison && message.is_poison() {
+            self.poison.insert(message.reference);
+            // A time that the consumer has chosen stands, however soon it is.
+            if rule.failed && rule.deliver_at.and(ready_at).is_none() {
+                ready_at = ready_at.max(Some(rule.now_ms.saturating_add(POISON_PAUSE_MS)));
+            }
+        }
+
         if let Some((token, due_ms)) = rule.token.zip(rule.deliver_at.and(ready_at))
             && let Some(gates) = &mut self.gates
         {
@@ -402,6 +424,23 @@ impl Messages {
             Some(_) => self.return_in_order(message),
             None => self.returns.push_back(message),
         }
+    }
+
+    /// Puts a message behind all ready ones of the default priority or a lower one, or back into its fair group.
+    pub fn push_last(&mut self, meta: &Meta, message: Message) {
+        // A snapshot stores admitted messages only for a queue that has gates.
+        self.gates_or_insert(meta);
+        let Some(message) = self.rejoin_line(message) else { return };
+        let band = self.bands.lengths().map(|(priority, _)| priority).fold(self.bands.band_of(None), u8::min);
+        self.admit(band, meta.reference, message);
+    }
+
+    pub fn poison_len(&self) -> u64 {
+        self.poison.len() as u64
+    }
+
+    pub fn set_poison(&mut self, poison: BTreeSet<Reference>) {
+        self.poison = poison;
     }
 
     /// Drops all that is ready. Returns how many.

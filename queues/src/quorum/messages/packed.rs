@@ -5,11 +5,13 @@
 //! the blocks between them, and encodes nothing of these again.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use warren_proto::ids::Reference;
 
 use super::block::{Block, Cursor, Position, Record, RecordTotals, Run};
 use super::message::{Message, When};
+use crate::early_expiry::{ExpiryBounds, LatestExpiry};
 use crate::selection::{Page, Selection, count_steps};
 
 /// The average number of messages in a block. A page or a deletion decodes the blocks that it touches, and a checkpoint
@@ -46,6 +48,11 @@ pub(in crate::quorum) struct PackedFifo {
     blocks: VecDeque<Block>,
     open: Run,
     len: usize,
+    latest: LatestExpiry,
+    /// Covers the messages that expire before one ahead of them. Snapshots do not store it.
+    early: ExpiryBounds,
+    /// Where the last stretch of `early` begins. Each run begins a stretch, so a sweep decodes few runs in vain.
+    stretch_start: u64,
 }
 
 impl PackedFifo {
@@ -58,8 +65,17 @@ impl PackedFifo {
     pub fn push(&mut self, reference: Reference, size: u32, carried: u32, expiry: When) {
         let record = Record { reference, size, carried, expiry };
         self.len += 1;
-        if self.head.is_some() {
-            return self.append(record, BLOCK_LEN);
+        let is_early = self.latest.append(reference.0, expiry.or_max(), self.head().map(|head| head.0));
+
+        if let Some(head) = self.head() {
+            self.append(record, BLOCK_LEN);
+            if self.open.len() == 1 {
+                self.stretch_start = reference.0;
+            }
+            if is_early {
+                self.early.mark(self.stretch_start, reference.0, expiry.or_max(), head.0);
+            }
+            return;
         }
 
         self.head = Some(record);
@@ -133,8 +149,39 @@ impl PackedFifo {
             self.open.reset(Cursor::default(), SPARE_BYTES);
             self.next = self.open.start();
             self.blocks.shrink_to(1);
+            self.early = ExpiryBounds::default();
         }
         Some(head.message())
+    }
+
+    /// No message expires before this time.
+    #[inline]
+    pub fn earliest_expiry(&self) -> Option<u64> {
+        self.head_expiry().get().into_iter().chain(self.early.earliest_ms()).min()
+    }
+
+    /// Takes the oldest `limit` messages that expire by `cutoff_ms`.
+    pub fn take_expired(&mut self, cutoff_ms: u64, limit: usize) -> Vec<Message> {
+        let mut expired = Vec::new();
+        while expired.len() < limit && self.head_expiry().is_past(cutoff_ms) {
+            expired.extend(self.pop());
+        }
+
+        // The head lives on, so each expired message that is left expires before it, and was marked.
+        if expired.len() < limit && self.early.earliest_ms().is_some_and(|earliest_ms| earliest_ms <= cutoff_ms) {
+            let mut early = std::mem::take(&mut self.early);
+            let selection = early.sweep(cutoff_ms, limit - expired.len(), |ids| self.expiries(ids));
+            self.early = early;
+            self.delete(&selection, &mut expired);
+        }
+        expired
+    }
+
+    /// The reference and expiry time of each message in a range of references.
+    fn expiries(&self, ids: Range<u64>) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let all = self.records(self.run_with(ids.start)).map(|record| (record.reference.0, record.expiry.or_max()));
+        let all = all.inspect(|_| count_steps(1));
+        all.skip_while(move |(id, _)| *id < ids.start).take_while(move |(id, _)| *id < ids.end)
     }
 
     /// The blocks have the numbers from 0, and the open run the one after them.
@@ -272,7 +319,8 @@ impl PackedFifo {
     /// Bytes of memory taken.
     pub fn memory(&self) -> usize {
         let blocks: usize = self.blocks.iter().map(|block| size_of::<Run>() + block.run().memory()).sum();
-        size_of::<Self>() + self.blocks.capacity() * size_of::<Block>() + blocks + self.open.memory()
+        let runs = self.blocks.capacity() * size_of::<Block>() + blocks + self.open.memory();
+        size_of::<Self>() + runs + self.early.memory()
     }
 }
 
@@ -357,6 +405,7 @@ mod tests {
         Push { step: u64, size: u32, carried: u32, expiry: u64 },
         Pop,
         Shorten(usize),
+        Expire { cutoff: u64, limit: usize },
         Delete { skip: usize, step: usize, count: usize },
     }
 
@@ -367,6 +416,7 @@ mod tests {
                 .prop_map(|(step, size, carried, expiry)| Op::Push { step, size, carried, expiry }),
             4 => Just(Op::Pop),
             2 => (1..5_usize).prop_map(Op::Shorten),
+            1 => (3..6_u64, 0..9_usize).prop_map(|(cutoff, limit)| Op::Expire { cutoff, limit }),
             1 => (0..12_usize, 1..4_usize, 0..7_usize).prop_map(|(skip, step, count)| Op::Delete { skip, step, count }),
         ]
     }
@@ -387,6 +437,12 @@ mod tests {
                     }
                     Op::Pop => assert_eq!(fifo.pop(), model.pop_front().map(Record::message)),
                     Op::Shorten(block_len) => fifo.shorten_blocks(block_len),
+                    Op::Expire { cutoff, limit } => {
+                        let due = model.iter().filter(|record| record.expiry.is_past(cutoff)).take(limit);
+                        let due: Vec<_> = due.map(|record| record.message()).collect();
+                        assert_eq!(fifo.take_expired(cutoff, limit), due);
+                        model.retain(|record| !due.contains(&record.message()));
+                    }
                     Op::Delete { skip, step, count } => {
                         let chosen = model.iter().skip(skip).step_by(step).take(count);
                         let selection: Selection = chosen.flat_map(|r| [r.reference.0, r.reference.0 + 2]).collect();

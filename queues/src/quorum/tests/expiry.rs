@@ -50,7 +50,7 @@ fn a_message_that_may_not_wait_goes_to_a_consumer_that_is_there_or_dies() {
 }
 
 #[test]
-fn a_live_head_holds_only_its_own_priority_back() {
+fn before_version_10_a_live_head_holds_its_own_priority_back() {
     let mut m = queue(None);
     for (priority, ttl) in [(9, Some(100)), (9, None), (7, Some(100)), (7, None)] {
         publish_for(&mut m, ttl, Some(priority));
@@ -59,6 +59,75 @@ fn a_live_head_holds_only_its_own_priority_back() {
     pass(&mut m, 101);
     assert_eq!(died(&m), [(DeadReason::Expired, 2), (DeadReason::Expired, 4)]);
     assert_eq!((m.queue.overview().ready, timer(&m)), (3, None), "who waits behind a live head dies with its turn");
+}
+
+#[test]
+fn a_message_expires_behind_one_that_lives_longer() {
+    for rules in [None, Some(ClassicRules::default())] {
+        let mut m = Member::new(MV10);
+        if rules.is_some() {
+            m.index += 1;
+            m.queue.apply_operation(&m.meta(), Operation::Mirroring(Mirroring::SetRules(rules)), &mut Effects::new());
+        }
+        for ttl_ms in [None, Some(30), None, Some(20), Some(40)] {
+            publish_for(&mut m, ttl_ms, None);
+        }
+
+        // The first two are requeued in the wrong order, which a mirrored queue corrects.
+        let (first, _) = m.get("a");
+        let (second, _) = m.get("b");
+        m.requeue(second, [0], false);
+        m.requeue(first, [0], false);
+
+        for (ms, ready) in [(19, 5), (1, 4), (9, 4), (1, 3), (10, 2)] {
+            pass(&mut m, ms);
+            assert_eq!(m.queue.overview().ready, ready);
+        }
+        assert_eq!(timer(&m), None);
+    }
+}
+
+#[test]
+fn an_idle_queue_asks_for_a_command_when_it_reaches_version_10() {
+    let mut m = Member::new(MV9);
+    publish_for(&mut m, None, None);
+    publish_for(&mut m, Some(10), None);
+    pass(&mut m, 10);
+    assert_eq!((m.queue.overview().ready, timer(&m)), (2, None));
+    assert!(!m.queue.awaits_sweep(MV9) && m.queue.awaits_sweep(MV10));
+
+    m.version = MV10;
+    m.apply(Command::Continue);
+    assert_eq!((m.queue.overview().ready, m.queue.awaits_sweep(MV10)), (1, false));
+}
+
+#[test]
+fn many_expire_behind_a_head_in_the_same_pieces_on_every_member() {
+    let mut m = Member::new(MV10);
+    m.publish(1);
+    m.apply(Command::UpdateConfig(Config { message_ttl_ms: Some(64), ..Config::default() }));
+    m.fill(20_000);
+    let mut restored = Member { queue: Queue::decode_state(&m.queue.encode_state()).unwrap(), fx: Effects::new(), ..m };
+
+    for (ms, ready) in [(64, 20_001 - 16_384), (0, 1)] {
+        pass(&mut m, ms);
+        pass(&mut restored, ms);
+        assert_eq!((m.queue.overview().ready, m.queue.digest()), (ready, restored.queue.digest()));
+    }
+}
+
+#[test]
+fn a_queue_with_one_ttl_takes_no_more_memory_and_is_never_searched() {
+    let run = |version| {
+        let mut m = Member::with(version, Config { message_ttl_ms: Some(100), ..Config::default() });
+        crate::selection::STEPS.set(0);
+        for _ in 0..300 {
+            m.ts_ms += 1;
+            m.fill(100);
+        }
+        (m.queue.overview().ready, m.queue.memory_bytes(), crate::selection::STEPS.get())
+    };
+    assert_eq!(run(MV10), (10_000, run(MV9).1, 0));
 }
 
 #[test]

@@ -56,6 +56,7 @@ fn any_config() -> impl Strategy<Value = Config> {
     let numbers = (extreme(), maybe(), maybe(), maybe(), maybe(), maybe());
     let rest = (proptest::option::of(any::<u32>()), any::<bool>(), any::<bool>(), 0u8..3, proptest::option::of(retry));
     (numbers, rest).prop_map(|(numbers, (delivery_limit, rejects, single_active, dead, delayed_retry))| Config {
+        keeps_poison: false,
         delivery_limit,
         consumer_disconnected_timeout_ms: numbers.0,
         consumer_timeout_ms: numbers.1,

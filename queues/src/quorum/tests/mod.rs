@@ -22,6 +22,7 @@ mod ops;
 mod option_histories;
 mod outbox;
 mod paging;
+mod poison;
 mod priorities;
 mod property;
 mod publishing;

@@ -41,6 +41,7 @@ pub(super) fn some_config(b: &[u8; OP_BYTES]) -> Config {
     let dead_letter = |strategy| DeadLetter { exchange: "dead".to_owned(), routing_key: None, strategy };
     Config {
         delivery_limit: sometimes(b[1], 11, limit % 4).map(|limit| limit as u32),
+        keeps_poison: false,
         consumer_disconnected_timeout_ms: cut_off * 4,
         consumer_timeout_ms: sometimes(b[3], 5, timeout / 16 * 20),
         max_length: sometimes(b[4], 6, length / 16 % 9),

@@ -117,8 +117,11 @@ impl Run {
     }
 
     fn step(&mut self, op: &Op) {
+        self.apply(command(op, &self.model, self.member.ts_ms));
+    }
+
+    fn apply(&mut self, command: Command) {
         let m = &mut self.member;
-        let command = command(op, &self.model, m.ts_ms);
         if command.min_version() > m.version {
             return;
         }
@@ -195,6 +198,13 @@ impl Run {
     }
 }
 
+/// A configuration for version 10. The model lacks the outbox of version 5 and the changing timeouts of version 9.
+fn of_version_10(config: Config) -> Config {
+    let keeps_poison = config.delivery_limit.is_none_or(|limit| limit == 3);
+    let delivery_limit = config.delivery_limit.filter(|_| !keeps_poison);
+    Config { delivery_limit, keeps_poison, dead_letter: None, consumer_timeout_ms: None, ..config }
+}
+
 /// Timers of messages and deadlines may go off early: a restored machine sets them anew, and so perhaps more exactly.
 /// Drops are counted together where only such a timer was between them.
 fn without_lazy_timers(effects: Vec<Effect>) -> Vec<Effect> {
@@ -221,6 +231,34 @@ proptest! {
     #[test]
     fn the_machine_agrees_with_the_naive_model(history in history(120)) {
         Run::of(&history);
+    }
+
+    #[test]
+    fn version_10_agrees_with_the_naive_model_across_snapshots(history in history(120), failures in 0..22) {
+        let config = Config { delivery_limit: None, keeps_poison: true, ..Config::default() };
+        let mut run = Run::new(MV10, Config { single_active: history.config.single_active, ..config });
+
+        // Random operations would hardly ever fail a message twenty times, or crash its consumers twice.
+        (0..4).for_each(|_| run.apply(publish(None, 5)));
+        for _ in 0..failures {
+            run.apply(attach(&consumer(1, "c"), 4, 0));
+            run.member.ts_ms += 2_000_000;
+            run.apply(Command::Timeout(TimerKey::ConsumerDeadlines));
+            run.apply(down(session(1, 1), SessionLoss::Gone));
+        }
+
+        for (op, pause) in &history.ops {
+            run.member.ts_ms += if *pause > 800 { pause * 10 } else { *pause };
+            run.apply(match command(op, &run.model, run.member.ts_ms) {
+                Command::UpdateConfig(config) => Command::UpdateConfig(of_version_10(config)),
+                command => command,
+            });
+            match op.0[11] % 8 {
+                0 => run.member.queue = Queue::decode_state(&run.member.queue.encode_state()).unwrap(),
+                1 => run.member.queue.shorten_blocks(2),
+                _ => {}
+            }
+        }
     }
 
     #[test]

@@ -106,7 +106,12 @@ impl Cost {
         let are_safe = new.is_at_least_once() || matches!(route, DeadLetterRoute::Open { room } if room >= dying);
         let loses_route = is_rerouted && dying > 0 && !is_no_worse && !are_safe;
 
+        // A first dead-letter exchange brings the default limit with it. That is the remedy for poison messages, and it
+        // loses none unless the owner lets dead letters be dropped.
+        let may_drop = new.get("dead-letter-strategy").is_some_and(|strategy| strategy == "at-most-once");
+        let gains_default_limit = [old, new].iter().all(|settings| settings.get("delivery-limit").is_none());
         let passes_delivery_limit = is_stricter(old.limits.deliveries, new.limits.deliveries)
+            && (may_drop || !gains_default_limit)
             && backlog.is_none_or(|backlog| new.limits.is_passed_by_failures(backlog));
 
         let endangered = match backlog {

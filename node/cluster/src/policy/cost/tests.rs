@@ -85,7 +85,12 @@ fn an_unknown_backlog_counts_as_a_full_one() {
         (json!({"max-length": 8}), json!({"message-ttl": 1}), None),
         (json!({"dead-letter-exchange": "old"}), json!({}), Some(Risk::LostRoute)),
         (json!({}), json!({"dead-letter-exchange": "new"}), None),
-        (json!({}), json!({"delivery-limit": 19}), Some(Risk::DeliveryLimit)),
+        (json!({}), json!({"delivery-limit": 99}), Some(Risk::DeliveryLimit)),
+        (
+            json!({}),
+            json!({"dead-letter-exchange": "x", "dead-letter-strategy": "at-most-once"}),
+            Some(Risk::DeliveryLimit),
+        ),
     ] {
         assert_eq!(risk((old, Uncertain), (new.clone(), Uncertain), None), expected, "{new}");
     }

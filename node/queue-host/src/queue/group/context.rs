@@ -42,6 +42,8 @@ pub struct GroupContext {
     pub totals: Arc<GateTotals>,
     /// The queues that this node has come to lead.
     pub takeovers: crate::symptoms::Takeovers,
+    /// The queues with poison messages that this node leads.
+    pub poisoned: crate::symptoms::PoisonedQueues,
     /// The node's state for warm standby replication, as a primary or as a standby.
     pub standby: Arc<StandbyContext>,
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use warren_cluster::policy;
 use warren_metastore::records::{Definition, Hold};
-use warren_proto::ids::{NodeId, SessionRef};
+use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_proto::table::FieldTable;
 use warren_queues::ConsumerKey;
 use warren_queues::outbox::SourceName;
-use warren_queues::quorum::{Config, Effects, Features, Options, PriorityMode, Queue, TimerKey};
+use warren_queues::quorum::{Effects, Features, Options, PriorityMode, Queue, TimerKey};
 use warren_raft::machine::{GroupCx, Role};
 
 use super::GroupContext;
@@ -38,6 +38,8 @@ pub(super) struct Replica {
     /// What the queue was called, once this node has seen its deletion.
     pub deleted: Option<Box<SourceName>>,
     keys: KeyCharge,
+    /// Whether the node lists this queue as poisoned.
+    is_poisoned: bool,
 }
 
 /// The settings that follow from a queue's arguments, without its policies.
@@ -77,7 +79,7 @@ impl Replica {
             keys: context.sessions.budget().deduplication.charge(),
             context,
             declared,
-            queue: Queue::new(policy::quorum_config(arguments, &Definition::new(), &Config::default())),
+            queue: Queue::new(policy::founding_config(arguments)),
             fx: Effects::new(),
             urgent: Vec::new(),
             pins: Pins::default(),
@@ -85,12 +87,21 @@ impl Replica {
             snapshots: Snapshots::default(),
             mirror,
             deleted: None,
+            is_poisoned: false,
         }
     }
 
     /// Counts the queue's deduplication keys in the node's budget.
     pub fn charge_keys(&mut self, cx: &GroupCx<'_>) {
         self.keys.set(cx.group, self.queue.gate_counts().keys);
+    }
+
+    /// Lists the queue as poisoned while this member `leads` it and it has poison messages.
+    pub fn report_poison(&mut self, group: GroupId, leads: bool) {
+        let is_poisoned = leads && self.queue.poison_messages() > 0;
+        if std::mem::replace(&mut self.is_poisoned, is_poisoned) != is_poisoned {
+            self.context.poisoned.set(group, is_poisoned);
+        }
     }
 
     /// The queue's messages and results, whose bodies the log has to keep.

@@ -108,6 +108,7 @@ impl Fixture {
         let metadata = Arc::new(FakeMetadata::default());
         let context = GroupContext {
             takeovers: Default::default(),
+            poisoned: Default::default(),
             default_priority_mode: Default::default(),
             requeues_to_back: false,
             me,

@@ -9,13 +9,13 @@ use warren_broker::policy;
 use warren_broker::queue::protocol::Body;
 use warren_metastore::machine::{self, Machine};
 use warren_metastore::migration::{self, Migration};
-use warren_metastore::records::{self, Definition, QueueKind, Vhost};
+use warren_metastore::records::{self, QueueKind, Vhost};
 use warren_metastore::tree::Tree;
 use warren_proto::batch::Batch;
 use warren_proto::ids::{GroupId, MachineVersion, Reference};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::Inventory;
-use warren_queues::quorum::{Config, Decoder, Effects, Meta, Queue, stored_message};
+use warren_queues::quorum::{Decoder, Effects, Meta, Queue, stored_message};
 use warren_raft::log_store::{Entry, EntryKind};
 use warren_raft::storage::salvage::{Salvage as Logs, Start};
 
@@ -93,7 +93,7 @@ pub fn inventory(logs: &Logs, group: GroupId) -> Option<Inventory> {
         Some(state) => Queue::decode_state(state).ok()?,
         None => {
             let arguments = FieldTable::decode_bare(&start.init).ok()?;
-            Queue::new(policy::quorum_config(&arguments, &Definition::new(), &Config::default()))
+            Queue::new(policy::founding_config(&arguments))
         }
     };
     replay(logs, group, &start, &mut |entry, batch, version| {

@@ -16,7 +16,7 @@ use super::node::OUTBOX_STALL;
 use super::rules::quoted;
 use super::{Finding, GroupName, Health, MAX_NAMED, Node, Problem};
 
-/// How long a refusal is reported. A refused job reaches its delivery limit within seconds, and the finding has to last
+/// How long a refusal is reported. A refused job can reach its delivery limit within seconds, and the finding has to last
 /// until a monitor has seen it.
 const REFUSAL_MINUTES: u64 = 5;
 

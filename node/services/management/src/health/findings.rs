@@ -73,6 +73,8 @@ pub enum Problem {
     ResultsStalled,
     /// Commits were refused because they could not be atomic.
     CommitsRefused,
+    /// Queues without a dead-letter exchange keep retrying messages that fail every time.
+    PoisonMessages,
     /// Shovels or federation upstreams have URIs that were stored under another cluster secret.
     UndecryptableUri,
     /// A federation link cannot drain a queue that it has left at an upstream.
@@ -123,7 +125,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 43] = [
+    pub const ALL: [Problem; 44] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -144,6 +146,7 @@ impl Problem {
         Problem::OutboxStalled,
         Problem::ResultsStalled,
         Problem::CommitsRefused,
+        Problem::PoisonMessages,
         Problem::UndecryptableUri,
         Problem::StrandedUpstreamQueue,
         Problem::QuotaReached,
@@ -192,6 +195,7 @@ impl Problem {
             Problem::OutboxStalled => "outbox_stalled",
             Problem::ResultsStalled => "results_stalled",
             Problem::CommitsRefused => "commits_refused",
+            Problem::PoisonMessages => "poison_messages",
             Problem::UndecryptableUri => "undecryptable_uri",
             Problem::StrandedUpstreamQueue => "stranded_upstream_queue",
             Problem::QuotaReached => "quota_reached",

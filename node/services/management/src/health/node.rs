@@ -41,6 +41,8 @@ pub(crate) struct Signs {
     pub outbox_obstacles: Vec<(u64, String)>,
     /// Stalled results and refused commits.
     pub commits: CommitSigns,
+    /// The group ids of the queues with poison messages that it leads.
+    pub poisoned: BTreeSet<u64>,
     /// The configured nodes that the cluster lacks.
     pub shortfall: Shortfall,
     /// Problems that will appear later, such as expiring certificates.
@@ -78,6 +80,7 @@ impl Signs {
                 .filter_map(|outbox| Some((outbox.group.0, obstacle(broker, outbox)?)))
                 .collect(),
             commits: CommitSigns::read(broker),
+            poisoned: broker.poisoned_queues().list().iter().map(|group| group.0).collect(),
             shortfall: Shortfall::read(process, broker),
             outlook: Outlook::read(process, broker),
             stopping_since: broker.maintenance().stopping_since(),

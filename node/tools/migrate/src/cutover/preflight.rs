@@ -104,8 +104,8 @@ fn version_3_warnings(queues: &[Value], target_version: &str) -> Vec<String> {
     let unlimited = about(
         queues,
         |queue| queue["type"] == "quorum" && setting(queue, "delivery-limit").is_none(),
-        "these quorum queues have no delivery limit in the source; in Warren the default is 20, after which a message \
-         is dead-lettered or dropped, unless a policy sets delivery-limit to -1",
+        "these quorum queues have no delivery limit in the source; in Warren, a message that has failed 20 times is \
+         dead-lettered, or else retried after a pause, unless a policy sets delivery-limit to -1",
     );
     let celery = (!target_version.starts_with("3.")).then(|| {
         "Celery stops using global prefetch when a broker announces version 4, so a few ETA tasks can freeze a worker; \

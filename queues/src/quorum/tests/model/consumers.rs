@@ -23,6 +23,7 @@ impl Con {
             held: Vec::new(),
             granted: 0,
             delivery_count,
+            alone: None,
         }
     }
 
@@ -56,7 +57,15 @@ impl Con {
     }
 
     fn able(&self) -> bool {
-        self.is_up() && !self.waiting && self.credit() > 0
+        self.is_up() && !self.waiting && self.credit() > 0 && self.alone_until().is_none()
+    }
+
+    fn holds_suspect(&self) -> bool {
+        self.alone.is_some_and(|(id, _)| self.held_ids().contains(&id))
+    }
+
+    fn alone_until(&self) -> Option<u64> {
+        self.alone.filter(|_| self.holds_suspect())?.1
     }
 }
 
@@ -110,8 +119,14 @@ impl Model {
             let msg = self.next().unwrap();
             let now = self.now;
             let mv2 = self.mv2();
+            let is_last_try = self.config.delivery_limit.is_some_and(|limit| msg.failed >= limit);
+            let is_suspect = self.finds_culprits() && msg.crashes >= if is_last_try { 1 } else { 2 };
+            let alone_until = now + 1000 * 2u64.pow(msg.crashes.clamp(2, 11) - 1);
             let c = self.by_key(key);
             let delivered = c.take(msg, now, mv2);
+            if is_suspect && !c.holds_suspect() {
+                c.alone = Some((delivered.msg_id, Some(alone_until)));
+            }
             let able = c.able();
             self.out.delivered.push((key, delivered));
             if able {
@@ -210,10 +225,17 @@ impl Model {
         taken
     }
 
+    fn finds_culprits(&self) -> bool {
+        self.version >= MV10 && (self.config.delivery_limit.is_some() || self.config.keeps_poison)
+    }
+
     fn return_all(&mut self, key: ConsumerKey, failed: bool) -> usize {
         let held = std::mem::take(&mut self.by_key(key).held);
         let count = held.len();
-        held.into_iter().for_each(|held| self.requeue(held.msg, failed, None));
+        for Held { msg, .. } in held {
+            let crashes = if failed && self.finds_culprits() { msg.crashes + 1 } else { 0 };
+            self.take_back(Msg { crashes, ..msg }, failed, None);
+        }
         count
     }
 
@@ -263,10 +285,16 @@ impl Model {
     }
 
     pub fn next_deadline(&self) -> Option<u64> {
-        self.consumers.iter().flat_map(|c| &c.held).filter_map(|held| held.deadline).min()
+        let deadlines = self.consumers.iter().flat_map(|c| &c.held).filter_map(|held| held.deadline);
+        deadlines.chain(self.consumers.iter().filter_map(Con::alone_until)).min()
     }
 
     pub(super) fn deadlines(&mut self) {
+        for c in self.consumers.iter_mut().filter(|c| c.alone_until().is_some_and(|until| until <= self.now)) {
+            c.alone = c.alone.map(|(id, _)| (id, None));
+            self.service.extend(c.able().then_some(c.key));
+        }
+
         for at in 0..self.consumers.len() {
             let now = self.now;
             let single_active = self.config.single_active;

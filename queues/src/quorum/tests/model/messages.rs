@@ -23,6 +23,7 @@ impl Model {
             carried: enqueue.delivery_count,
             acquired: 0,
             failed: 0,
+            crashes: 0,
             expiry: ttl.map(|ttl| self.now + if ttl == 0 { 1 } else { ttl }),
             annotations: BTreeMap::new(),
         };
@@ -68,6 +69,15 @@ impl Model {
             self.wake(at);
         }
         self.expire();
+
+        if self.version >= MV10 {
+            let now = self.now;
+            let is_expired = |msg: &Msg| msg.expiry.is_some_and(|at| at <= now);
+            let mut expired: Vec<Msg> = self.returns.extract_if(.., |msg| is_expired(msg)).collect();
+            expired.extend(self.ready.extract_if(.., |(_, msg)| is_expired(msg)).map(|(_, msg)| msg));
+            expired.sort_by_key(|msg| (msg.expiry, msg.reference));
+            expired.into_iter().for_each(|msg| self.dead_letter(DeadReason::Expired, msg));
+        }
     }
 
     /// Makes a delayed message ready, or lets it die. Whether it is ready.
@@ -77,7 +87,14 @@ impl Model {
             self.dead_letter(DeadReason::Expired, msg);
             return false;
         }
-        self.returns.push(msg);
+        if self.config.keeps_poison && msg.failed > 20 {
+            // It goes last, except for a message that this very command has published.
+            let band = self.ready.iter().map(|(priority, _)| *priority).fold(4, u8::min);
+            let new = self.ready.iter().position(|(priority, new)| (*priority, new.reference) == (band, self.applying));
+            self.ready.insert(new.unwrap_or(self.ready.len()), (band, msg));
+        } else {
+            self.returns.push(msg);
+        }
         true
     }
 
@@ -112,17 +129,22 @@ impl Model {
     pub fn next_due(&self) -> Option<u64> {
         let heads = (0..32).filter_map(|band| self.ready.iter().find(|(priority, _)| *priority == band));
         let heads = heads.map(|(_, msg)| msg).chain(self.returns.first());
-        heads.filter_map(|msg| msg.expiry).chain(self.delayed.iter().map(|(at, _)| *at)).min()
+        let all = self.ready.iter().map(|(_, msg)| msg).chain(&self.returns).filter(|_| self.version >= MV10);
+        heads.chain(all).filter_map(|msg| msg.expiry).chain(self.delayed.iter().map(|(at, _)| *at)).min()
     }
 
-    pub(super) fn requeue(&mut self, mut msg: Msg, failed: bool, deliver_at: Option<u64>) {
+    pub(super) fn requeue(&mut self, msg: Msg, failed: bool, deliver_at: Option<u64>) {
+        self.take_back(Msg { crashes: 0, ..msg }, failed, deliver_at);
+    }
+
+    pub(super) fn take_back(&mut self, mut msg: Msg, failed: bool, deliver_at: Option<u64>) {
         msg.acquired += 1;
         msg.failed += u32::from(failed);
         let count = if self.mv2() { msg.failed } else { msg.acquired };
         if self.config.delivery_limit.is_some_and(|limit| count > limit) {
             return self.dead_letter(DeadReason::DeliveryLimit, msg);
         }
-        let ready_at = match (deliver_at, &self.config.delayed_retry) {
+        let mut ready_at = match (deliver_at, &self.config.delayed_retry) {
             (Some(at), _) => at,
             (None, Some(retry)) if self.mv2() => {
                 let applies = match retry.on {
@@ -135,6 +157,9 @@ impl Model {
             }
             (None, _) => self.now,
         };
+        if self.config.keeps_poison && failed && msg.failed > 20 && deliver_at.is_none_or(|at| at <= self.now) {
+            ready_at = ready_at.max(self.now + 1000);
+        }
         if ready_at > self.now {
             self.delayed.push((ready_at, msg));
         } else {

@@ -19,6 +19,8 @@ pub(super) struct Msg {
     carried: u32,
     acquired: u32,
     failed: u32,
+    /// Its latest deliveries in a row that ended with their consumer.
+    crashes: u32,
     expiry: Option<u64>,
     annotations: BTreeMap<Bytes, Bytes>,
 }
@@ -53,6 +55,8 @@ pub(super) struct Con {
     held: Vec<Held>,
     granted: u32,
     delivery_count: u32,
+    /// The id of the suspect that it was last left alone with, and until when, unless that is over.
+    alone: Option<(u64, Option<u64>)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -110,6 +114,7 @@ pub(super) struct Model {
     fair: bool,
     purges: BTreeMap<u64, Reply>,
     now: u64,
+    applying: Reference,
     pub version: MachineVersion,
     pub out: Observed,
 }
@@ -133,6 +138,7 @@ impl Model {
             fair: false,
             purges: BTreeMap::new(),
             now: 0,
+            applying: Reference::default(),
             version: MV1,
             out: Observed::default(),
         }
@@ -141,6 +147,7 @@ impl Model {
     pub fn apply(&mut self, meta: &Meta, command: &Command) -> Reply {
         self.out = Observed::default();
         (self.now, self.version) = (meta.ts_ms, meta.version);
+        self.applying = meta.reference;
         self.last_active.get_or_insert(meta.ts_ms);
         let reply = self.command(meta.reference, command);
         self.settle_down();

@@ -17,7 +17,7 @@ use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest};
 impl Leader {
     /// Appends the commands for a request, or answers it at once.
     pub fn prepare(&mut self, replica: &mut Replica, request: GroupRequest, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        if self.settings.is_urgent() || self.settings.poll_wait(replica, cx) {
+        if self.settings.is_urgent() || self.settings.is_outdated(out) || self.settings.poll_wait(replica, cx) {
             // Append the settings first, so that policies apply to a new leader's first request and to a new queue's
             // first message.
             self.settings.sync(replica, out, cx);

@@ -6,7 +6,7 @@ use warren_cluster::metadata::Authority;
 use warren_cluster::policy::QuorumSettings;
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::{GroupId, Reference};
+use warren_proto::ids::{GroupId, MachineVersion, Reference};
 use warren_queues::quorum::{
     ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, MV10, Mirroring, Operation, Options,
     PriorityMode,
@@ -57,6 +57,8 @@ pub(in crate::queue::group) struct SettingsSync {
     /// When the settings are compared next; 0 means before the next request.
     due_at: u64,
     is_unknown: bool,
+    /// The machine version at the last comparison. It decides the queue's defaults.
+    version: Option<MachineVersion>,
     metadata_wait: MetadataWait,
 }
 
@@ -68,6 +70,11 @@ impl SettingsSync {
     /// Whether the settings must be compared before the next request.
     pub fn is_urgent(&self) -> bool {
         self.due_at == 0
+    }
+
+    /// Whether the group's machine version has risen since the last comparison.
+    pub fn is_outdated(&self, out: &BatchBuilder) -> bool {
+        self.version.is_some_and(|version| version < out.effective())
     }
 
     /// Whether the wait for the metadata has advanced since the last check. The leader must then update its settings
@@ -114,13 +121,15 @@ impl SettingsSync {
         let known = if is_current { replica.context.metadata.settings(cx.group) } else { None };
         self.is_unknown = known.is_none();
         self.due_at = cx.now_ms + if self.is_unknown { RECHECK_MS } else { CONFIGURE_MS };
-        for setting in self.wanted(replica, known) {
+        self.version = Some(out.effective());
+        for setting in self.wanted(replica, known, out.effective()) {
             self.propose(replica, setting, out, cx);
         }
 
-        // An idle queue would otherwise get no command that moves these letters, or that lifts its outbox's limit.
+        // An idle queue would otherwise get no command that moves these letters, lifts its outbox's limit, or sets the
+        // timer of a sweep.
         let has_outdated_limit = replica.is_outbox_near_its_limit() && out.effective() >= MV10;
-        if replica.has_letters_outside_outbox() || has_outdated_limit {
+        if replica.has_letters_outside_outbox() || has_outdated_limit || replica.queue.awaits_sweep(out.effective()) {
             append(&Command::Continue, out);
         }
     }
@@ -147,7 +156,7 @@ impl SettingsSync {
     ///
     /// `known` is `None` while this node is starting and lacks the policies. The leader then gives a new queue the
     /// settings from its arguments, and must not undo what policies have set.
-    fn wanted(&self, replica: &Replica, known: Option<QuorumSettings>) -> Vec<Setting> {
+    fn wanted(&self, replica: &Replica, known: Option<QuorumSettings>, version: MachineVersion) -> Vec<Setting> {
         let mut wanted = Vec::new();
 
         // Only a quorum queue gets a priority mode. A mirrored queue's priorities are part of its classic rules.
@@ -167,7 +176,7 @@ impl SettingsSync {
         // in the configuration. Without the option, that configuration would drop messages. So switch the option on
         // before changing the configuration, and off after.
         let options = self.wanted_options(replica, known.as_ref());
-        let config = known.map(|known| Setting::Config(known.config));
+        let config = known.map(|known| Setting::Config(known.config.at_version(version)));
         if options.dead_letters_rejected {
             wanted.push(Setting::Options(options));
             wanted.extend(config);
@@ -191,6 +200,7 @@ impl SettingsSync {
         let mut options = known.options;
         options.requeues_to_back = replica.context.requeues_to_back
             && known.config.delivery_limit.is_none()
+            && !known.config.keeps_poison
             && replica.kind() == QueueKind::Quorum;
         options
     }
@@ -238,10 +248,12 @@ impl QuorumMachine {
     /// Whether the queue has applied all settings in this node's metadata.
     pub(in crate::queue) fn is_configured(&self, group: GroupId) -> bool {
         let Some(known) = self.replica.context.metadata.settings(group) else { return false };
+        let version = self.leader.as_ref().and_then(|leader| leader.settings.version);
+        let version = version.unwrap_or_else(|| self.replica.context.newest_allowed());
 
         // With nothing appended, settings are compared with the applied state.
         let applied = SettingsSync::default();
-        let wanted = applied.wanted(&self.replica, Some(known));
+        let wanted = applied.wanted(&self.replica, Some(known), version);
         wanted.iter().all(|setting| applied.is_set(&self.replica, setting))
     }
 }

@@ -54,7 +54,7 @@ impl Leader {
             out,
             cx,
         );
-        if cx.now_ms >= self.settings.due_at() {
+        if cx.now_ms >= self.settings.due_at() || self.settings.is_outdated(out) {
             self.settings.sync(replica, out, cx);
         }
         self.sessions.ping_if_due(replica, cx);

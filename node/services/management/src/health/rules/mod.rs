@@ -41,6 +41,7 @@ impl Health {
         rules.found.extend(self.divergence());
         rules.found.extend(self.outlook());
         rules.outages();
+        rules.poison();
         rules.redundancy();
         rules.found.extend(self.weak_voters());
         rules.placement();

@@ -1,6 +1,9 @@
-//! The findings about queues that are in trouble now: replicas that are down or behind, stalled outboxes, and outages.
+//! The findings about queues that are in trouble now: replicas that are down or behind, stalled outboxes, poison
+//! messages, and outages.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use warren_queues::quorum::Config;
 
 use super::{Rules, quoted, status_command};
 use crate::health::{Group, GroupName, MAX_NAMED, Member, Node, Outage, Problem};
@@ -89,6 +92,24 @@ impl Rules<'_> {
             let command = format!("warren ctl list_bindings -p {}", quoted(vhost));
             self.add(Problem::OutboxStalled, &[node], &queues, reason, remedy, command);
         }
+    }
+
+    /// The finding names no node, since no node is at fault.
+    pub(super) fn poison(&mut self) {
+        let all_signs = self.health.running().filter_map(Node::signs);
+        let poisoned: BTreeSet<u64> = all_signs.flat_map(|signs| &signs.poisoned).copied().collect();
+        let queues = self.groups(|group| poisoned.contains(&group.group.0));
+        let Some(GroupName { vhost: Some(vhost), .. }) = queues.first() else { return };
+
+        let reason = format!(
+            "These queues have messages that have failed more than {} times. They keep retrying them, because they \
+             have no dead-letter exchange.",
+            Config::DEFAULT_DELIVERY_LIMIT
+        );
+        let remedy = "Correct the consumers, or give the queues a dead-letter exchange, or a delivery-limit that drops \
+                      such messages. This lists the consumers:";
+        let command = format!("warren ctl list_consumers -p {}", quoted(vhost));
+        self.add(Problem::PoisonMessages, &[], &queues, reason, remedy, command);
     }
 
     pub(super) fn outages(&mut self) {

@@ -16,7 +16,7 @@ const HELP = new Map(
     "delayed-retry-min": "The delay before the first retry, in milliseconds. It grows with each failure.",
     "delayed-retry-type": "Which requeued messages wait before a retry: disabled, all, failed or returned.",
     "delivery-limit":
-      "Failed deliveries beyond which a message is dead-lettered or dropped; -1 for no limit. Quorum queues only.",
+      "Failed deliveries beyond which a message is dead-lettered or dropped; -1 for no limit. The default is 20 with a dead-letter exchange. Quorum queues only.",
     "delivery-rate": "The most deliveries to all consumers together in each period. Quorum queues only.",
     "delivery-rate-period": "The period of delivery-rate in milliseconds. The default is 1000.",
     expires: "Milliseconds without use after which the queue is deleted, with its messages.",
