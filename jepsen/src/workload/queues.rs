@@ -38,12 +38,11 @@ pub fn first_group(workload: &str) -> String {
     format!("//{}", name(workload, 0))
 }
 
-/// Arguments of a quorum queue with so many members that requeues a message for ever.
+/// Arguments of a quorum queue with so many members, and otherwise the defaults.
 pub fn quorum(replicas: usize) -> FieldTable {
     let mut arguments = FieldTable::default();
     set_text(&mut arguments, "x-queue-type", "quorum");
     set_number(&mut arguments, "x-quorum-initial-group-size", replicas as i64);
-    set_number(&mut arguments, "x-delivery-limit", -1);
     arguments
 }
 

@@ -65,10 +65,9 @@ impl Queue {
             is_bounded: false,
         };
         match kind {
-            QueueKind::Quorum => queue
-                .with("x-queue-type", "quorum")
-                .with("x-quorum-initial-group-size", members as i64)
-                .with("x-delivery-limit", -1_i64),
+            QueueKind::Quorum => {
+                queue.with("x-queue-type", "quorum").with("x-quorum-initial-group-size", members as i64)
+            }
             QueueKind::Stream => queue.with("x-queue-type", "stream").with("x-initial-cluster-size", members as i64),
             _ => queue,
         }

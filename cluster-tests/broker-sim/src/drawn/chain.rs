@@ -59,8 +59,8 @@ impl Chain {
     /// Declares the queues. Returns what they promise for messages that come into the first by `arrival`.
     pub async fn set_up(&mut self, world: &Rc<World>, mut arrival: Arrival) -> Promises {
         let messages = self.head().features.messages;
-        // Messages expire at the front of a queue, which these can keep them from.
-        let expires_in_time = !messages.priorities && messages.delay_ms.is_none();
+        // The TTL of a delayed message starts only when it is due.
+        let expires_in_time = messages.delay_ms.is_none();
         let refusal_is_final = arrival == Arrival::Published && self.head().refusal_is_final();
 
         let mut stages = Vec::new();

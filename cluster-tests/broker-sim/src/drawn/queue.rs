@@ -135,7 +135,7 @@ impl DrawnQueue {
         }
         if !may_remove {
             rules.message_ttl_ms = None;
-            rules.delivery_limit = (self.features.kind == Kind::Quorum).then_some(-1);
+            rules.delivery_limit = None;
         }
         rules
     }

@@ -68,7 +68,7 @@ fn queue(name: &str, arguments: Value) -> Value {
 }
 
 fn quorum_queue(name: &str) -> Value {
-    queue(name, json!({"x-queue-type": "quorum", "x-delivery-limit": -1}))
+    queue(name, json!({"x-queue-type": "quorum"}))
 }
 
 fn binding(exchange: &str, queue: &str) -> Value {
