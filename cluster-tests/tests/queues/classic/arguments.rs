@@ -105,20 +105,14 @@ fn an_expired_message_is_in_its_target_once_a_get_has_passed_it_over() {
     let client = Client::of(&cluster[0]);
     client.declare("dead", &[]);
     client.declare("q", &[("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text("dead"))]);
-    // Only the head of a queue expires, so each get uncovers one that is overdue, which the next get passes over.
-    for properties in
-        [BasicProperties::default(), BasicProperties::default().with_expiration("0".into())].iter().cycle().take(400)
-    {
-        let publish =
-            client.channel.basic_publish("".into(), "q".into(), Default::default(), b"body", properties.clone());
-        client.runtime.block_on(async { publish.await.unwrap().await.unwrap() });
-    }
-    wait_for("all messages", amqp::REPLY_TIMEOUT, || (client.ready("q") == 400).then_some(()));
     let is_late = |expired: &u32| {
+        let properties = BasicProperties::default().with_expiration("0".into());
+        let publish = client.channel.basic_publish("".into(), "q".into(), Default::default(), b"body", properties);
+        client.runtime.block_on(async { publish.await.unwrap().await.unwrap() });
         client.get("q");
         client.ready("dead") < *expired
     };
-    let late = (0..200).filter(is_late).count();
+    let late = (1..=200).filter(is_late).count();
     // The wait has a time limit, which a busy machine can exceed.
     assert!(late <= 2, "{late} dead letters were late");
 }

@@ -18,6 +18,8 @@ use super::{ConvertError, check_convertible};
 pub enum Difference {
     #[error("a message that fails more than {limit} times from now on is {outcome} (delivery-limit)")]
     DeliveryLimit { limit: u32, outcome: &'static str },
+    #[error("a message that fails more than {limit} times from now on is retried after a pause, behind the others")]
+    PoisonPause { limit: u32 },
     #[error("the argument {0} is dropped")]
     DroppedArgument(&'static str),
     #[error("{0}, which classic queues ignore, takes effect")]
@@ -63,11 +65,13 @@ impl Mirroring {
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, QueueKind::Quorum));
         let config = policy::quorum_config(&arguments, &policies, &Config::default());
+        let config = config.at_version(self.hosts.groups.newest_allowed());
         let has = |name: &&str| arguments.get(name).is_some();
 
         let outcome = if config.dead_letter.is_some() { "dead-lettered" } else { "dropped" };
         let of_config = [
             config.delivery_limit.map(|limit| Difference::DeliveryLimit { limit, outcome }),
+            config.keeps_poison.then_some(Difference::PoisonPause { limit: Config::DEFAULT_DELIVERY_LIMIT }),
             (config.overflow == Overflow::RejectPublish).then_some(Difference::RejectPublish),
             config.single_active.then_some(Difference::SingleActiveConsumer),
         ];

@@ -167,8 +167,9 @@ mod tests {
 
     #[test]
     fn without_arguments_and_policies_a_queue_has_the_defaults() {
-        assert_eq!(config(json!({}), json!({})), Config::default());
-        assert_eq!(config(json!({"foo": 1, "max-priority": 5}), json!({"max-in-memory-length": 5})), Config::default());
+        let default = Config { delivery_limit: None, keeps_poison: true, ..Config::default() };
+        assert_eq!(config(json!({}), json!({})), default);
+        assert_eq!(config(json!({"foo": 1, "max-priority": 5}), json!({"max-in-memory-length": 5})), default);
     }
 
     #[test]
