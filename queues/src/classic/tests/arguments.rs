@@ -107,7 +107,7 @@ fn a_queue_with_one_ttl_is_never_searched() {
 
 #[test]
 fn a_long_backlog_with_mixed_ttls_keeps_exactly_its_live_messages() {
-    let ttl_ms = |position: u64| Some(position * 7919 % 1000).filter(|_| !position.is_multiple_of(3));
+    let ttl_ms = |position: u64| (!position.is_multiple_of(3)).then_some(position * 7919 % 1000);
     let mut h = Host::new(Config::default());
     (0..30_000).for_each(|position| publish_unchecked(&mut h, ttl_ms(position)));
 
