@@ -109,7 +109,7 @@ fn an_expired_message_is_in_its_target_once_a_get_has_passed_it_over() {
         let properties = BasicProperties::default().with_expiration("0".into());
         let publish = client.channel.basic_publish("".into(), "q".into(), Default::default(), b"body", properties);
         client.runtime.block_on(async { publish.await.unwrap().await.unwrap() });
-        client.get("q");
+        assert!(client.runtime.block_on(client.channel.basic_get("q".into(), Default::default())).unwrap().is_none());
         client.ready("dead") < *expired
     };
     let late = (1..=200).filter(is_late).count();
