@@ -173,15 +173,44 @@ fn commands_reach_a_node_whose_directory_cannot_hold_a_private_socket() {
 }
 
 #[test]
+fn a_node_does_not_start_empty_beside_its_data_under_another_host_name() {
+    let mut cluster = Setup::new().lay_out(1);
+    let node = &mut cluster[0];
+    let former = format!("{}@old-container", node.name().split_once('@').unwrap().0);
+    let old = node.data_dir().join(&former);
+    fs::create_dir_all(&old).unwrap();
+    fs::write(old.join("node.json"), "").unwrap();
+    let (status, said) = node.refused_start(LIMIT);
+    assert!(status == Some(78) && said.contains(&format!("WARREN_NODENAME={former}")), "{status:?} {said}");
+    assert!(!node.data_dir().join(node.name()).exists());
+
+    // Two nodes of one list of peers share the directory on purpose.
+    let name = node.name().to_owned();
+    let peers = format!(
+        "cluster_formation.classic_config.nodes.1 = {name}\ncluster_formation.classic_config.nodes.2 = {former}\n"
+    );
+    let check = |node: &Node| String::from_utf8(node.server_command().arg("--check").output().unwrap().stderr).unwrap();
+    assert!(check(node).contains("has no data"));
+    node.configure(|text| {
+        text.lines()
+            .filter(|line| !line.contains("classic_config.nodes"))
+            .flat_map(|line| [line, "\n"])
+            .collect::<String>()
+            + &peers
+    });
+    assert!(!check(node).contains("has no data"));
+}
+
+#[test]
 fn commands_take_the_name_from_the_env_file_and_a_new_node_names_the_data_beside_it() {
     let mut cluster = Setup::new().lay_out(1);
     let node = &mut cluster[0];
-    let other = node.data_dir().join("rabbit@old-container");
+    let other = node.data_dir().join("other@old-container");
     fs::create_dir_all(&other).unwrap();
     fs::write(other.join("node.json"), "").unwrap();
     node.start();
     node.wait_ready(LIMIT);
-    assert!(node.log().lines().any(|line| line.contains("starting empty") && line.contains("rabbit@old-container")));
+    assert!(node.log().lines().any(|line| line.contains("starting empty") && line.contains("other@old-container")));
 
     let script = node.log_path().with_file_name("rabbitmq-env.conf");
     fs::write(&script, format!("NODENAME={}\n", node.name())).unwrap();

@@ -47,6 +47,11 @@ impl NodeName {
         &self.full
     }
 
+    /// The part before `@`.
+    pub fn prefix(&self) -> &str {
+        &self.full[..self.at]
+    }
+
     /// The part after `@`.
     pub fn host(&self) -> &str {
         &self.full[self.at + 1..]

@@ -7,7 +7,8 @@ use warren_broker::WeakPassword;
 
 use crate::config::Configuration;
 use crate::config::bitnami::{DEFAULTS_MARKER, SECRET_MARKER};
-use crate::data_dir::{connect, has_node, node_dir};
+use crate::config::settings::NodeName;
+use crate::data_dir::{admin_socket, connect, has_node, holder, node_dir};
 
 /// Each of these is only in the directory of a RabbitMQ node.
 const RABBITMQ_FILES: [&str; 5] = ["schema.DAT", "rabbit_serial", "msg_stores", "coordination", "cluster_nodes.config"];
@@ -36,15 +37,34 @@ pub enum FirstBootError {
         migration(.0)
     )]
     RabbitMqData(PathBuf),
+    /// It would come up empty beside the data that it had under another host name.
+    #[error(
+        "{node} has no data, but {} holds that of {former}; nothing was changed. To use that data, restore the host name \
+         or set WARREN_NODENAME={former}. To start empty, move that directory away, or set another WARREN_DATA_DIR",
+        .dir.display()
+    )]
+    Renamed {
+        /// The node's present name.
+        node: NodeName,
+        /// The name under which the data is stored.
+        former: NodeName,
+        /// The directory of that data.
+        dir: PathBuf,
+    },
 }
 
-/// Checks that a node which has never booted does not take the place of RabbitMQ's. Only reads.
+/// Checks that a node which has never booted takes the place neither of RabbitMQ's, nor of itself under another host
+/// name. Only reads.
 pub fn check_directory(configuration: &Configuration) -> Result<(), FirstBootError> {
     let Configuration { data_dir, node, rabbitmq_data_dir, .. } = configuration;
     let own = node_dir(data_dir, node);
     if has_node(&own) {
         return Ok(());
     }
+    if let Some(former) = stopped_neighbours(configuration).find(|other| other.prefix() == node.prefix()) {
+        return Err(FirstBootError::Renamed { node: node.clone(), dir: node_dir(data_dir, &former), former });
+    }
+
     // Search the directories of all node names. A new container has another host name, and so another node name, than
     // the container that wrote the volume.
     let bases = [data_dir].into_iter().chain(rabbitmq_data_dir).flat_map(|base| [base.clone(), base.join("mnesia")]);
@@ -56,27 +76,38 @@ pub fn check_directory(configuration: &Configuration) -> Result<(), FirstBootErr
     [own].into_iter().chain(others).find(is_rabbitmq).map_or(Ok(()), |dir| Err(FirstBootError::RabbitMqData(dir)))
 }
 
-/// Warns if a node that has never booted may be meant to be another, as in a container with a new host name.
-pub fn report_other_names(Configuration { data_dir, node, settings, .. }: &Configuration) {
+/// The other nodes with data in the data directory, except those that evidently share it on purpose: nodes that run,
+/// and nodes that the list of peers names together with this one.
+fn stopped_neighbours(
+    Configuration { data_dir, node, settings, .. }: &Configuration,
+) -> impl Iterator<Item = NodeName> {
+    let is_listed = |name: &NodeName| settings.cluster.seeds.iter().any(|seed| seed.node == *name);
+    // A node that is still booting has its lock, but no socket yet.
+    let runs = |dir: &Path| {
+        connect(&admin_socket::find(dir)).is_ok() || dir.canonicalize().is_ok_and(|dir| holder(&dir).is_some())
+    };
+
+    let entries = data_dir.read_dir().into_iter().flatten().flatten().take(MAX_ENTRIES);
+    entries
+        .filter(move |entry| entry.path().join("node.json").is_file() && !runs(&entry.path()))
+        .filter_map(|entry| NodeName::parse(entry.file_name().to_str()?, "").ok())
+        .filter(move |other| !(is_listed(node) && is_listed(other)))
+}
+
+/// Warns if a node that has never booted may be meant to be another. It starts all the same: a name that differs before
+/// the `@` is also how a second node on one host looks.
+pub fn report_other_names(configuration: &Configuration) {
+    let Configuration { data_dir, node, .. } = configuration;
     if has_node(&node_dir(data_dir, node)) {
         return;
     }
 
-    // Nodes that run, or that are listed as peers, share the directory on purpose.
-    let is_stopped =
-        |dir: &Path| dir.join("node.json").is_file() && connect(&crate::data_dir::admin_socket::find(dir)).is_err();
-    let entries = data_dir.read_dir().into_iter().flatten().flatten().take(MAX_ENTRIES);
-    let others: Vec<String> = entries
-        .filter(|entry| is_stopped(&entry.path()))
-        .filter_map(|entry| entry.file_name().into_string().ok())
-        .filter(|name| settings.cluster.seeds.iter().all(|seed| seed.node.as_str() != name))
-        .take(MAX_NAMED)
-        .collect();
+    let others: Vec<String> = stopped_neighbours(configuration).take(MAX_NAMED).map(|name| name.to_string()).collect();
     if !others.is_empty() {
         tracing::warn!(
             %node,
             others = others.join(", "),
-            "starting empty beside another node's data; to use that, restore the host name or the NODENAME"
+            "starting empty beside another node's data; to use that, restore the NODENAME"
         );
     }
 }
