@@ -84,7 +84,7 @@ impl Queue {
         self.unknown = self.unknown.replacing(MOVE_TAG, &MoveField { replica_move });
     }
 
-    /// The members that it would have been declared with in a complete cluster, until it has had that many.
+    /// The members that it asked for and did not get, until it has had that many or an operator has shrunk it.
     pub fn owed_size(&self) -> Option<usize> {
         self.unknown.read::<OwedField>().size.and_then(|size| usize::try_from(size).ok())
     }

@@ -212,6 +212,45 @@ fn complaints(node: &Node, arguments: &[&str], status: i32) -> String {
 }
 
 #[test]
+fn queues_get_the_replicas_that_they_asked_for_unless_an_operator_has_shrunk_them() {
+    const SIZE_ONE: &str = "quorum_queue.initial_cluster_size = 1\n";
+    let declare = |node: &Node, name: &str, kind: &str, arguments: &[(&str, lapin::types::AMQPValue)]| {
+        amqp::with_channel(node, async |channel| amqp::declare(&channel, name, kind, arguments).await);
+    };
+
+    // These two record no size that they are owed, like those of earlier releases.
+    let mut cluster = found(Setup::new().line(SIZE_ONE), 3, 1);
+    declare(&cluster[0], "old-queue", "quorum", &[]);
+    declare(&cluster[0], "old-stream", "stream", &[]);
+    cluster[0].stop(Stop::Terminate);
+    let definitions = cluster.directory().join("definitions.json");
+    let queue = json!({"vhost": "/", "name": "booted", "durable": true, "arguments": {"x-queue-type": "quorum"}});
+    std::fs::write(&definitions, json!({"queues": [queue]}).to_string()).unwrap();
+    cluster.iter().for_each(|node| node.configure(|text| text.replace(SIZE_ONE, "")));
+    cluster[0].configure(|text| format!("{text}load_definitions = {}\n", definitions.display()));
+    join(&mut cluster, 0);
+
+    declare(&cluster[0], "queue", "quorum", &[]);
+    declare(&cluster[0], "stream", "stream", &[]);
+    declare(&cluster[0], "single", "quorum", &[("x-quorum-initial-group-size", lapin::types::AMQPValue::LongInt(1))]);
+    join(&mut cluster, 1);
+    declare(&cluster[0], "pair", "quorum", &[]);
+    declare(&cluster[0], "shrunk", "quorum", &[]);
+    cluster[0].ctl_ok(&["delete_member", "shrunk", cluster[1].name()]);
+    join(&mut cluster, 2);
+
+    // Each step of the others' growth takes a round, which would have grown `single` and `shrunk` too.
+    wait_for("the replicas", LIMIT, || {
+        let rows = cluster[0].ctl_rows(&["list_queues", "name", "members"])?;
+        let has_its_size = |row: &Value| {
+            let size = if row["name"] == "single" || row["name"] == "shrunk" { 1 } else { 3 };
+            items(&row["members"]).count() == size
+        };
+        (rows.len() == 8 && rows.iter().all(has_its_size)).then_some(())
+    });
+}
+
+#[test]
 fn early_queues_grow_and_a_decommission_weakens_or_deletes_none_without_consent() {
     let setup = Setup::new().line("cluster_formation.target_cluster_size_hint = 3");
     let mut cluster = found(setup.line("quorum_queue.member_placement_tag = zone"), 4, 1);

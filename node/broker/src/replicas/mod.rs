@@ -368,17 +368,41 @@ impl Replicas {
         }
     }
 
-    /// Removes the member on a node, which may be down. Succeeds if there is none.
+    /// Removes the member on a node, which may be down. Succeeds if there is none. The queue gives up the members that
+    /// it was still owed, so that it does not grow back.
     #[warren_env::boxed]
     pub async fn delete_member(&self, target: &QueueTarget, node: &str, safety: Safety) -> Result<(), MemberError> {
+        let Some(uid) = self.removable_member(target, node, safety).await? else { return Ok(()) };
+        let shrink = |record: &mut Queue| {
+            record.members.retain(|m| m.uid != uid);
+            record.set_owed_size(None);
+        };
+        self.write_record_after(target, Some(Order::remove(target, uid, safety)), shrink).await
+    }
+
+    /// Like [`delete_member`](Self::delete_member), for a node that leaves the cluster. That is no decision about the
+    /// queue's size, so the queue keeps what it is owed.
+    #[warren_env::boxed]
+    pub async fn forget_member(&self, target: &QueueTarget, node: &str) -> Result<(), MemberError> {
+        let Some(uid) = self.removable_member(target, node, Safety::KeepMajority).await? else { return Ok(()) };
+        self.remove_member(target, uid, Safety::KeepMajority).await
+    }
+
+    /// The member on a node, once the other members can do without it.
+    async fn removable_member(
+        &self,
+        target: &QueueTarget,
+        node: &str,
+        safety: Safety,
+    ) -> Result<Option<MemberUid>, MemberError> {
         let id = NodeId::of_name(node);
         let stored = self.stored(target)?;
-        let Some(member) = stored.members.iter().find(|m| m.node == id).copied() else { return Ok(()) };
+        let Some(member) = stored.members.iter().find(|m| m.node == id).copied() else { return Ok(None) };
         if stored.members.len() == 1 {
             return Err(MemberError::LastNode);
         }
         self.await_history(target, id, safety).await?;
-        self.remove_member(target, member.uid, safety).await
+        Ok(Some(member.uid))
     }
 
     /// Removes a member from the group, and then from the record.
@@ -426,6 +450,7 @@ impl Replicas {
 
         self.write_record(target, |record| {
             record.members.retain(|m| m.uid == own.uid);
+            record.set_owed_size(None);
             record.leader = Some(self.me);
         })
         .await?;

@@ -1,8 +1,8 @@
 //! Gives queues the members that they lack. Each node looks after the queues that it leads.
 //!
 //! Continuous reconciliation does so for all quorum queues and streams. Without it, only two kinds of queues grow:
-//! Warren's internal queues, which no user would think of growing, and queues that were declared in an incomplete
-//! cluster.
+//! Warren's internal queues, which no user would think of growing, and queues that have never had the replicas that
+//! they asked for, because the cluster was too small when they were declared.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -18,6 +18,8 @@ use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 
 use crate::config::Reconciliation;
+use crate::operations::arguments;
+use crate::placement::REDUNDANT;
 use crate::placement::model::ALL_NODES;
 use crate::placement::planner::Node;
 use crate::replicas::{InitialRole, MemberError, Replicas, Safety};
@@ -79,10 +81,13 @@ impl Replicas {
             return true;
         }
         let mut queues = self.metadata.queues();
+        let cluster_size = self.metadata.nodes().len();
         queues.retain(|queue| {
+            // Compare with the cluster's size first: on a single node, nearly every queue lacks members for good.
+            let size = queue.members.len();
             reconciliation.is_some()
-                || queue.owed_size().is_some()
-                || queue.members.len() < self.wanted_size(queue, None)
+                || queue.owed_size().is_some_and(|owed| owed <= size)
+                || (size < cluster_size && size < self.wanted_size(queue, None))
         });
         if queues.is_empty() {
             return false;
@@ -143,14 +148,48 @@ impl Replicas {
             return Ok(false);
         }
 
+        // Record an inferred size at once, since it cannot be inferred after a member has been added or moved.
+        let owed = self.owed_size(queue);
+        if owed != queue.owed_size() {
+            self.write_record(target, |record| record.set_owed_size(self.owed_size(record))).await?;
+        }
+
         // Grow an odd-sized group only if there are nodes for two more members, since one more adds no fault tolerance.
-        // The exception is a queue that lacks exactly one member of its declared size.
+        // The exception is a queue that lacks exactly one member of its declared size, or of the cluster's target size.
+        let is_last = owed.is_some_and(|owed| [owed, owed.min(self.config.target_cluster_size)].contains(&(size + 1)));
         let group = self.placer.model_group(queue);
-        if size % 2 == 1 && group.candidates(nodes).count() < 2 && queue.owed_size() != Some(size + 1) {
+        if size % 2 == 1 && group.candidates(nodes).count() < 2 && !is_last {
             return Ok(false);
         }
         let Some(node) = group.grow_to(size + 1, nodes).pop() else { return Ok(false) };
         self.add_member(target, &self.name_of(node)?, InitialRole::Promotable).await.map(|()| true)
+    }
+
+    /// The size that a queue asked for and has never had.
+    ///
+    /// Releases before 0.10 recorded no size beyond that of the cluster, so it is inferred for a queue that still has
+    /// its founding members. A queue whose members have changed may have been shrunk on purpose, and is owed nothing.
+    fn owed_size(&self, queue: &Queue) -> Option<usize> {
+        if queue.owed_size().is_some() || !queue.founders.is_empty() {
+            return queue.owed_size();
+        }
+
+        // The configured size may have been raised since the declaration, which is not meant for existing queues.
+        let usual = self.config.queues.initial_cluster_size.min(REDUNDANT);
+        let asked = match queue.kind {
+            QueueKind::Quorum => {
+                arguments::initial_group_size(&FieldTable::decode_bare(&queue.arguments).ok()?).unwrap_or(usual)
+            }
+            QueueKind::Stream => {
+                let (arguments, policies) = self.placer.settings_of(queue);
+                match self.placer.asked_size(queue.kind, &arguments, &policies) {
+                    ALL_NODES => usual,
+                    asked => asked,
+                }
+            }
+            QueueKind::Classic | QueueKind::MqttQos0 => return None,
+        };
+        (queue.members.len() < asked).then_some(asked)
     }
 
     /// The size that a queue grows to, or 0.
@@ -172,7 +211,7 @@ impl Replicas {
                 (QueueKind::Classic | QueueKind::MqttQos0, _) => None,
             }
         });
-        queue.owed_size().max(internal).max(reconciled).unwrap_or_default()
+        self.owed_size(queue).max(internal).max(reconciled).unwrap_or_default()
     }
 
     /// Whether a group that is led here is about to get a voter, after which it may need another member.

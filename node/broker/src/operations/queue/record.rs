@@ -15,6 +15,7 @@ use warren_queues::quorum::OLDEST_SERVED;
 use super::QueueSpec;
 use crate::operations::Topology;
 use crate::operations::exchange::bare;
+use crate::placement::model::ALL_NODES;
 use crate::placement::new_group;
 use crate::placement::planner::Zones;
 
@@ -91,7 +92,14 @@ impl Topology {
             QueueKind::Classic | QueueKind::MqttQos0 => Vec::new(),
             QueueKind::Quorum | QueueKind::Stream => {
                 let size = self.placer.asked_size(kind, &spec.arguments, policies);
-                full_size = size.min(self.config.target_cluster_size.max(self.metadata.nodes().len()));
+                full_size = match size {
+                    // A stream that asks for every node is not copied to every node that joins later.
+                    ALL_NODES => {
+                        let nodes = self.config.target_cluster_size.max(self.metadata.nodes().len());
+                        nodes.max(self.config.queues.initial_cluster_size)
+                    }
+                    size => size,
+                };
                 self.place(home, size, &self.placer.zones_by(&spec.arguments, policies), |_| true)
             }
         };

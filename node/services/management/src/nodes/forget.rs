@@ -7,7 +7,7 @@ use tokio::sync::Mutex;
 use warren_broker::Broker;
 use warren_broker::events::{Attributed, UNKNOWN_USER};
 use warren_broker::forget::{ForgetError, NodeRemoval};
-use warren_broker::replicas::{MemberError, Safety};
+use warren_broker::replicas::MemberError;
 use warren_metastore::records::{Queue, Stored};
 use warren_proto::ids::NodeId;
 use warren_raft::transport::CallTarget;
@@ -285,7 +285,7 @@ async fn leave_queues(
         let broker = Arc::clone(broker);
         let name = name.to_owned();
         async move {
-            match broker.replicas().delete_member(&target, &name, Safety::KeepMajority).await {
+            match broker.replicas().forget_member(&target, &name).await {
                 Err(MemberError::LastNode) if last == LastReplica::Delete => {
                     let deleted = broker.topology().delete_queue(&target.record()).by(UNKNOWN_USER).await;
                     let deleted = deleted.inspect(|()| NodeRemoval::log_lost_queue(&target.record()));
