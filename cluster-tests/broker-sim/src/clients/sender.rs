@@ -162,8 +162,8 @@ impl Sender {
                     client.call(TxRollback {}).await?
                 };
                 for event in client.events().drain(..) {
-                    let amqp091::Event::Returned(body) = event else { return Err("an unexpected event".into()) };
-                    outcomes.extend(ledger.identify(&body).map(|id| (id, PublishResult::Returned)));
+                    let amqp091::Event::Returned(back) = event else { return Err("an unexpected event".into()) };
+                    outcomes.extend(ledger.identify(&back.body).map(|id| (id, PublishResult::Returned)));
                 }
                 resolve(
                     &mut outcomes,
@@ -176,8 +176,8 @@ impl Sender {
                 tokio::time::timeout(wait, client.exchange()).await.unwrap_or(Ok(()))?;
                 for event in client.events().drain(..) {
                     match event {
-                        amqp091::Event::Returned(body) => {
-                            outcomes.extend(ledger.identify(&body).map(|id| (id, PublishResult::Returned)));
+                        amqp091::Event::Returned(back) => {
+                            outcomes.extend(ledger.identify(&back.body).map(|id| (id, PublishResult::Returned)));
                         }
                         amqp091::Event::Confirm { tag, multiple, accepted } => {
                             let outcome = if accepted { PublishResult::Confirmed } else { PublishResult::Refused };

@@ -118,7 +118,7 @@ impl Server {
                     client.send(BasicAck { delivery_tag: request.method.delivery_tag, multiple: false });
                 }
                 Some(Event::Returned(reply)) => {
-                    let called_at: u64 = str::from_utf8(&reply)?.parse()?;
+                    let called_at: u64 = str::from_utf8(&reply.body)?.parse()?;
                     if self.cut_off_at.get() < called_at {
                         violation!("{} has no route for the reply to request {called_at}", HOSTS[self.node]);
                     }

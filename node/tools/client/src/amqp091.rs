@@ -65,10 +65,17 @@ pub enum Event {
         /// `basic.ack` rather than `basic.nack`.
         accepted: bool,
     },
-    /// A mandatory message with this body had no route. Its confirm follows.
-    Returned(Bytes),
+    /// A mandatory message had no route. Its confirm follows.
+    Returned(Content<BasicReturn>),
     /// The broker cancelled a consumer.
     Cancelled,
+}
+
+/// The method of a message that is being received.
+#[derive(Debug)]
+enum Incoming {
+    Delivery(BasicDeliver),
+    Return(BasicReturn),
 }
 
 /// Where a client's frames go.
@@ -106,8 +113,7 @@ pub struct Client {
     frame_max: u32,
     server_properties: FieldTable,
     blocked: bool,
-    /// Holds `None` for a returned message.
-    assembly: Assembly<Option<BasicDeliver>>,
+    assembly: Assembly<Incoming>,
     awaited: usize,
     replies: VecDeque<Method>,
     events: VecDeque<Event>,
@@ -305,8 +311,8 @@ impl Client {
                 FrameKind::Header | FrameKind::Body => {
                     if let Some(Content { method, properties, body }) = self.assembly.frame(frame)? {
                         self.events.push_back(match method {
-                            Some(method) => Event::Delivery(Content { method, properties, body }),
-                            None => Event::Returned(body),
+                            Incoming::Delivery(method) => Event::Delivery(Content { method, properties, body }),
+                            Incoming::Return(method) => Event::Returned(Content { method, properties, body }),
                         });
                     }
                 }
@@ -320,15 +326,15 @@ impl Client {
             self.assembly.expect_method()?;
         }
         match method {
-            Method::BasicDeliver(deliver) => self.assembly.begin(Some(deliver), BasicDeliver::IDS),
+            Method::BasicDeliver(deliver) => self.assembly.begin(Incoming::Delivery(deliver), BasicDeliver::IDS),
             Method::BasicGetOk(got) => {
                 let BasicGetOk { delivery_tag, redelivered, exchange, routing_key, .. } = got.clone();
                 let deliver = BasicDeliver { delivery_tag, redelivered, exchange, routing_key, ..Default::default() };
-                self.assembly.begin(Some(deliver), BasicGetOk::IDS);
+                self.assembly.begin(Incoming::Delivery(deliver), BasicGetOk::IDS);
                 self.awaited = self.awaited.checked_sub(1).ok_or(Error::Unexpected)?;
                 self.replies.push_back(got.into());
             }
-            Method::BasicReturn(_) => self.assembly.begin(None, BasicReturn::IDS),
+            Method::BasicReturn(method) => self.assembly.begin(Incoming::Return(method), BasicReturn::IDS),
             Method::BasicAck(ack) => {
                 self.events.push_back(Event::Confirm { tag: ack.delivery_tag, multiple: ack.multiple, accepted: true })
             }
