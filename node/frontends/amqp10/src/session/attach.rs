@@ -100,6 +100,7 @@ impl Session {
         // whole session, which a shovel shares with no other client.
         if attach.role == Role::Sender && attach.properties.get(MOVER_ARGUMENT).is_some() {
             self.queues.retry_refused();
+            self.confirms.is_for_shovel = true;
         }
 
         let cx = Arc::clone(&self.cx);

@@ -26,6 +26,8 @@ pub struct Confirms {
     waiting: Outstanding<Unconfirmed>,
     bytes: usize,
     released: Vec<DeliveryId>,
+    /// The sender is a shovel, which has to learn of a message without a route even if it publishes to a topic.
+    pub(super) is_for_shovel: bool,
 }
 
 impl Confirms {

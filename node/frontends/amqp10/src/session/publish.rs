@@ -166,9 +166,10 @@ fn submit(
     // Track a confirm for pre-settled messages too, because the link's credit is renewed as confirms arrive.
     let prepared = &link.prepared;
     let message = QueuedMessage { head: prepared.head.clone(), body, attributes: prepared.attributes };
-    let token = Some(confirms.track(link.id, delivery, message.len(), prepared.is_for_topic));
+    let is_for_topic = prepared.is_for_topic && !confirms.is_for_shovel;
+    let token = Some(confirms.track(link.id, delivery, message.len(), is_for_topic));
     link.unconfirmed += 1;
-    let options = PublishOptions { token, mandatory: !delivery.settled && !prepared.is_for_topic };
+    let options = PublishOptions { token, mandatory: !delivery.settled && !is_for_topic };
     queues.submit(&prepared.route, message, options)
 }
 
