@@ -85,6 +85,17 @@ pub(super) fn drop_empty_limits(definitions: &mut Definitions) {
     definitions.retain(|key, body| !(is_empty(&body["value"]) && key.fields()["component"] == VHOST_LIMITS));
 }
 
+/// Removes the queues that Warren's shovels from exchanges have declared, and their bindings. A shovel declares its queue
+/// wherever it is set. A copy without the shovel would collect messages that nobody takes.
+pub(super) fn drop_shovel_queues(definitions: &mut Definitions) {
+    let is_of_shovel =
+        |key: &Key, body: &mut Value| key.kind == Kind::Queue && body["arguments"]["x-internal-purpose"] == SHOVEL;
+    let queues: BTreeSet<Key> = definitions.extract_if(.., is_of_shovel).map(|(key, _)| key).collect();
+    if !queues.is_empty() {
+        definitions.retain(|key, _| key.ends().is_none_or(|[_, destination]| !queues.contains(&destination)));
+    }
+}
+
 fn is_setting(key: &Key) -> bool {
     if matches!(key.kind, Kind::Exchange | Kind::Queue | Kind::Binding) {
         return false;

@@ -446,6 +446,7 @@ impl Cutover<'_, '_> {
         let transform = &self.choices.transform;
         take_cluster_id(&mut definitions);
         changes::drop_empty_limits(&mut definitions);
+        changes::drop_shovel_queues(&mut definitions);
         self.choices.select(&mut definitions);
         definitions.retain(|key, _| !federation::is_of_way_back(key));
         let name = |key: &Key| text(&key.fields(), "name").to_owned();

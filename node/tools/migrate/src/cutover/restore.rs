@@ -48,7 +48,8 @@ impl Cutover<'_, '_> {
 
     fn return_topology(&mut self) -> Result<Vec<String>> {
         let source = self.export.fetch(&mut Report::default())?;
-        let target = sync::export(self.node)?;
+        let mut target = sync::export(self.node)?;
+        super::changes::drop_shovel_queues(&mut target);
         self.report_changed_queues(&source, &target);
 
         let mut problems = Vec::new();
