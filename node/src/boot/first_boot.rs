@@ -61,9 +61,7 @@ pub fn check_directory(configuration: &Configuration) -> Result<(), FirstBootErr
     if has_node(&own) {
         return Ok(());
     }
-    if let Some(former) = stopped_neighbours(configuration).find(|other| other.prefix() == node.prefix()) {
-        return Err(FirstBootError::Renamed { node: node.clone(), dir: node_dir(data_dir, &former), former });
-    }
+    check_name(configuration)?;
 
     // Search the directories of all node names. A new container has another host name, and so another node name, than
     // the container that wrote the volume.
@@ -74,6 +72,18 @@ pub fn check_directory(configuration: &Configuration) -> Result<(), FirstBootErr
     });
     let is_rabbitmq = |dir: &PathBuf| RABBITMQ_FILES.iter().any(|name| dir.join(name).exists()) && !has_node(dir);
     [own].into_iter().chain(others).find(is_rabbitmq).map_or(Ok(()), |dir| Err(FirstBootError::RabbitMqData(dir)))
+}
+
+/// Checks that a node without data has none under another host name.
+pub fn check_name(configuration: &Configuration) -> Result<(), FirstBootError> {
+    let Configuration { data_dir, node, .. } = configuration;
+    if has_node(&node_dir(data_dir, node)) {
+        return Ok(());
+    }
+    match stopped_neighbours(configuration).find(|other| other.prefix() == node.prefix()) {
+        Some(former) => Err(FirstBootError::Renamed { node: node.clone(), dir: node_dir(data_dir, &former), former }),
+        None => Ok(()),
+    }
 }
 
 /// The other nodes with data in the data directory, except those that evidently share it on purpose: nodes that run,

@@ -17,6 +17,7 @@ use super::readiness;
 use super::running_node::RunningNode;
 use crate::boot::definitions::Definitions;
 use crate::boot::error::BootError;
+use crate::boot::first_boot;
 use crate::config::Configuration;
 use crate::config::components::node_config;
 use crate::process::exit::Exit;
@@ -75,6 +76,7 @@ pub async fn run(configuration: &Configuration) -> Exit {
 
 async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError> {
     let Configuration { data_dir: dir, node, settings, .. } = configuration;
+    first_boot::check_name(configuration)?;
     let running = RunningNode::find(configuration);
     let mut warnings = Vec::new();
     if let Some(running) = &running {
