@@ -62,6 +62,10 @@ pub enum Script {
     RenamedCluster,
     /// A link drains and deletes its queue at a former address, unless that is another address of its upstream
     MovedUpstream,
+    /// A link that is removed while its upstream is unreachable still has its queue drained and deleted
+    RemovedLink,
+    /// A shovel from an exchange keeps its backlog through a crash, a change of its source and its removal
+    RemovedShovel,
     /// A consumer on another node is served as soon as its classic queue's home has booted
     HomeRestarts,
     /// A QoS 0 subscriber gets each dead letter once while their source changes its leader
@@ -257,6 +261,8 @@ impl Script {
             Script::StreamFromNext => crate::forwarding::shovels::stream_from_next(&world).await,
             Script::RenamedCluster => crate::forwarding::links::renamed_cluster(&world).await,
             Script::MovedUpstream => crate::forwarding::links::moved_upstream(&world).await,
+            Script::RemovedLink => crate::forwarding::links::removed_link(&world).await,
+            Script::RemovedShovel => crate::forwarding::shovels::removed_shovel(&world).await,
             Script::WrongClockBehindSlowLink => wrong_clock_behind_slow_link(&world).await,
             Script::MinorityOfWrongClocks => crate::clocks::minority_of_wrong_clocks(&world).await,
             Script::TwoWrongClocksOfFive => crate::clocks::minority_of_wrong_clocks(&world).await,

@@ -255,6 +255,12 @@ fn a_link_drains_and_deletes_its_former_queue() {
 }
 
 #[test]
+fn a_removed_link_or_shovel_has_its_queue_drained_and_deleted() {
+    passes("run 1 --script removed-link");
+    passes("run 1 --script removed-shovel");
+}
+
+#[test]
 fn a_two_way_link_follows_the_consumers_through_an_alarm_and_crashes() {
     passes("run 1 --script two-way-classic");
     passes("run 1 --script two-way-quorum");

@@ -1,10 +1,14 @@
 //! Shovels, federation, transfer and cut-over. Most cases are in `clients/python/forwarding`.
 
+use std::ops::Range;
 use std::process::Command;
 use std::time::Duration;
 
+use lapin::options::BasicPublishOptions;
 use serde_json::{Value, json};
-use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Pytest, Setup, Stop, scaled, wait_for, warren_binary};
+use warren_cluster_tests::{
+    Cluster, Node, PortBlock, Program, Pytest, Setup, Stop, amqp, scaled, wait_for, warren_binary,
+};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_features::{Features, Scale};
 
@@ -303,6 +307,78 @@ fn a_static_shovel_verifies_its_tls_peer() {
     assert!(node.stop(Stop::Terminate).success());
     node.configure(|text| text.replace("source.queue", "source.qeueu"));
     assert!(node.refused_start(TIMEOUT).1.contains("qeueu"));
+}
+
+/// Publishes numbered messages to `amq.fanout`, and awaits their confirms.
+fn publish_to_fanout(node: &Node, numbers: Range<u32>) {
+    amqp::with_channel(node, async |channel| {
+        for number in numbers {
+            let options = BasicPublishOptions { mandatory: true, ..Default::default() };
+            let properties = lapin::BasicProperties::default().with_delivery_mode(2);
+            let body = number.to_string();
+            let sent = channel.basic_publish("amq.fanout".into(), "".into(), options, body.as_bytes(), properties);
+            assert_eq!(sent.await.unwrap().await.unwrap(), lapin::Confirmation::Ack(None));
+        }
+    });
+}
+
+/// Waits until the queue `out` has `count` messages, and the shovels have `own` durable queues and no others.
+fn await_queues(node: &Node, count: u64, own: usize) {
+    wait_for(&format!("{count} messages and {own} queues of shovels"), TIMEOUT, || {
+        let rows = node.ctl_rows(&["list_queues", "name", "messages", "durable"])?;
+        let is_filled = rows.iter().any(|row| row["name"] == "out" && row["messages"] == count);
+        (is_filled && rows.len() == own + 1 && rows.iter().all(|row| row["durable"] == true)).then_some(())
+    });
+}
+
+#[test]
+fn the_queue_of_a_static_shovel_is_retired_once_no_node_has_the_shovel() {
+    let mut cluster = Setup::new().shovels().lay_out(3);
+    let shovel = "shovel.static.s.source.uris.1 = amqp://\nshovel.static.s.source.exchange = amq.fanout\n\
+                  shovel.static.s.destination.uris.1 = amqp://\nshovel.static.s.destination.queue = out\n";
+    cluster[2].configure(|text| text + shovel);
+    cluster.start_all();
+    await_status(&cluster[2], "state", "running");
+    publish_to_fanout(&cluster[0], 0..1);
+    await_queues(&cluster[0], 1, 1);
+
+    // The other nodes lack the shovel, and must leave its queue alone while its node is away.
+    assert!(cluster[2].stop(Stop::Terminate).success());
+    publish_to_fanout(&cluster[0], 1..11);
+    cluster[2].configure(|text| text.replace(shovel, ""));
+    cluster[2].start();
+    cluster.wait_ready();
+    await_queues(&cluster[0], 11, 0);
+}
+
+#[test]
+fn a_shovel_from_an_exchange_gets_its_durable_queue_with_the_flag_and_loses_nothing() {
+    let cluster = Setup::new().shovels().line("feature_flags.forced_on_init = -warren_0.10.0").start(1);
+    let node = &cluster[0];
+    let filter = json!({"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-unroutable": "drop"});
+    let refused = node.ctl(&["set_parameter", "shovel", "filter", &filter.to_string()]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("warren_0.10.0"), "{refused:?}");
+
+    node.ctl_ok(&["set_policy", "full", "^out$", r#"{"max-length": 2, "overflow": "reject-publish"}"#]);
+    let value = json!({
+        "src-uri": "amqp://", "src-exchange": "amq.fanout", "src-prefetch-count": 3,
+        "dest-uri": "amqp://", "dest-queue": "out",
+    });
+    node.ctl_ok(&["set_parameter", "shovel", "s", &value.to_string()]);
+    await_status(node, "state", "running");
+    publish_to_fanout(node, 0..20);
+    assert!(!node.ctl_ok(&["list_queues", "name"]).contains("shovel: s"));
+
+    node.ctl_ok(&["enable_feature_flag", "warren_0.10.0"]);
+    wait_for("only the durable queue to be bound", TIMEOUT, || {
+        let bindings = node.ctl_rows(&["list_bindings", "source_name", "destination_name"])?;
+        let bound = Vec::from_iter(bindings.iter().filter(|row| row["source_name"] == "amq.fanout"));
+        matches!(bound[..], [row] if row["destination_name"].as_str()?.starts_with("shovel: s")).then_some(())
+    });
+    publish_to_fanout(node, 20..30);
+    node.ctl_ok(&["clear_policy", "full"]);
+    await_queues(node, 30, 1);
+    await_status(node, "state", "running");
 }
 
 #[test]

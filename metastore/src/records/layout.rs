@@ -50,6 +50,7 @@ const MARKS: &str = "marks";
 const RELOCATION: &str = "relocation";
 const RESTORES: &str = "restores";
 const SHOVEL_POSITIONS: &str = "shovel_positions";
+const SHOVEL_QUEUES: &str = "shovel_queues";
 const UPSTREAM_QUEUES: &str = "upstream_queues";
 const STANDBY: &str = "standby";
 const STANDBY_DRILL: &str = "standby_drill";
@@ -171,6 +172,14 @@ pub(crate) fn restore(vhost: &str, queue: &str) -> Path {
 /// A static shovel has no virtual host.
 pub(crate) fn shovel_position(vhost: Option<&str>, shovel: &str) -> Path {
     vhost.map_or_else(|| path([word(ROOT)]), self::vhost).join([word(SHOVEL_POSITIONS), Component::name(shovel)])
+}
+
+pub(crate) fn shovel_queues() -> Path {
+    path([word(ROOT), word(SHOVEL_QUEUES)])
+}
+
+pub(crate) fn shovel_queue(id: u64) -> Path {
+    shovel_queues().child(Component::name(format!("{id:016x}")))
 }
 
 pub(crate) fn upstream_queues(vhost: &str) -> Path {

@@ -316,6 +316,8 @@ fn upstream_queue(entry: &Entry<'_>) -> Option<Value> {
         "address": record.address,
         "definition": MASK,
         "is_former": record.is_former,
+        "shovel": record.shovel,
+        "binding_key": record.binding_key,
         "error": record.error,
     }))
 }

@@ -8,10 +8,13 @@ use tokio::time::sleep;
 use warren_broker::operations::Actor;
 use warren_broker::policy::Kind;
 use warren_metastore::records::UpstreamQueue;
+use warren_proto::amqp091::ExchangeDelete;
 
 use super::{
-    OPEN, SETTLE, address, binding, define, expect, parameter, permission, publish, quorum_queue, rename_cluster, until,
+    OPEN, SETTLE, address, binding, connect, define, expect, parameter, permission, publish, quorum_queue,
+    rename_cluster, until,
 };
+use crate::clients::short;
 use crate::world::{Attempt, World};
 
 const EAST: &str = "east";
@@ -52,10 +55,7 @@ pub async fn moved_upstream(world: &World) -> Attempt {
     set_up(world).await?;
 
     // The link's user is shut out of the old upstream, whose queue has a backlog.
-    let revoke = world
-        .operate(0, |broker| async move { broker.accounts().clear_permissions(&Actor::Operator, EAST, "link").await });
-    revoke.await?;
-    sleep(SETTLE).await;
+    shut_out(world).await?;
     publish(EAST, EXCHANGE, OPEN, 10..20).await?;
     define(world, upstream("a", &address("link", 1, NORTH))).await?;
     await_link(world).await?;
@@ -92,6 +92,44 @@ pub async fn moved_upstream(world: &World) -> Attempt {
     tear_down(world).await
 }
 
+pub async fn removed_link(world: &World) -> Attempt {
+    set_up(world).await?;
+    shut_out(world).await?;
+    publish(EAST, EXCHANGE, OPEN, 0..100).await?;
+    clear_policy(world).await?;
+    until("the error", async || Ok(records(world).await?.iter().any(|record| record.error.is_some()))).await?;
+    let links = world.operate(0, |broker| async move { warren_shovel::control::links(&broker).await }).await?;
+    assert!(links.is_empty(), "{links:?}");
+
+    define(world, json!({"permissions": [permission("link", EAST)]})).await?;
+    expect("out", 0..100).await?;
+    await_nothing_left(world).await?;
+
+    // The queue of an exchange that is deleted during an outage goes too.
+    let mut definitions = policy("a");
+    definitions["policies"][0]["pattern"] = json!("^brief$");
+    definitions["exchanges"] = json!([{"vhost": "/", "name": "brief", "type": "fanout", "durable": true}]);
+    definitions["bindings"] = json!([binding("brief", "out")]);
+    define(world, definitions).await?;
+    await_link(world).await?;
+    shut_out(world).await?;
+    publish(EAST, "brief", OPEN, 100..110).await?;
+    connect(0, "/").await?.call(ExchangeDelete { exchange: short("brief"), ..Default::default() }).await?;
+    sleep(SETTLE).await;
+    assert_eq!(queues_of(world, EAST)?.len(), 1);
+    define(world, json!({"permissions": [permission("link", EAST)]})).await?;
+    await_nothing_left(world).await
+}
+
+/// Takes the link's permissions at the upstream away.
+async fn shut_out(world: &World) -> Attempt {
+    let revoke = world
+        .operate(0, |broker| async move { broker.accounts().clear_permissions(&Actor::Operator, EAST, "link").await });
+    revoke.await?;
+    sleep(SETTLE).await;
+    Ok(())
+}
+
 async fn set_up(world: &World) -> Attempt {
     let topology = json!({
         "vhosts": [{"name": EAST}, {"name": NORTH}],
@@ -122,13 +160,20 @@ async fn await_queues(world: &World, vhost: &str, expected: &[&str]) -> Attempt 
 
 /// Removing the link has to leave nothing behind.
 async fn tear_down(world: &World) -> Attempt {
+    clear_policy(world).await?;
+    await_nothing_left(world).await
+}
+
+async fn await_nothing_left(world: &World) -> Attempt {
+    await_queues(world, EAST, &[]).await?;
+    until("the records to go", async || Ok(records(world).await?.is_empty())).await
+}
+
+async fn clear_policy(world: &World) -> Attempt {
     let clear = world.operate(0, |broker| async move {
         broker.parameters().clear_policy(&Actor::Operator, Kind::Policy, "/", "federate").await
     });
-    clear.await?;
-    sleep(SETTLE).await;
-    assert!(records(world).await?.is_empty() && queues_of(world, EAST)?.is_empty());
-    Ok(())
+    clear.await
 }
 
 async fn publish_in_outage(world: &World, numbers: Range<u64>) -> Attempt {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use warren_broker::operations::Actor;
-use warren_metastore::records::Parameter;
+use warren_metastore::records::{Parameter, UpstreamQueue};
 use warren_proto::amqp091::QueueDelete;
 use warren_shovel::control;
 
@@ -16,7 +16,7 @@ use crate::faults::{Fault, Order};
 use crate::node::name;
 use crate::world::{Attempt, World};
 
-/// A shovel from an exchange has its backlog in an exclusive queue, which any restart would delete.
+/// Writing a shovel's definition again changes nothing, and repeats none of its backlog.
 pub async fn unchanged_import(world: &World) -> Attempt {
     let shovel =
         json!({"src-uri": "amqp://", "src-exchange": "amq.fanout", "dest-uri": "amqp://", "dest-queue": "out"});
@@ -43,6 +43,45 @@ pub async fn unchanged_import(world: &World) -> Attempt {
 
     assert_eq!(take("out", 0..20).await?.len(), 20);
     delete(world, "s").await
+}
+
+/// The destination is full throughout, so that the shovel's own queue has a backlog.
+pub async fn removed_shovel(world: &World) -> Attempt {
+    let shovel = |uri: &str, exchange: &str| {
+        let value = json!({
+            "src-uri": uri, "src-exchange": exchange, "src-exchange-key": OPEN, "src-prefetch-count": 10,
+            "dest-uri": "amqp://", "dest-queue": "out", "reconnect-delay": 1,
+        });
+        json!({"parameters": [parameter("shovel", "s", value)]})
+    };
+    let full = json!({"x-queue-type": "quorum", "x-max-length": 5, "x-overflow": "reject-publish"});
+    define(world, json!({"queues": [queue("out", full)]})).await?;
+    let await_running =
+        async || until("the shovel", async || Ok(status(world, "s").await?["state"] == "running")).await;
+
+    for uri in ["amqp://".to_owned(), address("guest", 1, "/")] {
+        define(world, shovel(&uri, "amq.direct")).await?;
+        await_running().await?;
+        let running = status(world, "s").await?;
+        publish("/", "amq.direct", OPEN, 0..30).await?;
+        let node = (0..world.plan.nodes).find(|node| running["node"] == name(*node)).ok_or("the shovel has no node")?;
+        world.order.set(Some(Order { fault: Fault::Kill, node, lasts_ms: 1_000 }));
+        sleep(5 * SETTLE).await;
+        publish("/", "amq.direct", OPEN, 30..40).await?;
+
+        define(world, shovel(&uri, "amq.topic")).await?;
+        publish("/", "amq.topic", OPEN, 40..60).await?;
+        delete(world, "s").await?;
+        take("out", 0..60).await?;
+
+        until("the shovel's queues to go", async || {
+            let (broker, _) = world.nodes[0].borrow().broker().ok_or("the node is not running")?;
+            let has_queue = broker.metadata().queues().iter().any(|queue| queue.name.starts_with("shovel: "));
+            Ok(!has_queue && UpstreamQueue::of_shovels(&broker.metadata().tree())?.is_empty())
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 /// The source has a delivery limit of 0, so it would drop a message that the shovel requeued even once.

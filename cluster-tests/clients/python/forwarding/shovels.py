@@ -202,6 +202,92 @@ def test_a_missing_destination_loses_nothing(home: Site, peer: Site) -> None:
         site.expect("b", range(3))
 
 
+def test_messages_without_a_route_wait_and_stop_no_others(home: Site, peer: Site) -> None:
+    """There are more of them than the prefetch count, and than the shovel keeps in memory."""
+    ends = {
+        "local": (home, {"src_queue": "local", "dest_exchange": "local"}),
+        "amqp091": (peer, {"src_uri": home.uri, "src_queue": "amqp091", "dest_uri": peer.uri, "dest_exchange": "amqp091"}),
+    }
+    for name, (site, keys) in ends.items():
+        home.queue(name, x_queue_type="quorum", x_delivery_limit=0)
+        home.channel.queue_bind(name, "amq.fanout")
+        site.channel.exchange_declare(name, "direct")
+        site.queue("good", "late")
+        site.channel.queue_bind("good", name, "good")
+        home.publish("late", range(700), "amq.fanout")
+        home.publish("never", range(3), "amq.fanout")
+        home.publish("good", range(50), "amq.fanout")
+        home.shovel(name, src_prefetch_count=100, **keys)
+
+        assert sorted(int(body) for _, _, body in site.take("good", 50)) == list(range(50))
+        assert "no route" in home.shovel_status(name, state="terminated", unroutable=703)["reason"]
+        site.channel.queue_bind("late", name, "late")
+        assert sorted(int(body) for _, _, body in site.take("late", 700)) == list(range(700))
+        home.shovel_status(name, unroutable=3, forwarded=750)
+
+        home.ctl("delete_shovel", name)
+        home.expect(name, range(3))
+        home.channel.queue_delete(name)
+
+
+def test_messages_without_a_route_wait_over_amqp10(home: Site, peer: Site) -> None:
+    home.fill("a", 600)
+    peer.queue("b")
+    source = {"src_protocol": "amqp10", "src_uri": home.uri, "src_address": "/queues/a", "src_prefetch_count": 50}
+    home.shovel(**source, dest_protocol="amqp10", dest_uri=peer.uri, dest_address="/exchanges/amq.direct/k")
+    home.shovel_status(state="terminated", unroutable=600)
+    peer.channel.queue_bind("b", "amq.direct", "k")
+    assert sorted(int(body) for _, _, body in peer.take("b", 600)) == list(range(600))
+    home.shovel_status(state="running", unroutable=0, forwarded=600)
+
+
+def test_a_return_is_told_from_an_equal_body_with_other_headers(home: Site, peer: Site) -> None:
+    home.queue("a")
+    peer.queue("eu", "us")
+    peer.channel.queue_bind("eu", "amq.headers", "", {"region": "eu"})
+    for region in ["eu", "us"] * 20:
+        home.publish("a", headers={"region": region})
+    home.shovel(src_queue="a", dest_uri=peer.uri, dest_exchange="amq.headers")
+    home.shovel_status(unroutable=20, forwarded=20)
+    peer.channel.queue_bind("us", "amq.headers", "", {"region": "us"})
+    home.shovel_status(state="running", forwarded=40)
+    assert (peer.depth("eu"), peer.depth("us")) == (20, 20)
+
+
+def test_a_stream_position_stays_before_a_message_without_a_route(home: Site) -> None:
+    home.queue("log", x_queue_type="stream")
+    home.queue("b")
+    home.channel.queue_bind("b", "amq.direct", "right")
+    home.publish("log", range(30))
+    keys = {"src_queue": "log", "src_consumer_args": {"x-stream-offset": "first"}, "src_prefetch_count": 10}
+    home.shovel(**keys, dest_exchange="amq.direct", dest_exchange_key="wrong")
+    home.shovel_status(unroutable=30)
+    home.shovel(**keys, dest_exchange="amq.direct", dest_exchange_key="right")
+    home.expect("b", range(30))
+
+
+def test_an_owner_can_filter_by_the_bindings_of_the_destination(home: Site, peer: Site) -> None:
+    home.queue("a")
+    for end in [
+        {"dest_exchange": "amq.direct"},
+        {"dest_uri": peer.uri, "dest_exchange": "amq.direct"},
+        {"dest_uri": peer.uri, "dest_protocol": "amqp10", "dest_address": "/exchanges/amq.direct/k"},
+    ]:
+        home.fill("a", 20)
+        home.shovel(src_queue="a", src_delete_after=20, dest_unroutable="drop", **end)
+        until(lambda: not home.parameters("shovel"))
+        assert home.depth("a") == 0
+
+
+def test_a_shovel_from_an_exchange_forwards_no_more_than_its_count(home: Site) -> None:
+    home.shovel(src_exchange="amq.fanout", dest_queue="b", src_delete_after=5)
+    home.shovel_status(state="running")
+    home.publish("", range(20), "amq.fanout")
+    until(lambda: not home.parameters("shovel"))
+    until(lambda: [queue["name"] for queue in home.api("GET", f"queues/{home.v}")] == ["b"])
+    assert home.depth("b") == 5
+
+
 def test_a_failing_destination_leaves_the_source_connected(home: Site, peer: Site) -> None:
     peer.queue("b")
     home.shovel(src_exchange="amq.fanout", dest_uri=peer.uri, dest_queue="b", dest_predeclared=True)

@@ -69,13 +69,11 @@ impl Parameters {
                 writes.push(GlobalParameter { value, ..stored.record }.replace_unchanged(&name, stored.mod_revision));
             }
         }
-        for vhost in view.vhosts() {
-            for mut stored in UpstreamQueue::list(view.tree(), &vhost.name).unwrap_or_default() {
-                let definition: Value = serde_json::from_str(&stored.definition).unwrap_or_default();
-                if cipher.is_outdated(&definition) {
-                    stored.record.definition = cipher.encrypt(definition)?.to_string();
-                    writes.push(stored.replace_unchanged(stored.mod_revision));
-                }
+        for mut stored in UpstreamQueue::all(view) {
+            let definition: Value = serde_json::from_str(&stored.definition).unwrap_or_default();
+            if cipher.is_outdated(&definition) {
+                stored.record.definition = cipher.encrypt(definition)?.to_string();
+                writes.push(stored.replace_unchanged(stored.mod_revision));
             }
         }
 

@@ -65,7 +65,9 @@ async fn all(broker: &Broker) -> Result<Vec<Status>> {
     // Keep one status for each job: that of its newest worker or, if it has no worker, a placeholder that says what it
     // waits for.
     all.sort_by_key(|status| std::cmp::Reverse(status.changed_ms));
-    all.extend(service.jobs().values().map(|job| Status::new(job.key.clone(), None, service.obstacle(job))));
+    let jobs = service.jobs();
+    let listed = jobs.values().filter(|job| job.removed.is_none());
+    all.extend(listed.map(|job| Status::new(job.key.clone(), None, service.obstacle(job))));
     all.sort_by(|a, b| a.key.cmp(&b.key));
     all.dedup_by(|a, b| a.key == b.key);
     Ok(all)
@@ -112,11 +114,14 @@ pub async fn restart(broker: &Broker, actor: &Actor, status: &Status) -> Result<
     Ok(())
 }
 
-/// Makes the links of a virtual host give up their former queues of this name, which they have failed to drain.
+/// Gives up the former queues of this name that the links and shovels of a virtual host have failed to drain. An
+/// administrator also gives up those of static shovels.
 #[warren_env::boxed]
 pub async fn forget_upstream_queue(broker: &Broker, actor: &Actor, vhost: &str, queue: &str) -> Result<()> {
     actor.require_policymaker(broker.metadata(), vhost).await?;
-    let records = UpstreamQueue::list(&broker.metadata().tree(), vhost)?;
+    let mut records = UpstreamQueue::all(&broker.metadata().projections().load());
+    records
+        .retain(|record| record.vhost == vhost || (record.vhost.is_empty() && actor.require_administrator().is_ok()));
     let stranded = records.iter().filter(|record| record.queue == queue && record.error.is_some());
     let Some(delete) = stranded.map(|record| record.delete()).reduce(Write::and) else {
         return Err(Error::new(Code::NotFound, format!("no stranded upstream queue '{queue}' in vhost '{vhost}'")));

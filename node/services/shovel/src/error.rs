@@ -17,6 +17,8 @@ pub enum Error {
     Cancelled,
     #[error("the destination queue does not exist")]
     Unroutable,
+    #[error("the destination has no route for it; add a binding, or set dest-unroutable to drop")]
+    NoRoute,
     #[error("a message of {0} bytes is larger than max_message_size")]
     TooLarge(usize),
     #[error("the source stream lacks the message at the shovel's position, and may have been replaced")]

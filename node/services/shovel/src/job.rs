@@ -9,7 +9,7 @@ use serde_json::Value;
 use warren_broker::extension::SHOVEL;
 use warren_broker::uri_cipher::UriCipher;
 use warren_metastore::projections::{Applied, QueueTarget, VhostView, View};
-use warren_metastore::records::{Hold, Invalid, Parameter, QueueKind};
+use warren_metastore::records::{Hold, Invalid, Parameter, QueueKind, UpstreamQueue};
 use warren_proto::amqp091::TableRef;
 use warren_proto::ids::Reference;
 
@@ -104,6 +104,8 @@ pub struct Job {
     pub created: Reference,
     /// The federated queue, whose leader runs the job.
     pub queue: Option<Arc<QueueTarget>>,
+    /// The id of a shovel or link that no longer exists. The job [retires](crate::former) its queues, and has no status.
+    pub removed: Option<JobId>,
 }
 
 impl Job {
@@ -112,7 +114,7 @@ impl Job {
     pub fn is_same(&self, other: &Job) -> bool {
         let is_equivalent =
             || self.definition == other.definition || differ_only_in_options(&other.definition, &self.definition);
-        std::ptr::eq(self, other) || (self.created == other.created && is_equivalent())
+        std::ptr::eq(self, other) || (self.removed == other.removed && self.created == other.created && is_equivalent())
     }
 
     /// Whether the job is the queue link of a cutover.
@@ -145,6 +147,7 @@ pub fn all(view: &View, cipher: &UriCipher, settings: &Settings) -> Result<Jobs,
         definition: Arc::default(),
         created: Reference::default(),
         queue: None,
+        removed: None,
     };
     let mut jobs: Vec<_> = settings.statics.keys().map(fixed).collect();
     for vhost in view.vhosts() {
@@ -157,6 +160,7 @@ pub fn all(view: &View, cipher: &UriCipher, settings: &Settings) -> Result<Jobs,
                     definition: Arc::new(parameter.value.clone()),
                     created: parameter.create_revision,
                     queue: None,
+                    removed: None,
                 });
             }
         }
@@ -164,7 +168,32 @@ pub fn all(view: &View, cipher: &UriCipher, settings: &Settings) -> Result<Jobs,
             add_links(&vhost.name, objects, &upstreams, &mut jobs);
         }
     }
-    Ok(jobs.into_iter().map(|job| (job.key.id(), Arc::new(job))).collect())
+    let mut jobs: Jobs = jobs.into_iter().map(|job| (job.key.id(), Arc::new(job))).collect();
+    for record in UpstreamQueue::all(view) {
+        if !jobs.contains_key(&record.link) {
+            let (id, job) = of_removed(&record);
+            jobs.insert(id, Arc::new(job));
+        }
+    }
+    Ok(jobs)
+}
+
+/// The job that retires the queues of a record's shovel or link.
+///
+/// It has the id of that shovel or link, so that the two never run at once if the definition comes back. A static shovel
+/// is the exception: it may be missing only from this node's configuration, and must keep running elsewhere.
+fn of_removed(record: &UpstreamQueue) -> (JobId, Job) {
+    let (id, kind, name) = match &record.shovel {
+        Some(name) if record.vhost.is_empty() => (hash(record.link, b"removed"), Kind::Static, name),
+        Some(name) => (record.link, Kind::Dynamic, name),
+        None => (record.link, Kind::Exchange, &record.exchange),
+    };
+    let upstream = if kind == Kind::Exchange { "removed" } else { "" };
+    let key = Key { upstream: upstream.into(), ..Key::shovel(kind, &record.vhost, name) };
+    (
+        id,
+        Job { key, definition: Arc::default(), created: Reference::default(), queue: None, removed: Some(record.link) },
+    )
 }
 
 fn add_links(vhost: &str, objects: &VhostView, upstreams: &Upstreams<'_>, jobs: &mut Vec<Job>) {
@@ -188,7 +217,7 @@ fn add_links(vhost: &str, objects: &VhostView, upstreams: &Upstreams<'_>, jobs: 
         for (upstream, definition) in selected.iter().chain(of_all_queues.iter().filter(|_| is_consumable)) {
             let source = definition[kind.name()].as_str().filter(|name| !name.is_empty()).unwrap_or(name).into();
             let key = Key { vhost: vhost.into(), name: name.into(), kind, upstream: (*upstream).into(), source };
-            jobs.push(Job { key, definition: Arc::clone(definition), created, queue: queue.cloned() });
+            jobs.push(Job { key, definition: Arc::clone(definition), created, queue: queue.cloned(), removed: None });
         }
     };
     let is_internal = |arguments: &[u8]| TableRef::new(arguments).get(INTERNAL_PURPOSE).is_some();

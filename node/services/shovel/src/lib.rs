@@ -15,6 +15,7 @@ mod end;
 mod error;
 mod federation;
 mod fields;
+mod former;
 mod job;
 mod lease;
 mod placement;
@@ -29,6 +30,7 @@ mod shovel;
 mod shutdown;
 mod status;
 mod tls;
+mod unroutable;
 mod worker;
 
 pub use credentials::hide_credentials;

@@ -48,6 +48,10 @@ pub enum Problem {
     EmptyQueue { prefix: String },
     #[error("Cannot specify 'no-ack' and numerical 'src-delete-after'")]
     CountWithoutAcks,
+    #[error("dest-unroutable cannot be drop if the destination is a queue")]
+    DropWithQueue,
+    #[error("dest-unroutable can be keep only with the ack-mode on-confirm")]
+    KeepWithoutConfirms,
     #[error("Must specify 'src-exchange' or 'src-queue'")]
     NoSource,
     #[error("src-delete-after cannot be queue-length for an amqp10 source")]
@@ -61,7 +65,7 @@ pub enum Problem {
 }
 
 /// A part of a definition that RabbitMQ accepts and that cannot apply as written. The worker runs, and warns of it.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum Adjustment {
     #[error("dest-properties: {name:?} is unknown and is skipped")]
     UnknownProperty { name: String },

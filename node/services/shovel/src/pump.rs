@@ -2,7 +2,7 @@
 //!
 //! A rejected message stays unacknowledged and is published again from here. Requeueing it would count towards the
 //! source's delivery limit, and a full destination would make the source drop messages. The same goes for a
-//! message that the destination [refuses](crate::refusals) with an error.
+//! message that the destination [refuses](crate::refusals) with an error, or [cannot route](crate::unroutable).
 //!
 //! Nothing is acknowledged during a backup's [hold](warren_broker::moves::MoveHold), since the backup may have opened
 //! only the destination so far. This applies to remote ends too, because any host name may lead back to this cluster.
@@ -18,13 +18,14 @@ use warren_broker::moves::Mover;
 use warren_proto::ids::Reference;
 use warren_proto::message::Message;
 
-use crate::end::{Delivery, End, Event};
+use crate::end::{Delivery, End, Event, Subscription};
 use crate::error::{Error, Result};
 use crate::federation::moving::tally::Counter;
 use crate::job::Key;
 use crate::refusals::{OnRefusal, Refusals};
 use crate::shovel::stream::{Tracker, Verdict};
 use crate::status::{Flow, Progress};
+use crate::unroutable::{Copies, Kept, OnUnroutable, Unroutable};
 use crate::worker::Worker;
 
 /// Bytes of messages in memory above which the source is not read.
@@ -37,6 +38,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const BACKUP_POLL: Duration = Duration::from_millis(100);
 /// How long a stopping pump waits for confirms, and a resuming one for the failed end to close.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Bytes of a consumer tag that leave room for a number.
+const MAX_TAG_PREFIX: usize = 230;
 
 /// When a message is acknowledged at the source.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -48,11 +51,13 @@ pub enum AckMode {
 /// Makes the message to publish. `None` drops the delivery.
 pub type Transform = Box<dyn FnMut(Delivery) -> Result<Option<Message>> + Send>;
 
-struct Held {
-    tag: u64,
-    message: Message,
+/// A message that the destination has not confirmed.
+pub struct Held {
+    /// Its delivery tag at the source.
+    pub tag: u64,
+    pub message: Message,
     /// The revision of the routes that it has to follow.
-    announced: Reference,
+    pub announced: Reference,
 }
 
 pub struct Pump {
@@ -69,6 +74,12 @@ pub struct Pump {
     pub tracker: Option<Arc<Tracker>>,
     pub on_refusal: OnRefusal,
     refusals: Refusals,
+    pub on_unroutable: OnUnroutable,
+    unroutable: Unroutable,
+    /// The first delivery tag of the source's present consumer.
+    window_start: u64,
+    /// How many deliveries of that consumer were unroutable.
+    window_kept: usize,
     /// Set when a delivery cannot be decoded. Later deliveries then stay unacknowledged behind it.
     is_stuck: bool,
     unacknowledged: BTreeSet<u64>,
@@ -107,6 +118,10 @@ impl Pump {
             tracker: None,
             on_refusal: OnRefusal::Fail,
             refusals: Refusals::default(),
+            on_unroutable: OnUnroutable::Keep,
+            unroutable: Unroutable::default(),
+            window_start: 0,
+            window_kept: 0,
             is_stuck: false,
             unacknowledged: BTreeSet::new(),
             pending: VecDeque::new(),
@@ -124,10 +139,10 @@ impl Pump {
 
     /// Whether the whole quota is confirmed and acknowledged.
     pub fn is_finished(&self) -> bool {
-        self.quota == Some(0) && self.pending.is_empty() && self.unconfirmed.is_empty() && self.acks.is_empty()
+        self.quota == Some(0) && self.in_flight() == 0 && self.unroutable.count() == 0 && self.acks.is_empty()
     }
 
-    /// The messages that the pump has taken, and the destination has not confirmed.
+    /// The messages that the pump has taken, and is trying to forward now.
     pub fn in_flight(&self) -> u64 {
         (self.pending.len() + self.unconfirmed.len()) as u64
     }
@@ -145,12 +160,34 @@ impl Pump {
 
     /// Names a message that cannot be forwarded, with the reason.
     pub fn problem(&self) -> Option<&str> {
+        self.refusals.problem().or(self.unroutable.problem())
+    }
+
+    /// Like [`problem`](Self::problem), for a message that the destination refuses with an error.
+    pub fn refusal(&self) -> Option<&str> {
         self.refusals.problem()
+    }
+
+    /// Renews the source's `subscription` if unroutable messages take half of its prefetch window. They would otherwise
+    /// come to fill the window, and stop the messages that have a route.
+    pub async fn free_window(&mut self, subscription: &Subscription<'_>) -> Result {
+        let is_clogged = self.window_kept > 0 && 2 * self.window_kept >= subscription.prefetch.into();
+        // A new consumer of what may be a stream would start at another offset.
+        if !is_clogged || self.unroutable.is_full() || self.quota == Some(0) || self.tracker.is_some() {
+            return Ok(());
+        }
+
+        self.window_start = self.unacknowledged.last().map_or(0, |tag| *tag).max(self.window_start) + 1;
+        self.window_kept = 0;
+        let prefix = &subscription.tag[..subscription.tag.floor_char_boundary(MAX_TAG_PREFIX)];
+        let tag = format!("{prefix}-{}", self.window_start);
+        self.source.resubscribe(&Subscription { tag: &tag, ..*subscription }).await
     }
 
     pub fn progress(&self) -> Progress {
         let pending = self.pending.len() as u64;
         let unconfirmed = self.unconfirmed.len() as u64;
+        let unroutable = self.unroutable.count() as u64;
         let flow = if self.destination.is_blocked() {
             Flow::Blocked
         } else if pending > 0 && unconfirmed == 0 {
@@ -163,9 +200,27 @@ impl Pump {
             forwarded: self.forwarded,
             pending,
             unconfirmed,
+            unroutable,
             // Include the acknowledgements that a backup holds back, since the source redelivers those messages after a
             // reconnect.
-            remaining: self.quota.map(|quota| quota + pending + unconfirmed + self.acks.len() as u64),
+            remaining: self.quota.map(|quota| quota + self.unacknowledged_count()),
+        }
+    }
+
+    /// The deliveries that count towards the quota, and that the source has not been told to drop.
+    fn unacknowledged_count(&self) -> u64 {
+        // A copy that is being retried is in flight too.
+        self.in_flight() + (self.unroutable.count() - self.unroutable.retrying() + self.acks.len()) as u64
+    }
+
+    /// Which unroutable messages stay in memory. A stream takes no message back, and a quota must not count one twice.
+    fn copies(&self) -> Copies {
+        if self.tracker.is_some() || self.quota.is_some() {
+            Copies::All
+        } else if self.charge.is_spent() {
+            Copies::One
+        } else {
+            Copies::Bounded
         }
     }
 
@@ -174,7 +229,9 @@ impl Pump {
         let held = self.held_bytes + (self.pending.len() + self.unconfirmed.len()) * size_of::<Held>();
         self.charge.set(held);
         let limit = if self.charge.is_spent() { RESERVE_BYTES } else { MAX_HELD_BYTES };
-        self.source.pause(held > limit || self.destination.is_draining());
+        // Copies that have a bound of their own must not stop the messages that have a route.
+        let exempt = if self.copies() == Copies::All { 0 } else { self.unroutable.copy_bytes() };
+        self.source.pause(held - exempt > limit || self.destination.is_draining());
     }
 
     /// Waits for either end, and handles one batch. Cancel safe.
@@ -196,12 +253,17 @@ impl Pump {
         tokio::task::coop::consume_budget().await;
         let mut deliveries = Vec::new();
         let mut outcomes = Vec::new();
+        let reroute_at = self.unroutable.retry_at();
         let waited = tokio::select! {
             waited = self.source.wait(&mut deliveries) => waited,
             waited = self.destination.wait(&mut outcomes) => waited.inspect_err(|_| self.destination_failed = true),
             () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)), if self.retry_at.is_some() => {
                 self.retry_at = None;
                 self.pending.make_contiguous().sort_by_key(|held| held.tag);
+                Ok(())
+            }
+            () = sleep_until(reroute_at.unwrap_or_else(Instant::now)), if reroute_at.is_some() => {
+                self.unroutable.take_retries().into_iter().rev().for_each(|held| self.pending.push_front(held));
                 Ok(())
             }
             () = await_backup(&self.acks) => Ok(()),
@@ -272,35 +334,68 @@ impl Pump {
     fn handle(&mut self, event: Event) -> Result {
         match event {
             Event::Delivery(delivery) => self.take(delivery)?,
-            Event::Confirmed(range) => {
-                let confirmed = self.resolve(range);
-                if let Some(tracker) = &self.tracker {
-                    tracker.confirm(confirmed.iter().map(|held| held.tag));
+            Event::Confirmed(range) => self.confirm(range),
+            Event::Rejected(range) => self.reject(range),
+            Event::Unroutable(range) => match (self.on_unroutable, self.mode) {
+                (OnUnroutable::Drop, _) => self.confirm(range),
+                (OnUnroutable::Keep, AckMode::OnConfirm) => {
+                    self.resolve(range).into_iter().for_each(|held| self.keep_unroutable(held));
                 }
-
-                let mut arrived = 0;
-                for held in confirmed {
-                    self.held_bytes -= held.message.encoded_len();
-                    self.forwarded += 1;
-                    if let Some(counter) = &self.counter {
-                        counter.count(&held.message);
-                    }
-                    if !self.acknowledge(held.tag) {
-                        arrived += 1;
-                    }
-                }
-                self.mover.arrived(arrived);
-            }
-            Event::Rejected(range) => {
-                let rejected = self.resolve(range);
-                self.pending.extend(rejected);
-                if self.retry_at.is_none() {
-                    tracing::debug!(worker = %self.worker, "destination rejected a message");
-                    self.retry_at = Some(Instant::now() + RETRY_DELAY);
-                }
-            }
+                // The source has dropped the message already, so it cannot wait there.
+                (OnUnroutable::Keep, AckMode::OnPublish) => self.reject(range),
+            },
         }
         Ok(())
+    }
+
+    fn confirm(&mut self, range: RangeInclusive<u64>) {
+        let confirmed = self.resolve(range);
+        if let Some(tracker) = &self.tracker {
+            tracker.confirm(confirmed.iter().map(|held| held.tag));
+        }
+
+        let mut arrived = 0;
+        for held in confirmed {
+            self.held_bytes -= held.message.encoded_len();
+            self.forwarded += 1;
+            if let Some(counter) = &self.counter {
+                counter.count(&held.message);
+            }
+            if !self.acknowledge(held.tag) && self.mode == AckMode::OnPublish {
+                arrived += 1;
+            }
+            for tag in self.unroutable.note_confirmed(&held) {
+                self.unacknowledged.remove(&tag);
+                self.source.requeue(tag);
+            }
+        }
+        self.mover.arrived(arrived);
+    }
+
+    fn reject(&mut self, range: RangeInclusive<u64>) {
+        let rejected = self.resolve(range);
+        self.pending.extend(rejected);
+        if self.retry_at.is_none() {
+            tracing::debug!(worker = %self.worker, "destination rejected a message");
+            self.retry_at = Some(Instant::now() + RETRY_DELAY);
+        }
+    }
+
+    fn keep_unroutable(&mut self, held: Held) {
+        let tag = held.tag;
+        let size = held.message.encoded_len();
+        match self.unroutable.keep(held, self.copies()) {
+            Kept::Already => return,
+            Kept::InMemory => {}
+            Kept::AtSource => self.held_bytes -= size,
+        }
+
+        // A stream keeps an acknowledged message, and the shovel's position stays before it until it is confirmed.
+        if self.tracker.as_ref().is_some_and(|tracker| tracker.is_stream()) {
+            self.acknowledge(tag);
+        } else if tag >= self.window_start {
+            self.window_kept += 1;
+        }
     }
 
     fn resolve(&mut self, range: RangeInclusive<u64>) -> Vec<Held> {

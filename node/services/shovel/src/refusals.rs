@@ -80,7 +80,8 @@ impl Refusals {
     }
 }
 
-fn describe(message: &Message, error: &Error) -> String {
+/// Names a message for a status, with the reason why it cannot be forwarded.
+pub fn describe(message: &Message, error: &Error) -> String {
     let converted = message.clone().into_amqp091();
     let id = converted.properties().bytes(Property::MessageId);
     let id = id.map(|id| format!(" {:?}", String::from_utf8_lossy(id))).unwrap_or_default();

@@ -41,6 +41,8 @@ pub enum Call {
     Tallies {
         from: JobId,
     },
+    /// Asks whether the node's configuration has this static shovel. Nodes before 0.10 do not know the call.
+    HasStatic(String),
 }
 
 impl Call {
@@ -60,6 +62,7 @@ fn handle(broker: &Broker, call: Call) -> Result<Value> {
         Call::Claim { node, claim } => json!(service.claimant.grant(NodeId::of_name(&node), claim)),
         Call::Statuses { from } => json!(service.page(from, PAGE)),
         Call::Restart(job) => json!(service.restart(job)),
+        Call::HasStatic(name) => json!(service.has_static(&name)),
         Call::Polled(links) => {
             service.note_polls(&links);
             Value::Null
@@ -108,6 +111,7 @@ mod tests {
             (claim, r#"{"claim":{"node":"a","claim":{"wants":[],"holds":[]}}}"#),
             (Call::Statuses { from: 7 }, r#"{"statuses":{"from":7}}"#),
             (Call::Restart(7), r#"{"restart":7}"#),
+            (Call::HasStatic("s".to_owned()), r#"{"has_static":"s"}"#),
             (Call::Polled(vec![7]), r#"{"polled":[7]}"#),
             (Call::Tallies { from: 7 }, r#"{"tallies":{"from":7}}"#),
         ] {

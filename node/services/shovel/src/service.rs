@@ -1,7 +1,6 @@
 //! Keeps a node's workers in line with the jobs that are placed on it.
 
 use std::any::Any;
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
 use warren_broker::extension::{Author, Extension, SHOVEL, UPSTREAM};
+use warren_broker::feature_flags::Release;
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
 use warren_client::{Tls, Uri};
@@ -28,7 +28,7 @@ use crate::federation::{Upstream, check_set};
 use crate::job::{self, Job, JobId, Jobs, Key, Kind};
 use crate::lease::Lease;
 use crate::placement::LeaseRequest;
-use crate::shovel::Shovel;
+use crate::shovel::{Shovel, UNROUTABLE};
 use crate::status::{Report, Status};
 use crate::worker::{Stop, Worker};
 
@@ -153,7 +153,13 @@ impl Service {
     }
 
     pub(crate) fn page(&self, from: JobId, limit: usize) -> Vec<Status> {
-        self.workers.lock().range(from..).take(limit).map(|(_, worker)| worker.report.get()).collect()
+        let workers = self.workers.lock();
+        let listed = workers.range(from..).filter(|(_, worker)| worker.job.removed.is_none());
+        listed.take(limit).map(|(_, worker)| worker.report.get()).collect()
+    }
+
+    pub(crate) fn has_static(&self, name: &str) -> bool {
+        self.settings.statics.contains_key(name)
     }
 
     /// Returns whether the job runs here.
@@ -231,15 +237,13 @@ impl Service {
 
     async fn supervise(self: Arc<Self>) {
         let mut grant = None;
-        let mut previous = Arc::<Jobs>::default();
         loop {
             let active = !self.jobs().is_empty();
             grant = if active { self.claimant.renew(grant, self.claim()).await } else { None };
             let jobs = self.jobs();
-            self.reconcile(&jobs, &previous, grant.as_ref().filter(|grant| grant.lease.is_valid()));
+            self.reconcile(&jobs, grant.as_ref().filter(|grant| grant.lease.is_valid()));
             announce_polls(&self.broker, &jobs);
             used::follow_jobs(&self.broker, &jobs);
-            previous = jobs;
 
             // The tick would shorten the round, and so add to the calls that renew a lease.
             let next_round = if active { tokio::time::sleep } else { warren_env::tick::sleep };
@@ -247,19 +251,13 @@ impl Service {
         }
     }
 
-    /// `previous` has the jobs of the round before.
-    fn reconcile(&self, jobs: &Jobs, previous: &Jobs, grant: Option<&Grant>) {
+    fn reconcile(&self, jobs: &Jobs, grant: Option<&Grant>) {
         let in_service = !jobs.is_empty() && !self.broker.maintenance().is_in_maintenance();
         let runs_here = |id: &JobId, job: &Job| match &job.queue {
             _ if !in_service || !self.can_run(job) => false,
             Some(queue) => self.broker.leader_of(queue) == Some(self.broker.me()),
             None => grant.is_some_and(|grant| grant.jobs.contains(id)),
         };
-        let newly_linked = LazyCell::new(|| {
-            let new = jobs.iter().filter(|(id, job)| job.key.kind == Kind::Exchange && !previous.contains_key(id));
-            new.map(|(_, job)| (job.key.vhost.as_str(), job.key.name.as_str())).collect::<HashSet<_>>()
-        });
-        let is_replaced = |key: &Key| key.kind == Kind::Exchange && newly_linked.contains(&(&*key.vhost, &*key.name));
 
         let mut workers = self.workers.lock();
         workers.retain(|id, worker| {
@@ -270,7 +268,6 @@ impl Service {
                     worker.job = Arc::clone(job);
                 }
                 Some(_) => worker.stop(Stop::Restart),
-                None if is_replaced(&worker.job.key) => worker.stop(Stop::Replaced),
                 None => worker.stop(Stop::Removed),
             }
             worker.stop.is_some() || !worker.task.is_finished()
@@ -290,6 +287,8 @@ impl Service {
             broker: Arc::clone(&self.broker),
             settings: Arc::clone(&self.settings),
             key: job.key.clone(),
+            owner: job.removed.unwrap_or_else(|| job.key.id()),
+            is_removed: job.removed.is_some(),
             report: Arc::clone(&report),
             signals: Arc::clone(&signals),
             lease: lease.clone(),
@@ -322,7 +321,8 @@ fn check_uri(author: &Author<'_>, protocol: Protocol, uri: &Uri) -> Option<Strin
 
 impl Extension for Service {
     fn worker_states(&self) -> Vec<(&'static str, &'static str)> {
-        self.page(0, usize::MAX).iter().map(|status| (status.kind().name(), status.label())).collect()
+        let kind = |job: &Job| if job.removed.is_some() { "removed" } else { job.key.kind.name() };
+        self.workers.lock().values().map(|worker| (kind(&worker.job), worker.report.get().label())).collect()
     }
 
     fn remote_links(&self, vhosts: &[String]) -> Vec<String> {
@@ -333,13 +333,19 @@ impl Extension for Service {
             Kind::Exchange | Kind::Queue => format!("federation upstream '{upstream}' in vhost '{vhost}'"),
         };
         let jobs = self.jobs();
-        let remote = jobs.values().filter(|job| job.is_remote_link(vhosts));
+        let remote = jobs.values().filter(|job| job.removed.is_none() && job.is_remote_link(vhosts));
         remote.map(|job| describe(&job.key)).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     fn validate(&self, author: &Author<'_>, vhost: &str, component: &str, value: &Value) -> Vec<String> {
         if component != SHOVEL && crate::federation::asks_to_move(value) && !author.is_administrator {
             return vec!["only an administrator may set the key move or all-queues".to_owned()];
+        }
+        if component == SHOVEL
+            && value.get(UNROUTABLE).is_some()
+            && let Err(error) = self.broker.feature_flags().require(Release::V0_10, UNROUTABLE)
+        {
+            return vec![error.to_string()];
         }
         let check =
             |protocol, uris: &[Uri]| uris.iter().filter_map(|uri| check_uri(author, protocol, uri)).collect::<Vec<_>>();

@@ -38,6 +38,9 @@ pub struct Progress {
     pub pending: u64,
     pub unconfirmed: u64,
     pub remaining: Option<u64>,
+    /// Messages that wait for a route. Nodes before 0.10 do not send the field.
+    #[serde(default)]
+    pub unroutable: u64,
 }
 
 /// The status of a shovel or link. It holds no credentials.
@@ -149,9 +152,9 @@ impl Status {
     }
 
     fn shovel_fields(&self) -> Value {
-        let Progress { flow, pending, unconfirmed, remaining, .. } = self.progress;
+        let Progress { flow, pending, unconfirmed, remaining, unroutable, .. } = self.progress;
         if self.state != State::Running {
-            return json!({"name": self.key.name, "state": self.label()});
+            return json!({"name": self.key.name, "state": self.label(), "unroutable": unroutable});
         }
         json!({
             "name": self.key.name,
@@ -160,6 +163,7 @@ impl Status {
             "pending": pending,
             "remaining": remaining.map_or(json!("unlimited"), Value::from),
             "remaining_unacked": unconfirmed,
+            "unroutable": unroutable,
         })
     }
 }
@@ -194,6 +198,11 @@ impl Report {
         let mut status = self.0.lock();
         status.forwarded_earlier += progress.forwarded;
         status.progress = Progress { forwarded: 0, ..progress };
+    }
+
+    /// Counts the messages that a pump has forwarded from a former queue.
+    pub fn add_forwarded(&self, count: u64) {
+        self.0.lock().forwarded_earlier += count;
     }
 
     pub fn describe(&self, details: impl IntoIterator<Item = (String, String)>) {

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use warren_broker::Broker;
 use warren_broker::events::EventKind;
 use warren_broker::extension::SHOVEL;
+use warren_broker::feature_flags::Release;
 use warren_metastore::records::{Cluster, Parameter};
 use warren_proto::ids::Reference;
 
@@ -19,7 +20,8 @@ use crate::error::{Error, Result};
 use crate::federation::moving::signals::Signals;
 use crate::federation::{self, Upstream};
 use crate::fields::Parsed;
-use crate::job::{Job, Key, Kind};
+use crate::former::{self, Owner};
+use crate::job::{Job, JobId, Key, Kind};
 use crate::lease::Lease;
 use crate::pump::Pump;
 use crate::shovel::stream::Tracker;
@@ -36,8 +38,14 @@ pub enum Stop {
     /// The job goes on, here or on another node.
     Restart,
     Removed,
-    /// An exchange link is removed, and its exchange gets a new link in the same step.
-    Replaced,
+}
+
+/// How a worker's connections have ended, if not with an error.
+pub enum Ended {
+    /// The shovel has reached its `src-delete-after`, or the end of its lifetime.
+    Finished,
+    /// The worker connects again at once, to go on with another queue.
+    QueueChanged,
 }
 
 enum Task {
@@ -46,7 +54,7 @@ enum Task {
     Queue(Upstream),
 }
 
-/// A worker's open pumps. The second pump moves a cutover's messages back, or drains an exchange link's former queue.
+/// A worker's open pumps. The second pump moves a cutover's messages back, or drains a former queue.
 #[derive(Default)]
 pub struct Pumps {
     pub forward: Option<Pump>,
@@ -57,6 +65,10 @@ pub struct Worker {
     pub broker: Arc<Broker>,
     pub settings: Arc<Settings>,
     pub key: Key,
+    /// The id under which the queues of its shovel or link are recorded.
+    pub owner: JobId,
+    /// Whether it only retires the queues of a shovel or link that no longer exists.
+    pub is_removed: bool,
     pub report: Arc<Report>,
     pub signals: Arc<Signals>,
     /// A queue link has none: it can confirm messages only where its queue has a majority.
@@ -66,6 +78,11 @@ pub struct Worker {
 impl Worker {
     pub fn cluster_name(&self) -> String {
         Cluster::name(&self.broker.metadata().tree()).ok().flatten().unwrap_or_default()
+    }
+
+    /// Whether all nodes run 0.10 or later, and none can go back.
+    pub fn is_upgraded(&self) -> bool {
+        self.broker.feature_flags().has(Release::V0_10)
     }
 
     /// How long the ends of a pump may take to close.
@@ -113,9 +130,33 @@ impl Worker {
     }
 
     pub async fn run(self, job: Arc<Job>, stop: oneshot::Receiver<Stop>) {
+        if self.is_removed {
+            return self.retire(stop).await;
+        }
         self.emit(EventKind::ShovelWorkerStatus, EventKind::FederationLinkStatus);
         self.work(job, stop).await;
         self.emit(EventKind::ShovelWorkerRemoved, EventKind::FederationLinkRemoved);
+    }
+
+    async fn retire(&self, mut stop: oneshot::Receiver<Stop>) {
+        let mut slot = None;
+        let retire = async {
+            // The job ends with its last record, unless this node's metadata is about to show another one.
+            loop {
+                former::retire_all(self, Owner::Removed, &mut slot).await;
+                sleep(DELETE_RETRY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.lease_expired() => {}
+            _ = &mut stop => {}
+            () = retire => {}
+        }
+        if let Some(mut pump) = slot {
+            pump.drain().await;
+            pump.close(self.close_timeout()).await;
+        }
     }
 
     async fn work(&self, job: Arc<Job>, mut stop: oneshot::Receiver<Stop>) {
@@ -150,8 +191,8 @@ impl Worker {
             (Task::Shovel(_, tracker), Ok(Stop::Restart)) if self.lease.as_deref().is_some_and(Lease::is_valid) => {
                 tracker.flush(self).await;
             }
-            (Task::Exchange(upstream), Ok(why @ (Stop::Removed | Stop::Replaced))) => {
-                let cleaned = timeout(CLEAN_UP_TIMEOUT, federation::removal::clean_up(self, upstream, why)).await;
+            (Task::Exchange(upstream), Ok(Stop::Removed)) => {
+                let cleaned = timeout(CLEAN_UP_TIMEOUT, federation::removal::clean_up(self, upstream)).await;
                 if let Err(error) = cleaned.unwrap_or_else(|elapsed| Err(Error::Io(elapsed.into()))) {
                     tracing::warn!(worker = %self.key, error = error.to_string(), "failed to delete the upstream queue");
                 }
@@ -206,8 +247,8 @@ impl Worker {
         loop {
             let error = match self.attempt(task, pumps).await {
                 Err(error) => error,
-                Ok(()) if self.key.kind.is_shovel() => return self.finish(job).await,
-                Ok(()) => continue,
+                Ok(Ended::Finished) => return self.finish(job).await,
+                Ok(Ended::QueueChanged) => continue,
             };
             let connecting = self.key.kind.is_shovel() && matches!(error, Error::Connect { .. }) && !delay.is_zero();
             self.failed(if connecting { State::Starting } else { State::Failed }, &error);
@@ -240,12 +281,15 @@ impl Worker {
         (stored.create_revision == job.created && definition == *job.definition).then_some(stored.mod_revision)
     }
 
-    async fn attempt(&self, task: &Task, pumps: &mut Pumps) -> Result {
+    async fn attempt(&self, task: &Task, pumps: &mut Pumps) -> Result<Ended> {
+        let again = |outcome: Result| outcome.map(|()| Ended::QueueChanged);
         let run = match task {
-            Task::Shovel(definition, tracker) => shovel::run(self, definition, tracker, &mut pumps.forward).boxed(),
-            Task::Exchange(upstream) => federation::exchange::run(self, upstream, pumps).boxed(),
-            Task::Queue(upstream) if upstream.moves => federation::moving::run(self, upstream, pumps).boxed(),
-            Task::Queue(upstream) => federation::queue::run(self, upstream, &mut pumps.forward).boxed(),
+            Task::Shovel(definition, tracker) => shovel::run(self, definition, tracker, pumps).boxed(),
+            Task::Exchange(upstream) => federation::exchange::run(self, upstream, pumps).map(again).boxed(),
+            Task::Queue(upstream) if upstream.moves => {
+                federation::moving::run(self, upstream, pumps).map(again).boxed()
+            }
+            Task::Queue(upstream) => federation::queue::run(self, upstream, &mut pumps.forward).map(again).boxed(),
         };
         let outcome = AssertUnwindSafe(run).catch_unwind().await.unwrap_or(Err(Error::Panicked));
         if let Some(mut pump) = pumps.second.take() {
@@ -253,7 +297,9 @@ impl Worker {
             pump.close(self.close_timeout()).await;
         }
         if let Some(mut pump) = pumps.forward.take() {
-            if outcome.is_ok() {
+            // Draining ends a pump's quota, so a shovel that goes on would count as finished. Its pump is idle anyway.
+            let goes_on = self.key.kind.is_shovel() && matches!(outcome, Ok(Ended::QueueChanged));
+            if outcome.is_ok() && !goes_on {
                 pump.drain().await;
             }
             self.report.closed(pump.progress());

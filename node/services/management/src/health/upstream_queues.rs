@@ -1,4 +1,4 @@
-//! The finding about queues that federation links have left at their upstreams, and cannot drain.
+//! The finding about queues that federation links and shovels have left at their sources, and that cannot be drained.
 
 use warren_broker::Broker;
 use warren_metastore::records::UpstreamQueue;
@@ -6,10 +6,10 @@ use warren_metastore::records::UpstreamQueue;
 use super::rules::quoted;
 use super::{Finding, Health, MAX_NAMED, Problem};
 
-/// The former queues for which a link has recorded an error, by virtual host and exchange.
+/// The former queues for which an error is recorded, by virtual host and exchange.
 pub(super) fn stranded(broker: &Broker) -> Vec<UpstreamQueue> {
     let view = broker.metadata().projections().load();
-    let records = view.vhosts().flat_map(|vhost| UpstreamQueue::list(view.tree(), &vhost.name).unwrap_or_default());
+    let records = UpstreamQueue::all(&view).into_iter();
     let mut found: Vec<_> = records.map(|stored| stored.record).filter(|record| record.error.is_some()).collect();
     found.sort_by(|a, b| (&a.vhost, &a.exchange, &a.queue).cmp(&(&b.vhost, &b.exchange, &b.queue)));
     found
@@ -25,6 +25,12 @@ impl Health {
 fn finding(record: &UpstreamQueue) -> Finding {
     let UpstreamQueue { vhost, exchange, queue, address, .. } = record;
     let error = record.error.as_deref().unwrap_or_default();
+    let owner = match &record.shovel {
+        Some(shovel) if vhost.is_empty() => format!("static shovel '{shovel}'"),
+        Some(shovel) => format!("shovel '{shovel}' in vhost '{vhost}'"),
+        None => format!("exchange '{exchange}' in vhost '{vhost}'"),
+    };
+    let scope = if vhost.is_empty() { String::new() } else { format!("-p {} ", quoted(vhost)) };
     let problem = Problem::StrandedUpstreamQueue;
     Finding {
         problem,
@@ -33,10 +39,10 @@ fn finding(record: &UpstreamQueue) -> Finding {
         queues: Vec::new(),
         queue_count: 0,
         reason: format!(
-            "Messages for exchange '{exchange}' in vhost '{vhost}' may wait in the queue '{queue}' at {address}, which \
-             its link has left and cannot drain: {error}"
+            "Messages for {owner} may wait in the queue '{queue}' at {address}, which is no longer used and cannot be \
+             drained: {error}"
         ),
-        remedy: "The link keeps trying. If that upstream is gone, or you have dealt with the queue there, give it up:",
-        command: format!("warren ctl forget_upstream_queue -p {} {}", quoted(vhost), quoted(queue)),
+        remedy: "Warren keeps trying. If that broker is gone, or you have dealt with the queue there, give it up:",
+        command: format!("warren ctl forget_upstream_queue {scope}{}", quoted(queue)),
     }
 }

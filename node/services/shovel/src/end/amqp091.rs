@@ -10,9 +10,11 @@ use warren_proto::amqp091::{
 };
 use warren_proto::message::{DeliveryCounts, Format, Message};
 
+use super::returns::Returns;
 use super::topology::short;
 use super::{Delivery, End, Event, Sink, Subscription, acks};
 use crate::error::{Error, Result};
+use crate::unroutable::OnUnroutable;
 
 /// Bytes that are allocated at a time for the heads of messages.
 const ARENA: usize = 16 << 10;
@@ -24,6 +26,8 @@ pub struct Remote {
     arena: BytesMut,
     consumer: Option<ShortStr>,
     mandatory: bool,
+    /// Set if a return concerns one message. Otherwise it means that the destination queue is gone.
+    returns: Option<Returns>,
     published: u64,
     max_body: usize,
     /// The first delivery that was over `max_body`. Those stay unacknowledged.
@@ -42,6 +46,7 @@ impl Remote {
             arena: BytesMut::new(),
             consumer: None,
             mandatory: false,
+            returns: None,
             published: 0,
             max_body: usize::MAX,
             first_left: u64::MAX,
@@ -53,7 +58,7 @@ impl Remote {
         Remote { max_body, ..self }
     }
 
-    fn translate(&mut self, event: client::Event) -> Result<Event> {
+    fn translate(&mut self, event: client::Event, events: &mut Vec<Event>) -> Result {
         match event {
             client::Event::Delivery(Content { method, properties, body }) => {
                 if self.arena.capacity() < ARENA / 16 {
@@ -63,15 +68,26 @@ impl Remote {
                 let key = method.routing_key.as_bytes();
                 let message =
                     Message::published(Format::Annotated, &mut self.arena, exchange, key, &properties, false, body);
-                Ok(Event::Delivery(Delivery { tag: method.delivery_tag, redelivered: method.redelivered, message }))
+                let delivery = Delivery { tag: method.delivery_tag, redelivered: method.redelivered, message };
+                events.push(Event::Delivery(delivery));
             }
             client::Event::Confirm { tag, multiple, accepted } => {
                 let range = if multiple { 0..=tag } else { tag..=tag };
-                Ok(if accepted { Event::Confirmed(range) } else { Event::Rejected(range) })
+                match &mut self.returns {
+                    Some(returns) if accepted => returns.confirm(range, events),
+                    None if accepted => events.push(Event::Confirmed(range)),
+                    returns => {
+                        returns.iter_mut().for_each(|returns| returns.reject(range.clone()));
+                        events.push(Event::Rejected(range));
+                    }
+                }
             }
-            client::Event::Returned(_) => Err(Error::Unroutable),
-            client::Event::Cancelled => Err(Error::Cancelled),
+            client::Event::Returned(returned) => {
+                self.returns.as_mut().ok_or(Error::Unroutable)?.note_returned(returned)
+            }
+            client::Event::Cancelled => return Err(Error::Cancelled),
         }
+        Ok(())
     }
 }
 
@@ -113,6 +129,17 @@ impl End for Remote {
         })
     }
 
+    fn resubscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let old = self.consumer.clone();
+            self.subscribe(subscription).await?;
+            if let Some(consumer_tag) = old {
+                self.client.call(BasicCancel { consumer_tag, nowait: false }).await?;
+            }
+            Ok(())
+        })
+    }
+
     fn unsubscribe(&mut self) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             if let Some(consumer_tag) = self.consumer.take() {
@@ -127,13 +154,18 @@ impl End for Remote {
             .for_each(|(delivery_tag, multiple)| self.client.send(BasicAck { delivery_tag, multiple }));
     }
 
+    fn requeue(&mut self, delivery_tag: u64) {
+        self.client.send(BasicNack { delivery_tag, multiple: false, requeue: true });
+    }
+
     fn pause(&mut self, paused: bool) {
         self.client.pause(paused);
     }
 
     fn start_publishing<'a>(&'a mut self, sink: Sink<'a>) -> BoxFuture<'a, Result> {
         Box::pin(async move {
-            self.mandatory = matches!(sink, Sink::Queue);
+            self.returns = matches!(sink, Sink::Exchange(OnUnroutable::Keep)).then(Returns::default);
+            self.mandatory = matches!(sink, Sink::Queue) || self.returns.is_some();
             self.apply(vec![ConfirmSelect::default().into()]).await.map(drop)
         })
     }
@@ -155,6 +187,9 @@ impl End for Remote {
             message.body(),
         );
         self.published += 1;
+        if let Some(returns) = &mut self.returns {
+            returns.note_sent(self.published, message);
+        }
         Ok(Some(self.published))
     }
 
@@ -180,7 +215,7 @@ impl End for Remote {
                     self.first_left = self.first_left.min(method.delivery_tag);
                     continue;
                 }
-                events.push(self.translate(event)?);
+                self.translate(event, events)?;
             }
             Ok(exchanged?)
         })

@@ -8,7 +8,7 @@ use warren_broker::moves::MOVER_ARGUMENT;
 use warren_client::Uri;
 use warren_client::amqp10::{self as client, Client, LinkSpec};
 use warren_proto::amqp10::{
-    Accepted, DeliveryId, DeliveryState, Encode, Encoded, Role, Sections, Symbol, Value, address,
+    Accepted, DeliveryId, DeliveryState, Encode, Encoded, Released, Role, Sections, Symbol, Value, address,
 };
 use warren_proto::amqp091::{FieldTable, Method, QueueDeclareOk};
 use warren_proto::message::Message;
@@ -26,6 +26,8 @@ pub struct Remote {
     handle: usize,
     prefetch: u32,
     unsettled: u32,
+    /// Whether the link's target is a queue. A released message then counts as rejected rather than unroutable.
+    is_to_queue: bool,
     /// The latest delivery id, widened so that it never wraps.
     latest: u64,
     scratch: BytesMut,
@@ -42,6 +44,7 @@ impl Remote {
             handle: 0,
             prefetch: 0,
             unsettled: 0,
+            is_to_queue: false,
             latest: 1 << 32,
             scratch: BytesMut::new(),
         })
@@ -119,6 +122,13 @@ impl End for Remote {
         })
     }
 
+    fn resubscribe<'a>(&'a mut self, _subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            self.unsettled = 0;
+            Ok(())
+        })
+    }
+
     fn unsubscribe(&mut self) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             self.prefetch = 0;
@@ -133,6 +143,11 @@ impl End for Remote {
         self.unsettled = self.unsettled.saturating_sub(tags.len() as u32);
     }
 
+    fn requeue(&mut self, tag: u64) {
+        self.client.settle(DeliveryId(tag as u32), DeliveryId(tag as u32), Released {});
+        self.unsettled = self.unsettled.saturating_sub(1);
+    }
+
     fn pause(&mut self, paused: bool) {
         self.client.pause(paused);
     }
@@ -140,6 +155,7 @@ impl End for Remote {
     fn start_publishing<'a>(&'a mut self, sink: Sink<'a>) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let Sink::Address(address) = sink else { return Err(Error::Unsupported("publishing without an address")) };
+            self.is_to_queue = matches!(address::Address::parse(address), Some(address::Address::Queue(_)));
             // The property keeps a full queue of Warren from dead-lettering each attempt.
             let properties = Encoded::map(|map| map.entry(Symbol(MOVER_ARGUMENT), true));
             let spec = LinkSpec { name: &self.name, address, properties: properties.as_map(), ..LinkSpec::default() };
@@ -185,6 +201,7 @@ impl End for Remote {
                     match state {
                         DeliveryState::Received => {}
                         DeliveryState::Accepted => events.push(Event::Confirmed(range)),
+                        DeliveryState::Released if !self.is_to_queue => events.push(Event::Unroutable(range)),
                         DeliveryState::Rejected | DeliveryState::Released | DeliveryState::Modified(_) => {
                             events.push(Event::Rejected(range))
                         }

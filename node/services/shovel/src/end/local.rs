@@ -29,6 +29,7 @@ use warren_proto::message::{KeysHeader, Message};
 use super::topology::short;
 use super::{Delivery, End, Event, FETCH_TAG, Sink, Subscription, acks};
 use crate::error::{Error, Result};
+use crate::unroutable::OnUnroutable;
 use crate::worker::Worker;
 
 /// Also the longest time for which an idle end keeps rights that were revoked.
@@ -73,6 +74,9 @@ pub struct Local {
     /// The latest message's head, and what follows from it.
     cached: (Bytes, Route, Attributes),
     max_message_size: usize,
+    /// Whether messages go to one queue, whose absence is an error.
+    is_to_queue: bool,
+    /// Whether a message that an exchange cannot route is reported.
     mandatory: bool,
     /// The queue of [`Sink::Put`].
     put_into: Option<String>,
@@ -104,6 +108,7 @@ impl Local {
             consumer: None,
             cached: Default::default(),
             max_message_size: worker.settings.max_message_size,
+            is_to_queue: false,
             mandatory: false,
             put_into: None,
             published: 0,
@@ -132,14 +137,14 @@ impl Local {
 
     fn route(&mut self, message: &Message) -> Result {
         let mut keys = vec![message.routing_key()];
-        if !self.mandatory {
+        if !self.is_to_queue {
             keys.extend(message.keys_in(KeysHeader::Cc).into_iter().flatten());
         }
         let route = match &self.put_into {
             Some(queue) => self.publisher.route_put(queue)?,
             None => self.publisher.route(message.exchange(), &keys, Some(message))?,
         };
-        if self.mandatory && route.is_empty() {
+        if self.is_to_queue && route.is_empty() {
             return Err(Error::Unroutable);
         }
         let attributes =
@@ -173,7 +178,11 @@ impl Local {
             }
             None => QueuedMessage { head: head.clone(), body: message.body().clone(), attributes: *attributes },
         };
-        self.session.submit(route, queued, PublishOptions { token: Some(self.published), mandatory: false })?;
+        self.session.submit(
+            route,
+            queued,
+            PublishOptions { token: Some(self.published), mandatory: self.mandatory },
+        )?;
         Ok(Some(self.published))
     }
 
@@ -202,9 +211,15 @@ impl Local {
             }
         }
         let Some(resolved) = self.session.take_confirms() else { return Ok(()) };
-        if self.mandatory && resolved.failures.iter().any(|failure| failure.cause == Cause::Deleted) {
+        if self.is_to_queue && resolved.failures.iter().any(|failure| failure.cause == Cause::Deleted) {
             return Err(Error::Unroutable);
         }
+
+        // A message whose queues were all deleted on its way may be among the acks. The first outcome counts.
+        let deleted = resolved.failures.iter().filter(|failure| self.mandatory && failure.cause == Cause::Deleted);
+        let dropped = deleted.map(|failure| failure.token).filter(|token| resolved.acks.binary_search(token).is_ok());
+        let unroutable = resolved.unroutable.iter().filter_map(|message| message.token).chain(dropped);
+        events.extend(unroutable.map(|token| Event::Unroutable(token..=token)));
         events.extend(
             resolved.acks.chunk_by(|a, b| a + 1 == *b).map(|run| Event::Confirmed(run[0]..=run[run.len() - 1])),
         );
@@ -303,6 +318,9 @@ async fn execute(broker: &Broker, cx: &Context, method: Method, declared: &mut Q
         Method::QueueBind(m) => {
             broker.topology().bind(cx, binding(&m.exchange, Queue, &m.queue, &m.routing_key, m.arguments)).await?
         }
+        Method::QueueUnbind(m) => {
+            broker.topology().unbind(cx, binding(&m.exchange, Queue, &m.queue, &m.routing_key, m.arguments)).await?
+        }
         Method::ExchangeBind(m) => {
             broker
                 .topology()
@@ -366,6 +384,17 @@ impl End for Local {
         })
     }
 
+    fn resubscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let old = self.consumer.clone();
+            self.subscribe(subscription).await?;
+            if let Some(tag) = old {
+                self.session.unsubscribe(&tag);
+            }
+            Ok(())
+        })
+    }
+
     fn unsubscribe(&mut self) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             if let Some(tag) = self.consumer.take() {
@@ -402,13 +431,19 @@ impl End for Local {
         }
     }
 
+    fn requeue(&mut self, tag: u64) {
+        let settled = self.session.settle(tag, false, Settlement::Requeue { failed: false });
+        debug_assert!(settled.is_ok(), "each delivery is settled once");
+    }
+
     fn pause(&mut self, paused: bool) {
         self.receiver.pause_deliveries(paused);
     }
 
     fn start_publishing<'a>(&'a mut self, sink: Sink<'a>) -> BoxFuture<'a, Result> {
         Box::pin(async move {
-            self.mandatory = matches!(sink, Sink::Queue | Sink::Put(_));
+            self.is_to_queue = matches!(sink, Sink::Queue | Sink::Put(_));
+            self.mandatory = matches!(sink, Sink::Exchange(OnUnroutable::Keep));
             self.put_into = if let Sink::Put(queue) = sink { Some(queue.to_owned()) } else { None };
             Ok(())
         })

@@ -3,6 +3,7 @@
 pub mod amqp091;
 mod amqp10;
 mod local;
+mod returns;
 pub mod topology;
 
 use std::ops::RangeInclusive;
@@ -15,6 +16,7 @@ use warren_proto::message::Message;
 
 use crate::error::{Error, Result};
 use crate::job::hash;
+use crate::unroutable::OnUnroutable;
 use crate::worker::Worker;
 
 /// Heartbeat timeout in seconds, unless the URI sets one.
@@ -62,6 +64,8 @@ pub enum Event {
     /// Publishes that the broker has taken over, by sequence number.
     Confirmed(RangeInclusive<u64>),
     Rejected(RangeInclusive<u64>),
+    /// Publishes that have reached no queue.
+    Unroutable(RangeInclusive<u64>),
 }
 
 pub struct Subscription<'a> {
@@ -88,8 +92,8 @@ pub enum Sink<'a> {
     Queue,
     /// This queue of this node's cluster, whatever each message's exchange and key are.
     Put(&'a str),
-    /// Each message's exchange, which may drop it.
-    Exchange,
+    /// Each message's exchange. Only messages that are to be kept are reported as unroutable.
+    Exchange(OnUnroutable),
     /// An AMQP 1.0 address.
     Address(&'a str),
 }
@@ -117,6 +121,11 @@ pub trait End: Send {
 
     fn subscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result>;
 
+    /// Frees the prefetch window of the deliveries so far, which can still be acknowledged. AMQP 0-9-1 has no other way
+    /// to do that than a new consumer, so `subscription` needs a new tag. The old consumer is cancelled afterwards, or an
+    /// auto-delete queue would be deleted.
+    fn resubscribe<'a>(&'a mut self, subscription: &'a Subscription<'_>) -> BoxFuture<'a, Result>;
+
     /// Stops further deliveries. Earlier ones can still be acknowledged.
     fn unsubscribe(&mut self) -> BoxFuture<'_, Result>;
 
@@ -127,6 +136,9 @@ pub trait End: Send {
 
     /// Acknowledges ascending `tags`. No other delivery before `oldest_kept` is unacknowledged.
     fn acknowledge(&mut self, tags: &[u64], oldest_kept: u64);
+
+    /// Has the source deliver a message again.
+    fn requeue(&mut self, tag: u64);
 
     /// Stops or resumes taking deliveries into memory.
     fn pause(&mut self, paused: bool);

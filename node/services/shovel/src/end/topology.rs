@@ -1,6 +1,8 @@
 //! The declarations that shovels and links share.
 
-use warren_proto::amqp091::{ExchangeDeclare, FieldTable, Method, QueueBind, QueueDeclare, QueueDelete, ShortStr};
+use warren_proto::amqp091::{
+    ExchangeDeclare, FieldTable, Method, QueueBind, QueueDeclare, QueueDelete, QueueUnbind, ShortStr,
+};
 
 use super::End;
 use crate::error::Result;
@@ -27,6 +29,10 @@ pub fn check_exchange(name: &str) -> Method {
 
 pub fn bind(exchange: &str, key: &str, queue: &str) -> Method {
     QueueBind { queue: short(queue), exchange: short(exchange), routing_key: short(key), ..Default::default() }.into()
+}
+
+pub fn unbind(exchange: &str, key: &str, queue: &str) -> Method {
+    QueueUnbind { queue: short(queue), exchange: short(exchange), routing_key: short(key), ..Default::default() }.into()
 }
 
 /// Whether a passive declare finds its object.

@@ -16,10 +16,11 @@ use warren_proto::amqp091::{
 };
 
 use super::hops::{Hop, Site};
-use super::{INTERNAL_PURPOSE, RECEIVED_FROM, Upstream, former, remembered};
+use super::{INTERNAL_PURPOSE, RECEIVED_FROM, Upstream, remembered};
 use crate::end::topology::{bind, check_exchange, check_queue, durable_queue, exists, short};
 use crate::end::{self, End, Protocol, Subscription};
 use crate::error::Result;
+use crate::former::{self, Owner};
 use crate::job::{Key, hash};
 use crate::pump::{Pump, Transform};
 use crate::refusals::OnRefusal;
@@ -51,7 +52,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
     let mirror = Mirror { worker, uri: &uri, hop: hop.clone(), queue: queue.clone(), view, bindings };
     mirror.declare(&mut *source, upstream).await?;
     let internal = mirror.rebuild(&mut *source).await?;
-    let pump = pumps.forward.insert(open_pump(worker, upstream, source, &uri, &worker.key.source, hop)?);
+    let pump = pumps.forward.insert(new_pump(worker, upstream, source, &uri, &worker.key.source, hop)?);
     let mut link = Link { mirror, internal, pump, is_subscribed: false };
 
     let report_started = || worker.started([("uri".into(), uri.to_string())]);
@@ -68,7 +69,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
     report_started();
 
     let upkeep = async {
-        former::retire_all(worker, upstream, &mut pumps.second).await;
+        former::retire_all(worker, Owner::Link(upstream), &mut pumps.second).await;
         std::future::pending::<()>().await;
     };
     link.serve(upkeep).await.map(drop)
@@ -128,7 +129,7 @@ impl Link<'_> {
 }
 
 /// The hop from the broker that `source` is connected to.
-pub(super) fn hop(worker: &Worker, upstream: &Upstream, source: &dyn End, uri: &Uri) -> Hop {
+fn hop(worker: &Worker, upstream: &Upstream, source: &dyn End, uri: &Uri) -> Hop {
     let cluster =
         source.server_properties().get("cluster_name").and_then(FieldValue::as_str).unwrap_or_default().to_owned();
     Hop {
@@ -139,7 +140,18 @@ pub(super) fn hop(worker: &Worker, upstream: &Upstream, source: &dyn End, uri: &
 }
 
 /// A pump for the messages of the upstream's `exchange`.
-pub(super) fn open_pump(
+pub fn open_pump(
+    worker: &Worker,
+    upstream: &Upstream,
+    source: Box<dyn End>,
+    uri: &Uri,
+    exchange: &str,
+) -> Result<Pump> {
+    let hop = hop(worker, upstream, &*source, uri);
+    new_pump(worker, upstream, source, uri, exchange, hop)
+}
+
+fn new_pump(
     worker: &Worker,
     upstream: &Upstream,
     source: Box<dyn End>,
@@ -154,7 +166,7 @@ pub(super) fn open_pump(
 }
 
 /// The two names between which the exchange that feeds `queue` alternates.
-pub(super) fn internal_exchanges(queue: &str) -> [String; 2] {
+pub fn internal_exchanges(queue: &str) -> [String; 2] {
     ["A", "B"].map(|suffix| format!("{queue} {suffix}"))
 }
 

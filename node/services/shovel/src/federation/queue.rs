@@ -65,7 +65,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
 }
 
 /// Pumps for `time`, or until `limit` messages have moved. Returns how many have.
-pub(super) async fn forward(pump: &mut Pump, time: Duration, limit: u64) -> Result<u64> {
+pub async fn forward(pump: &mut Pump, time: Duration, limit: u64) -> Result<u64> {
     let deadline = Instant::now() + time;
     let before = pump.progress().forwarded;
     while pump.progress().forwarded - before < limit

@@ -2,8 +2,8 @@
 //!
 //! The queue's name has this cluster's name in it, and the upstream's address can change. Either change gives the link a
 //! new queue, while the *former* one still has messages and keeps getting more. The record lets the link find that queue
-//! and [retire](super::former) it, on whichever node it runs by then. A new link of an exchange takes over the queues
-//! of the links that it replaces.
+//! and [retire](crate::former) it, on whichever node it runs by then. A new link of an exchange takes over the queues
+//! of the links that it replaces. A [shovel's own queue](crate::shovel::own_queue) has the same kind of record.
 
 use std::sync::Arc;
 
@@ -20,10 +20,15 @@ use crate::error::{Error, Result};
 use crate::job::{Job, Kind};
 use crate::worker::Worker;
 
-/// The records of the worker's exchange, oldest first.
+/// The records of the worker's exchange or shovel, oldest first.
 pub fn records(worker: &Worker) -> Vec<Stored<UpstreamQueue>> {
-    UpstreamQueue::of_exchange(&worker.broker.metadata().tree(), &worker.key.vhost, &worker.key.name)
-        .unwrap_or_default()
+    let tree = worker.broker.metadata().tree();
+    if !worker.key.kind.is_shovel() {
+        return UpstreamQueue::of_exchange(&tree, &worker.key.vhost, &worker.key.name).unwrap_or_default();
+    }
+    let mut records = UpstreamQueue::of_shovels(&tree).unwrap_or_default();
+    records.retain(|record| record.link == worker.owner);
+    records
 }
 
 /// Whether the link has recorded `queue` as the one that it consumes from.
@@ -49,16 +54,18 @@ pub fn access_to(worker: &Worker, record: &UpstreamQueue, present: &Upstream) ->
     Ok(upstream)
 }
 
-fn definition_of(worker: &Worker, record: &UpstreamQueue) -> Value {
+/// The recorded definition, with its URIs in plain text.
+pub fn definition_of(worker: &Worker, record: &UpstreamQueue) -> Value {
     worker.broker.parameters().uri_cipher().decrypt(serde_json::from_str(&record.definition).unwrap_or_default())
 }
 
-/// The other links that the worker's exchange has now.
+/// The other links that the worker's exchange has now. A shovel has none.
 pub fn other_links(worker: &Worker) -> Vec<Arc<Job>> {
     let own = &worker.key;
     let jobs = Service::of(&worker.broker).map(|service| service.jobs()).unwrap_or_default();
     let is_sibling = |job: &&Arc<Job>| {
-        job.key.kind == Kind::Exchange && job.key.name == own.name && job.key.vhost == own.vhost && job.key != *own
+        let is_link = job.key.kind == Kind::Exchange && job.removed.is_none();
+        is_link && job.key.kind == own.kind && job.key.name == own.name && job.key.vhost == own.vhost && job.key != *own
     };
     jobs.values().filter(is_sibling).cloned().collect()
 }
@@ -105,13 +112,17 @@ pub async fn remember(worker: &Worker, upstream: &Upstream, uri: &Uri, queue: &s
     }
 
     let is_recorded = |stored: &&Stored<UpstreamQueue>| {
-        stored.link == link && !stored.is_former && definition_of(worker, stored) == upstream.definition
+        let is_current = stored.link == link && !stored.is_former && stored.error.is_none();
+        is_current
+            && stored.outlasts_exchange == worker.is_upgraded()
+            && definition_of(worker, stored) == upstream.definition
     };
     if current.filter(is_recorded).is_none() {
         let mut record = UpstreamQueue::default();
         record.id = current.map_or_else(warren_env::random::id, |stored| stored.id);
         record.vhost.clone_from(&worker.key.vhost);
         record.exchange.clone_from(&worker.key.name);
+        record.outlasts_exchange = worker.is_upgraded();
         record.link = link;
         record.queue = queue.to_owned();
         record.source.clone_from(&worker.key.source);
@@ -123,7 +134,8 @@ pub async fn remember(worker: &Worker, upstream: &Upstream, uri: &Uri, queue: &s
     write_all(worker, writes).await
 }
 
-fn as_former(stored: &Stored<UpstreamQueue>, link: u64) -> Write {
+/// Makes a queue a former one of `link`.
+pub fn as_former(stored: &Stored<UpstreamQueue>, link: u64) -> Write {
     let mut record = stored.record.clone();
     record.link = link;
     record.is_former = true;

@@ -12,6 +12,10 @@ use crate::fields::{Fields, Parsed};
 use crate::problem::{Adjustment, Problem};
 use crate::pump::AckMode;
 use crate::rewrite::{SectionChanges, set_basic_property, set_property};
+use crate::unroutable::OnUnroutable;
+
+/// The key that says what becomes of a message without a route.
+pub const UNROUTABLE: &str = "dest-unroutable";
 
 const ALIASES: [(&str, &str); 5] = [
     ("delete-after", "src-delete-after"),
@@ -63,6 +67,7 @@ impl Terminus {
     }
 }
 
+#[derive(Clone)]
 pub struct Side {
     pub protocol: Protocol,
     pub uris: Vec<Uri>,
@@ -74,6 +79,11 @@ pub struct Side {
 }
 
 impl Side {
+    /// Whether one of its URIs has the broker and virtual host that `uri` has under `protocol`.
+    pub fn has_address(&self, protocol: Protocol, uri: &Uri) -> bool {
+        self.uris.iter().any(|own| self.protocol.address(own) == protocol.address(uri))
+    }
+
     fn read(fields: &mut Fields, prefix: &str) -> Side {
         let key = |name: &str| format!("{prefix}-{name}");
         let protocol = match fields.word(&key("protocol"), &["amqp091", "amqp10", "local"]) {
@@ -116,10 +126,14 @@ fn queue_or_exchange(fields: &mut Fields, prefix: &str) -> Terminus {
     Terminus::Queue(queue)
 }
 
+#[derive(Clone)]
 pub struct Shovel {
+    /// The JSON from which this shovel was parsed.
+    pub definition: Value,
     pub source: Side,
     pub destination: Side,
     pub ack_mode: AckMode,
+    pub on_unroutable: OnUnroutable,
     /// Zero means never.
     pub reconnect_delay: Duration,
     pub prefetch: u16,
@@ -143,9 +157,11 @@ impl Shovel {
         fields.flag("internal");
         fields.table("internal_owner");
         let mut shovel = Shovel {
+            definition: value.clone(),
             source: Side::read(&mut fields, "src"),
             destination: Side::read(&mut fields, "dest"),
             ack_mode: fields.ack_mode(),
+            on_unroutable: OnUnroutable::Keep,
             reconnect_delay: fields.reconnect_delay(),
             prefetch: fields.prefetch("src-prefetch-count"),
             delete_after: fields
@@ -167,10 +183,25 @@ impl Shovel {
         if no_ack && matches!(shovel.delete_after, DeleteAfter::Count(_)) {
             fields.problem(Problem::CountWithoutAcks);
         }
+        shovel.on_unroutable = shovel.read_unroutable(&mut fields);
         shovel.check_source(&mut fields);
         shovel.skip_unknown_names();
         shovel.check_properties(&mut fields);
         fields.finish(shovel)
+    }
+
+    fn read_unroutable(&self, fields: &mut Fields) -> OnUnroutable {
+        let is_to_queue = matches!(self.destination.terminus.resolved(), Terminus::Queue(_));
+        let awaits_confirms = self.ack_mode == AckMode::OnConfirm;
+        match fields.word(UNROUTABLE, &["keep", "drop"]) {
+            Some("drop") if is_to_queue => fields.problem(Problem::DropWithQueue),
+            Some("drop") => return OnUnroutable::Drop,
+            Some(_) if !awaits_confirms => fields.problem(Problem::KeepWithoutConfirms),
+            // The owner has chosen to let go of a message before it is known where it went.
+            None if !awaits_confirms && self.destination.protocol != Protocol::Amqp10 => return OnUnroutable::Drop,
+            Some(_) | None => {}
+        }
+        OnUnroutable::Keep
     }
 
     fn check_source(&self, fields: &mut Fields) {
@@ -245,6 +276,20 @@ mod tests {
         let shovel = Shovel::parse(&definition).unwrap();
         assert_eq!(shovel.source.terminus.fields(), [("queue", &"a".to_owned())]);
         assert_eq!(shovel.destination.terminus.fields(), [("queue", &"b".to_owned())]);
+    }
+
+    #[test]
+    fn an_unroutable_message_is_dropped_only_by_its_owners_choice() {
+        let parse = |keys: &[(&str, &str)]| {
+            let mut definition = serde_json::json!({"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://"});
+            keys.iter().for_each(|(key, value)| definition[*key] = (*value).into());
+            Shovel::parse(&definition).ok().map(|shovel| shovel.on_unroutable)
+        };
+        assert_eq!(parse(&[]), Some(OnUnroutable::Keep));
+        assert_eq!(parse(&[(UNROUTABLE, "drop")]), Some(OnUnroutable::Drop));
+        assert_eq!(parse(&[("ack-mode", "on-publish")]), Some(OnUnroutable::Drop));
+        assert_eq!(parse(&[(UNROUTABLE, "keep"), ("ack-mode", "on-publish")]), None);
+        assert_eq!(parse(&[(UNROUTABLE, "drop"), ("dest-queue", "b")]), None);
     }
 
     #[test]

@@ -2,32 +2,39 @@
 
 pub mod declarations;
 mod definition;
+pub mod own_queue;
 pub mod stream;
 mod transform;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use warren_client::Uri;
-use warren_proto::amqp091::{FieldTable, QueueDeclare};
 
-use crate::end::topology::{bind, check_exchange, check_queue, durable_queue, ensure_queue};
+use crate::end::topology::{check_exchange, check_queue, delete_queue, durable_queue, ensure_queue, unbind};
 use crate::end::{self, End, Sink, Subscription};
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::former::{self, Owner};
 use crate::pump::{self, Pump};
 use crate::status::State;
-use crate::worker::Worker;
+use crate::unroutable::OnUnroutable;
+use crate::worker::{Ended, Pumps, Worker};
 use definition::{DeleteAfter, Terminus};
-pub use definition::{Shovel, Side};
+pub use definition::{Shovel, Side, UNROUTABLE};
+use own_queue::Feed;
 use stream::Tracker;
 use transform::Transform;
 
-/// Runs for as long as the source stays connected. Returns `Ok` once the shovel has finished.
+/// An exclusive queue that is unbound counts as empty once it has delivered nothing for this long.
+const IDLE: Duration = Duration::from_millis(500);
+
+/// Runs for as long as the source stays connected.
 #[warren_env::boxed]
-pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, slot: &mut Option<Pump>) -> Result {
+pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, pumps: &mut Pumps) -> Result<Ended> {
     let remaining = worker.report.remaining();
     if remaining == Some(0) || shovel.delete_after == DeleteAfter::Count(0) {
-        return Ok(());
+        return Ok(Ended::Finished);
     }
     if let Some((from, to)) = shovel.source.uris.first().zip(shovel.destination.uris.first()) {
         worker.report.describe(details(shovel, from, to));
@@ -35,12 +42,11 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, slot:
     // Open the destination first, so that nothing is taken from the source unless it has somewhere to go.
     let (destination, to) = open_destination(worker, shovel).await?;
     let (mut source, from, terminus) = open(worker, &shovel.source).await?;
-    let queue = source_queue(&mut *source, terminus, &shovel.source.queue_arguments).await?;
+    let (queue, origin) = source_queue(worker, shovel, &mut *source, &from, terminus).await?;
     let stream = stream::Source::new(worker, shovel, tracker, &*source, &from, &queue);
     let remaining = stream.remaining().or(remaining);
 
-    let pump =
-        slot.insert(Pump::new(worker, source, destination, shovel.ack_mode, transform(worker, shovel, &from, &to)));
+    let pump = pumps.forward.insert(new_pump(worker, shovel, source, &from, destination, &to));
     pump.quota = match shovel.delete_after {
         _ if remaining.is_some() => remaining,
         DeleteAfter::Never => None,
@@ -48,9 +54,9 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, slot:
         DeleteAfter::QueueLength => Some(pump.source.apply(vec![check_queue(&queue)]).await?.message_count.into()),
     };
     if pump.is_finished() {
-        return Ok(());
+        return finish(pump, &queue, &origin).await;
     }
-    let tag = shovel.consumer_name.clone().unwrap_or_else(|| format!("shovel-{}", worker.key.name));
+    let tag = consumer_tag(worker, shovel);
     let prefetch = pump.quota.map_or(shovel.prefetch, |quota| quota.min(shovel.prefetch.into()) as u16);
     let subscription = Subscription { queue: &queue, tag: &tag, prefetch, arguments: &shovel.consumer_arguments };
     stream.subscribe(pump, &subscription).await?;
@@ -71,11 +77,32 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, slot:
         }
         stream.await_miss().await
     };
+    // Start only after the subscription: a former queue may be the present one under another address, which its consumer
+    // then shows.
+    let retire = async {
+        former::retire_all(worker, Owner::Shovel(shovel), &mut pumps.second).await;
+        std::future::pending::<Error>().await
+    };
+    let work = async {
+        if let Origin::Exclusive(feed) = &origin {
+            tokio::select! {
+                biased;
+                outcome = forward(worker, shovel, &from, pump, &subscription, Until::Finished) => return outcome,
+                () = own_queue::declare_after_upgrade(worker, shovel, &from, feed) => {}
+            }
+            // The durable queue is bound, so a message that is published meanwhile reaches at least one of the two.
+            pump.source.apply(vec![unbind(&feed.exchange, &feed.key, &queue)]).await?;
+            return forward(worker, shovel, &from, pump, &subscription, Until::Idle).await;
+        }
+        forward(worker, shovel, &from, pump, &subscription, Until::Finished).await?;
+        finish(pump, &queue, &origin).await
+    };
     let forward = async {
         tokio::select! {
             biased;
             error = watch => Err(error),
-            outcome = forward(worker, shovel, &from, pump) => outcome.inspect_err(|error| stream.note_failure(error)),
+            outcome = work => outcome.inspect_err(|error| stream.note_failure(error)),
+            error = retire => Err(error),
         }
     };
     match shovel.lifetime {
@@ -84,32 +111,99 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, slot:
             if lifetime < minimum {
                 tracing::warn!(worker = %worker.key, ?minimum, "raising src-delete-after-duration to its minimum");
             }
-            timeout(lifetime.max(minimum), forward).await.unwrap_or(Ok(()))
+            timeout(lifetime.max(minimum), forward).await.unwrap_or(Ok(Ended::Finished))
         }
         None => forward.await,
     }
 }
 
+/// Ends a shovel that has moved its count. The rest of its own queue is not wanted, and a removal would forward it.
+async fn finish(pump: &mut Pump, queue: &str, origin: &Origin) -> Result<Ended> {
+    if matches!(origin, Origin::Durable) {
+        pump.source.apply(vec![delete_queue(queue)]).await?;
+    }
+    Ok(Ended::Finished)
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Until {
+    Finished,
+    /// Or until the source is empty.
+    Idle,
+}
+
 /// A destination that fails is replaced while the source stays connected. Each reconnect there would count towards a
 /// delivery limit, and lose an exclusive queue.
-async fn forward(worker: &Worker, shovel: &Shovel, from: &Uri, pump: &mut Pump) -> Result {
+async fn forward(
+    worker: &Worker,
+    shovel: &Shovel,
+    from: &Uri,
+    pump: &mut Pump,
+    subscription: &Subscription<'_>,
+    until: Until,
+) -> Result<Ended> {
     while !pump.is_finished() {
         worker.follow(pump);
-        let Err(error) = pump.turn().await else { continue };
+        pump.on_unroutable = on_unroutable(worker, shovel);
+        pump.free_window(subscription).await?;
+        let turned = if until == Until::Idle && pump.in_flight() == 0 && pump.problem().is_none() {
+            let Ok(turned) = timeout(IDLE, pump.turn()).await else {
+                if pump.source.apply(vec![check_queue(subscription.queue)]).await?.message_count == 0 {
+                    return Ok(Ended::QueueChanged);
+                }
+                continue;
+            };
+            turned
+        } else {
+            pump.turn().await
+        };
+
+        let Err(error) = turned else { continue };
         if !pump.destination_failed() || shovel.reconnect_delay.is_zero() {
             return Err(error);
         }
         worker.report.progress(pump.progress());
-        worker.failed(State::Failed, &pump.problem().map_or_else(|| error.to_string(), str::to_owned));
+        worker.failed(State::Failed, &pump.refusal().map_or_else(|| error.to_string(), str::to_owned));
         let (destination, to) = tokio::select! {
-            failed = pump.hold() => return failed,
+            failed = pump.hold() => return failed.map(|()| Ended::Finished),
             opened = reopen_destination(worker, shovel) => opened,
         };
         pump.resume(destination, transform(worker, shovel, from, &to)).await;
         // The status keeps naming a refused message until the new destination has taken it.
         worker.report.describe(details(shovel, from, &to));
     }
-    Ok(())
+    Ok(Ended::Finished)
+}
+
+/// An owner cannot choose to drop messages until all nodes know the key, so the new default waits for the same flag.
+/// Over AMQP 1.0, earlier releases kept such messages too.
+fn on_unroutable(worker: &Worker, shovel: &Shovel) -> OnUnroutable {
+    let applies = worker.is_upgraded() || shovel.destination.protocol == end::Protocol::Amqp10;
+    if applies { shovel.on_unroutable } else { OnUnroutable::Drop }
+}
+
+pub fn consumer_tag(worker: &Worker, shovel: &Shovel) -> String {
+    shovel.consumer_name.clone().unwrap_or_else(|| format!("shovel-{}", worker.key.name))
+}
+
+/// A pump from `source`, which is connected to `from`, to the shovel's destination.
+#[warren_env::boxed]
+pub async fn open_pump(worker: &Worker, shovel: &Shovel, source: Box<dyn End>, from: &Uri) -> Result<Pump> {
+    let (destination, to) = open_destination(worker, shovel).await?;
+    Ok(new_pump(worker, shovel, source, from, destination, &to))
+}
+
+fn new_pump(
+    worker: &Worker,
+    shovel: &Shovel,
+    source: Box<dyn End>,
+    from: &Uri,
+    destination: Box<dyn End>,
+    to: &Uri,
+) -> Pump {
+    let mut pump = Pump::new(worker, source, destination, shovel.ack_mode, transform(worker, shovel, from, to));
+    pump.on_unroutable = on_unroutable(worker, shovel);
+    pump
 }
 
 fn transform(worker: &Worker, shovel: &Shovel, from: &Uri, to: &Uri) -> pump::Transform {
@@ -138,7 +232,7 @@ async fn open_destination(worker: &Worker, shovel: &Shovel) -> Result<(Box<dyn E
     let (mut destination, uri, terminus) = open(worker, &shovel.destination).await?;
     let sink = match &terminus {
         Terminus::Queue(_) => Sink::Queue,
-        Terminus::Exchange { .. } => Sink::Exchange,
+        Terminus::Exchange { .. } => Sink::Exchange(shovel.on_unroutable),
         Terminus::Address(address) => Sink::Address(address),
     };
     destination.start_publishing(sink).await?;
@@ -168,17 +262,35 @@ async fn open(worker: &Worker, side: &Side) -> Result<(Box<dyn End>, Uri, Termin
     Ok((end, uri, terminus))
 }
 
-/// What to subscribe to. An exchange gets an exclusive queue.
-async fn source_queue(source: &mut dyn End, terminus: Terminus, arguments: &FieldTable) -> Result<String> {
-    match terminus {
-        Terminus::Queue(name) | Terminus::Address(name) => Ok(name),
-        Terminus::Exchange { name, key } => {
-            let declare = QueueDeclare { exclusive: true, arguments: arguments.clone(), ..Default::default() };
-            let queue = source.apply(vec![declare.into()]).await?.queue.to_string();
-            source.apply(vec![bind(&name.unwrap_or_default(), &key.unwrap_or_default(), &queue)]).await?;
-            Ok(queue)
+/// Whose queue a shovel reads.
+enum Origin {
+    /// The one that its definition names.
+    Named,
+    /// Its [own](own_queue).
+    Durable,
+    /// Its own, in a cluster that may have nodes before 0.10.
+    Exclusive(Feed),
+}
+
+/// What to subscribe to.
+async fn source_queue(
+    worker: &Worker,
+    shovel: &Shovel,
+    source: &mut dyn End,
+    uri: &Uri,
+    terminus: Terminus,
+) -> Result<(String, Origin)> {
+    let feed = match terminus {
+        Terminus::Queue(name) | Terminus::Address(name) => {
+            return own_queue::give_up(worker).await.map(|()| (name, Origin::Named));
         }
-    }
+        Terminus::Exchange { name, key } => Feed { exchange: name.unwrap_or_default(), key: key.unwrap_or_default() },
+    };
+    Ok(if worker.is_upgraded() {
+        (own_queue::declare(worker, shovel, source, uri, &feed).await?, Origin::Durable)
+    } else {
+        (own_queue::declare_exclusive(source, shovel, &feed).await?, Origin::Exclusive(feed))
+    })
 }
 
 /// Both ends by the keys of a definition, without credentials.

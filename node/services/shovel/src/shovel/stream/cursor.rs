@@ -89,6 +89,10 @@ impl Cursor {
         self.position.as_ref()
     }
 
+    pub fn is_certain(&self) -> bool {
+        self.is_certain
+    }
+
     pub fn anchor(&self) -> Option<Mark> {
         let position = self.position.as_ref()?;
         Some(Mark { offset: position.offset?, checksum: position.checksum })

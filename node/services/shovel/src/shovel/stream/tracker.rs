@@ -94,6 +94,11 @@ impl Tracker {
         Some(Mark { offset, checksum: hash(self.identity.load(Ordering::Relaxed), message.body()) })
     }
 
+    /// Whether the source is known to be a stream.
+    pub fn is_stream(&self) -> bool {
+        self.cursor().is_certain()
+    }
+
     pub fn deliver(&self, delivery: &Delivery) -> Result<Verdict> {
         self.update(|cursor| cursor.deliver(delivery.tag, self.mark_of(&delivery.message), now_ms))
     }

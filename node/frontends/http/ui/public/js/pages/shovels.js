@@ -19,6 +19,7 @@ const SETTINGS = {
   "reconnect-delay": "number",
   "src-delete-after": "string",
   "dest-add-forward-headers": "boolean",
+  "dest-unroutable": "string",
 };
 
 /** A URI without a host means this cluster. @param {string} vhost */
