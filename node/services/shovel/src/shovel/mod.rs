@@ -9,7 +9,7 @@ mod transform;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use warren_client::Uri;
 
 use crate::end::topology::{check_exchange, check_queue, delete_queue, durable_queue, ensure_queue, unbind};
@@ -142,22 +142,30 @@ async fn forward(
     subscription: &Subscription<'_>,
     until: Until,
 ) -> Result<Ended> {
+    let mut idle_since = Instant::now();
+    let mut was_empty = false;
     while !pump.is_finished() {
         worker.follow(pump);
         pump.on_unroutable = on_unroutable(worker, shovel);
         pump.free_window(subscription).await?;
-        let turned = if until == Until::Idle && pump.in_flight() == 0 && pump.problem().is_none() {
-            let Ok(turned) = timeout(IDLE, pump.turn()).await else {
-                if pump.source.apply(vec![check_queue(subscription.queue)]).await?.message_count == 0 {
+        if until == Until::Idle {
+            if pump.in_flight() > 0 || pump.problem().is_some() {
+                idle_since = Instant::now();
+                was_empty = false;
+            } else if idle_since.elapsed() >= IDLE {
+                // Stay idle once more after the count, which leaves out the deliveries that are on their way here.
+                if was_empty {
                     return Ok(Ended::QueueChanged);
                 }
-                continue;
-            };
-            turned
-        } else {
-            pump.turn().await
-        };
+                was_empty = pump.source.apply(vec![check_queue(subscription.queue)]).await?.message_count == 0;
+                idle_since = Instant::now();
+            }
+        }
 
+        let turned = match until {
+            Until::Finished => pump.turn().await,
+            Until::Idle => timeout(IDLE, pump.turn()).await.unwrap_or(Ok(())),
+        };
         let Err(error) = turned else { continue };
         if !pump.destination_failed() || shovel.reconnect_delay.is_zero() {
             return Err(error);
