@@ -15,7 +15,7 @@ use super::state::Queue;
 /// How long a message waits after each failure beyond [`Config::DEFAULT_DELIVERY_LIMIT`].
 pub(super) const POISON_PAUSE_MS: u64 = 1_000;
 /// The crashes in a row that make a message a suspect. One is routine: a deployment ends its consumers too.
-const SUSPECT_CRASHES: u8 = 2;
+pub(super) const SUSPECT_CRASHES: u8 = 2;
 /// How long a consumer is left alone with a new suspect. There is a bound because some consumers settle nothing until
 /// they have a whole batch. It doubles with each further crash, so that it soon outlasts a job that crashes slowly.
 const MIN_ISOLATION_MS: u64 = 2_000;

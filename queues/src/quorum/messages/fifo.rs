@@ -283,6 +283,14 @@ impl<T: Item> IndexedFifo<T> {
         self.fifo.items.insert(at, item);
     }
 
+    /// Inserts an item behind the last one with a lower reference.
+    pub fn insert_behind_older(&mut self, item: T) {
+        // Replicas differ in which tombstones they still have, so those must not affect the position.
+        self.fifo.compact();
+        let older = self.fifo.items.iter().rposition(|other| other.reference() < item.reference());
+        self.insert(older.map_or(0, |at| at + 1), item);
+    }
+
     pub fn sort_by_key<K: Ord>(&mut self, key: impl FnMut(&T) -> K) {
         self.early.add_all(&self.fifo);
         self.fifo.compact();

@@ -31,7 +31,7 @@ use warren_proto::ids::{MachineVersion, Reference};
 
 use super::config::{DelayedRetry, PriorityMode, RetryOn};
 use super::handling::Key;
-use super::poison::POISON_PAUSE_MS;
+use super::poison::{POISON_PAUSE_MS, SUSPECT_CRASHES};
 use super::state::Meta;
 use crate::defect::{Defect, broken};
 
@@ -422,6 +422,8 @@ impl Messages {
         }
         match self.bands.max_priority {
             Some(_) => self.return_in_order(message),
+            // A suspect may have been delivered alone, and must not fall behind the neighbours that waited meanwhile.
+            None if message.crashes() >= SUSPECT_CRASHES => self.returns.insert_behind_older(message),
             None => self.returns.push_back(message),
         }
     }

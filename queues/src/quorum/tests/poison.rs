@@ -55,6 +55,16 @@ fn only_the_culprit_reaches_the_delivery_limit() {
 }
 
 #[test]
+fn a_suspect_keeps_its_place_when_its_consumer_ends() {
+    let mut m = Member::with(MV10, keeping());
+    m.publish(3);
+    for delivered in [3, 3, 1, 1] {
+        assert_eq!((start_worker(&mut m), m.delivered_indexes()[0]), (delivered, 2));
+        crash(&mut m);
+    }
+}
+
+#[test]
 fn no_message_is_delivered_alone_before_version_10_or_without_a_limit() {
     for (version, delivery_limit) in [(MV9, Some(20)), (MV10, None)] {
         let mut m = Member::with(version, Config { delivery_limit, ..Config::default() });

@@ -93,7 +93,7 @@ impl Model {
             let new = self.ready.iter().position(|(priority, new)| (*priority, new.reference) == (band, self.applying));
             self.ready.insert(new.unwrap_or(self.ready.len()), (band, msg));
         } else {
-            self.returns.push(msg);
+            self.push_returned(msg);
         }
         true
     }
@@ -133,6 +133,12 @@ impl Model {
         heads.chain(all).filter_map(|msg| msg.expiry).chain(self.delayed.iter().map(|(at, _)| *at)).min()
     }
 
+    fn push_returned(&mut self, msg: Msg) {
+        let overtaken =
+            self.returns.iter().rev().take_while(|other| msg.crashes >= 2 && other.reference > msg.reference);
+        self.returns.insert(self.returns.len() - overtaken.count(), msg);
+    }
+
     pub(super) fn requeue(&mut self, msg: Msg, failed: bool, deliver_at: Option<u64>) {
         self.take_back(Msg { crashes: 0, ..msg }, failed, deliver_at);
     }
@@ -163,7 +169,7 @@ impl Model {
         if ready_at > self.now {
             self.delayed.push((ready_at, msg));
         } else {
-            self.returns.push(msg);
+            self.push_returned(msg);
         }
     }
 
