@@ -1,8 +1,11 @@
 //! Handing ready messages to consumers, and credit.
 
+use warren_proto::table::TableRef;
+
 use super::consumer::Consumer;
 use super::effects::{CreditReply, Effect, Effects};
 use super::messages::{Message, When};
+use super::moved::MOVER_ARGUMENT;
 use super::state::{Meta, Queue};
 use super::version::MV2;
 use crate::consumer::{ConsumerKey, ConsumerRef};
@@ -35,7 +38,9 @@ impl Queue {
             let deadline = When::from(timeout.map(|timeout| meta.ts_ms.saturating_add(timeout)));
             let key = consumer.common.key;
             let followers = self.messages.followers(&message);
-            let isolation_ms = self.config.isolation_ms(&message);
+            // No message crashes a shovel, which may hold one without a route for good.
+            let is_mover = || TableRef::new(&consumer.meta.args).get(MOVER_ARGUMENT).is_some();
+            let isolation_ms = self.config.isolation_ms(&message).filter(|_| !is_mover());
             deliver(consumer, message, deadline, fx);
 
             let isolated_until = When::from(isolation_ms.map(|ms| meta.ts_ms.saturating_add(ms)));

@@ -19,8 +19,8 @@ pub(super) const SUSPECT_CRASHES: u8 = 2;
 /// How long a consumer is left alone with a new suspect. There is a bound because some consumers settle nothing until
 /// they have a whole batch. It doubles with each further crash, so that it soon outlasts a job that crashes slowly.
 const MIN_ISOLATION_MS: u64 = 2_000;
-/// The isolation grows to about 17 minutes.
-const MAX_DOUBLINGS: u8 = 9;
+/// The isolation grows to about a minute, which a consumer that never settles a suspect loses at each of its starts.
+const MAX_DOUBLINGS: u8 = 5;
 
 /// The last suspect that a consumer was left alone with. It has no effect once the consumer no longer holds that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,7 @@
 //! Messages that keep failing, and their neighbours.
 
+use warren_proto::table::FieldTable;
+
 use super::*;
 
 fn keeping() -> Config {
@@ -60,6 +62,19 @@ fn a_suspect_keeps_its_place_when_its_consumer_ends() {
     m.publish(3);
     for delivered in [3, 3, 1, 1] {
         assert_eq!((start_worker(&mut m), m.delivered_indexes()[0]), (delivered, 2));
+        crash(&mut m);
+    }
+}
+
+#[test]
+fn a_shovel_is_never_left_alone_with_a_suspect() {
+    let mut m = Member::with(MV10, keeping());
+    m.publish(3);
+    for _ in 0..5 {
+        let Command::Attach(mut mover) = attach(&consumer(1, "shovel"), 50, 0) else { unreachable!() };
+        mover.meta.args = FieldTable::new().with(MOVER_ARGUMENT, true).to_bytes();
+        m.apply(Command::Attach(mover));
+        assert_eq!(m.delivered().len(), 3);
         crash(&mut m);
     }
 }

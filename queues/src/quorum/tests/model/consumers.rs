@@ -121,7 +121,7 @@ impl Model {
             let mv2 = self.mv2();
             let is_last_try = self.config.delivery_limit.is_some_and(|limit| msg.failed >= limit);
             let is_suspect = self.finds_culprits() && msg.crashes >= if is_last_try { 1 } else { 2 };
-            let alone_until = now + 1000 * 2u64.pow(msg.crashes.clamp(2, 11) - 1);
+            let alone_until = now + 1000 * 2u64.pow(msg.crashes.clamp(2, 7) - 1);
             let c = self.by_key(key);
             let delivered = c.take(msg, now, mv2);
             if is_suspect && !c.holds_suspect() {
