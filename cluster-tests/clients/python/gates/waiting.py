@@ -8,7 +8,7 @@ import pytest
 from mqtt.case import Case, becomes, equal
 from proton import Delivery, Message
 
-from gates.clients import HOUR, bodies, delayed_exchange, is_withheld, send, take
+from gates.clients import HOUR, bodies, delayed_exchange, is_withheld, refused, send, take
 
 KINDS = ["classic", "mirrored", "quorum"]
 DIGITS = list("0123456789")
@@ -58,6 +58,14 @@ def test_letters_wait_for_a_route_beside_the_limit_and_hold_up_no_others(case: C
         case.channel.queue_bind(target, "amq.direct", kind)
         equal(bodies(case, 10, target), DIGITS)
         case.channel.queue_delete(target)
+
+
+def test_a_classic_queue_with_waiting_letters_is_not_empty(case: Case) -> None:
+    source(case, "classic", dead_letter_exchange="amq.direct")
+    reject(case, "classic", DIGITS)
+    becomes(lambda: waiting(case, "classic"), 10)
+    refused(case, 406, "not empty", lambda channel: channel.queue_delete("classic", if_empty=True))
+    equal(waiting(case, "classic"), 10)
 
 
 def test_letters_wait_for_a_route_that_depends_on_their_headers(case: Case) -> None:

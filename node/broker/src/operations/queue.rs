@@ -350,7 +350,7 @@ impl Topology {
                     Precondition::InUse { kind: "queue", name: name.to_string(), vhost: cx.vhost.to_string() }.into()
                 );
             }
-            if if_empty && stats.ready > 0 {
+            if if_empty && stats.ready + stats.dead > 0 {
                 return Err(Precondition::NotEmpty { queue: name.to_string(), vhost: cx.vhost.to_string() }.into());
             }
             Ok(())

@@ -77,9 +77,10 @@ impl Topology {
             }
         };
         // RabbitMQ counts only the ready messages of a classic queue, and never deletes a quorum queue on a condition.
+        // Dead letters count as well, since those without a route would be dropped.
         let counts_all = conditions.counts_all || queue.kind == QueueKind::Quorum;
         let check = |stats: &QueueStats| -> Result<(), AdminError> {
-            let messages = if counts_all { stats.messages() } else { stats.ready };
+            let messages = if counts_all { stats.messages() } else { stats.ready + stats.dead };
             if conditions.if_empty && messages + stats.gates.scheduled + stats.results > 0 {
                 return Err(AdminError::QueueNotEmpty { vhost: vhost.to_owned(), name: name.to_owned() });
             }
