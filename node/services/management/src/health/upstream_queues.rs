@@ -42,7 +42,8 @@ fn finding(record: &UpstreamQueue) -> Finding {
             "Messages for {owner} may wait in the queue '{queue}' at {address}, which is no longer used and cannot be \
              drained: {error}"
         ),
-        remedy: "Warren keeps trying. If that broker is gone, or you have dealt with the queue there, give it up:",
+        remedy: "Warren keeps trying. To discard the messages, delete that queue there. If that broker is gone, give \
+                 the queue up:",
         command: format!("warren ctl forget_upstream_queue {scope}{}", quoted(queue)),
     }
 }
