@@ -55,7 +55,7 @@ impl Consumer {
     #[inline]
     fn isolation_in_force(&self) -> Option<Isolation> {
         let is_held = |msg_id: u64| self.held.iter_from(msg_id).next().is_some_and(|(id, _)| id == msg_id);
-        self.isolation.filter(|isolation| is_held(isolation.msg_id))
+        self.isolation.as_deref().copied().filter(|isolation| is_held(isolation.msg_id))
     }
 
     /// Until when it gets no messages, because it holds a suspect.
@@ -67,7 +67,7 @@ impl Consumer {
     /// Leaves it alone with the message that it has just been given, unless it has held an earlier suspect for too long.
     pub fn isolate(&mut self, until: When) {
         if self.isolation_in_force().is_none() {
-            self.isolation = Some(Isolation { msg_id: self.held.next_id() - 1, until });
+            self.isolation = Some(Box::new(Isolation { msg_id: self.held.next_id() - 1, until }));
         }
     }
 }

@@ -599,12 +599,12 @@ fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
     });
     let flags = if consumer.waiting { WAITING } else { 0 } | if consumer.drain { DRAIN } else { 0 };
     let flags = flags | if consumer.timeout_source == TimeoutSource::Fixed { 0 } else { FOLLOWS_TIMEOUT };
-    let flags = flags | consumer.isolation.map_or(0, |_| WITH_ISOLATION);
+    let flags = flags | consumer.isolation.as_ref().map_or(0, |_| WITH_ISOLATION);
     let withholding = Some(consumer.withholding).filter(|withholding| *withholding != Withholding::default());
     out.put_u8(flags | consumer.unsent.map_or(0, |_| WITH_UNSENT) | withholding.map_or(0, |_| WITH_WITHHOLDING));
     consumer.unsent.into_iter().for_each(|unsent| put_varint(out, unsent.into()));
     withholding.iter().for_each(|withholding| withholding.encode(out));
-    if let Some(Isolation { msg_id, until }) = consumer.isolation {
+    if let Some(&Isolation { msg_id, until }) = consumer.isolation.as_deref() {
         put_varint(out, msg_id);
         put_option(out, until.get());
     }
@@ -656,7 +656,7 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
     let withholding = (flags & WITH_WITHHOLDING != 0).then(|| Withholding::decode(r)).transpose()?.unwrap_or_default();
     let isolation = match flags & WITH_ISOLATION {
         0 => None,
-        _ => Some(Isolation { msg_id: r.varint()?, until: When::from(option(r)?) }),
+        _ => Some(Box::new(Isolation { msg_id: r.varint()?, until: When::from(option(r)?) })),
     };
     let suspected = option(r)?;
     let timeout_ms = option(r)?;
