@@ -5,6 +5,7 @@ use std::time::Duration;
 use warren_cluster::metadata::WriteError;
 use warren_env::time::Instant;
 use warren_metastore::records::{self, User, Vhost};
+use warren_metastore::tree::Tree;
 use warren_proto::ids::Incarnation;
 
 use super::StartError;
@@ -12,6 +13,16 @@ use crate::node::Broker;
 
 /// How long a boot repeats its writes to the legacy store.
 const RETRY_TIME: Duration = Duration::from_secs(30);
+
+/// How long a node that has joined a new cluster waits for a founder to create the defaults.
+const FOUNDER_TIMEOUT: Duration = Duration::from_secs(20);
+const FOUNDER_POLL: Duration = Duration::from_millis(20);
+
+fn is_blank(tree: &Tree) -> bool {
+    Vhost::list(tree).is_ok_and(|vhosts| vhosts.is_empty())
+        && User::list(tree).is_ok_and(|users| users.is_empty())
+        && records::Cluster::internal_id(tree).is_ok_and(|id| id.is_none())
+}
 
 impl Broker {
     /// Makes the writes of a boot. The legacy store fails a write at once if it loses its majority during the commit, which
@@ -36,6 +47,18 @@ impl Broker {
         Ok(())
     }
 
+    /// Lets a founder create the defaults first. A node that joins often has no credentials in its configuration, and
+    /// would create `guest` while the founder still hashes its password.
+    async fn await_founder(&self) {
+        if self.cluster().initial_members.iter().any(|member| member.name == self.config.name) {
+            return;
+        }
+        let began = Instant::now();
+        while is_blank(&self.metadata.tree()) && began.elapsed() < FOUNDER_TIMEOUT {
+            tokio::time::sleep(FOUNDER_POLL).await;
+        }
+    }
+
     /// Writes this node's record and, in a new cluster, the default user and virtual host.
     async fn seed_metadata(&self) -> Result<(), StartError> {
         let record = records::Node {
@@ -49,6 +72,8 @@ impl Broker {
         };
         self.metadata.write(record.put()).await?;
 
+        self.await_founder().await;
+
         let tree = self.metadata.tree();
         // Replace the cluster's tags by those in this node's configuration, even if it has none. The node that started
         // last thus decides.
@@ -56,10 +81,7 @@ impl Broker {
             self.metadata.write(records::Cluster::set_tags(&self.config.cluster_tags)).await?;
         }
 
-        let blank = Vhost::list(&tree).is_ok_and(|vhosts| vhosts.is_empty())
-            && User::list(&tree).is_ok_and(|users| users.is_empty())
-            && records::Cluster::internal_id(&tree).is_ok_and(|id| id.is_none());
-        if !blank {
+        if !is_blank(&tree) {
             return Ok(());
         }
 
