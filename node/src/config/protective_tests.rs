@@ -180,7 +180,7 @@ const OTHERS: &str = "
     consumer_timeout_response
     credential_validator.validation_backend default_limits.vhosts.*.pattern default_policies. default_queue_type
     default_users.*.password default_users.*.tags default_vhost definitions. distribution.listener.port_range.
-    event_exchange. feature_flags. federation. heartbeat listeners.ssl log. loopback_users management.cors.max_age
+    dead_letters. event_exchange. feature_flags. federation. heartbeat listeners.ssl log. loopback_users management.cors.max_age
     management.disable_stats management.enable_queue_totals management.headers. management.listener.port
     history. management.oauth_
     management.listener.ssl management.path_prefix management.rates_mode management.ssl. management.tcp.compress

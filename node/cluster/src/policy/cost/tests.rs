@@ -87,10 +87,11 @@ fn an_unknown_backlog_counts_as_a_full_one() {
         (json!({}), json!({"dead-letter-exchange": "new"}), None),
         (json!({}), json!({"delivery-limit": 99}), Some(Risk::DeliveryLimit)),
         (
-            json!({}),
+            json!({"dead-letter-strategy": "at-most-once"}),
             json!({"dead-letter-exchange": "x", "dead-letter-strategy": "at-most-once"}),
             Some(Risk::DeliveryLimit),
         ),
+        (json!({}), json!({"dead-letter-strategy": "at-most-once"}), Some(Risk::DeadLetters)),
     ] {
         assert_eq!(risk((old, Uncertain), (new.clone(), Uncertain), None), expected, "{new}");
     }

@@ -20,7 +20,12 @@ const COMMON = { ...LIMITS, ...DEAD_LETTERS, "single-active-consumer": "boolean"
 
 /** @type {Record<string, Record<string, string>>} */
 const BY_TYPE = {
-  classic: { ...COMMON, "max-priority": "number", "message-deduplication": "boolean" },
+  classic: {
+    ...COMMON,
+    "dead-letter-strategy": "string",
+    "max-priority": "number",
+    "message-deduplication": "boolean",
+  },
   quorum: {
     ...COMMON,
     ...RETRIES,
