@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicGetOptions, BasicRejectOptions};
+use lapin::options::{BasicConsumeOptions, BasicGetOptions, BasicRejectOptions};
 use lapin::types::FieldTable;
 use warren_cluster_tests::amqp::text;
 use warren_cluster_tests::{Cluster, Node, Stop, amqp, runtime, wait_for};
@@ -62,23 +62,16 @@ fn a_job_that_crashes_its_worker_is_dead_lettered_without_its_neighbours() {
         amqp::publish_confirmed(&admin, "jobs", b"poison").await;
         amqp::publish_batch(&admin, "jobs", 49).await;
 
-        // The default limit allows 21 deliveries.
-        let mut done = 0;
+        // The default limit allows 21 deliveries, and the culprit keeps its place at the head until then.
         for _ in 0..21 {
             let (connection, worker) = amqp::confirm_channel(&cluster[0]).await.unwrap();
             let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
             let mut jobs = worker.basic_consume("jobs".into(), "".into(), options, arguments).await.unwrap();
-            loop {
-                let job = tokio::time::timeout(SOON, jobs.next()).await.unwrap().unwrap().unwrap();
-                if job.data == b"poison" {
-                    break;
-                }
-                job.acker.ack(BasicAckOptions::default()).await.unwrap();
-                done += 1;
-            }
+            let job = tokio::time::timeout(SOON, jobs.next()).await.unwrap().unwrap().unwrap();
+            assert_eq!(job.data, b"poison");
             connection.close(200, "".into()).await.unwrap();
         }
-        assert_eq!(done, 49);
     });
     wait_ready(&cluster[0], "failed", 1);
+    wait_ready(&cluster[0], "jobs", 49);
 }
