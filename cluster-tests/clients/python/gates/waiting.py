@@ -8,7 +8,15 @@ import pytest
 from mqtt.case import Case, becomes, equal
 from proton import Delivery, Message
 
-from gates.clients import HOUR, bodies, delayed_exchange, is_withheld, refused, send, take
+from gates.clients import (
+    HOUR,
+    bodies,
+    delayed_exchange,
+    is_withheld,
+    refused,
+    send,
+    take,
+)
 
 KINDS = ["classic", "mirrored", "quorum"]
 DIGITS = list("0123456789")
