@@ -22,7 +22,7 @@ pub(crate) struct Released {
     hold: Hold,
     /// The number of holding queues that the message has passed, including this one.
     holds: i64,
-    /// Whether its publisher was promised that it reaches a queue from here.
+    /// Whether the message was published as mandatory, so that this holding queue must keep it until it has a route.
     pub is_mandatory: bool,
 }
 

@@ -159,7 +159,7 @@ pub fn predecessors(worker: &Worker, queue: &str) -> Vec<Stored<UpstreamQueue>> 
     records
 }
 
-/// Tries once to retire each of these [`predecessors`].
+/// Tries once to drain and delete each queue in `records`, which come from [`predecessors`].
 #[warren_env::boxed]
 pub async fn retire_first(
     worker: &Worker,

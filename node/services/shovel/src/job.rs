@@ -104,7 +104,8 @@ pub struct Job {
     pub created: Reference,
     /// The federated queue, whose leader runs the job.
     pub queue: Option<Arc<QueueTarget>>,
-    /// The id of a shovel or link that no longer exists. The job [retires](crate::former) its queues, and has no status.
+    /// Set to the id of a removed shovel or link if this job only [retires](crate::former) the queues that were left behind.
+    /// Listings leave such a job out.
     pub removed: Option<JobId>,
 }
 

@@ -112,7 +112,7 @@ impl Unsynced {
         if self.background.is_none() && !self.owed.is_empty() {
             self.start_background(directory)?;
         }
-        // Come back for a running sync even if nothing more is written, because its failure has to stop the node.
+        // Poll a running background sync even if nothing more is written, because a failed sync must stop the node.
         self.due_at = self.background.is_some().then(|| Instant::now() + SYNC_DELAY);
         self.save_checkpoints(directory)
     }
@@ -123,7 +123,7 @@ impl Unsynced {
         let for_thread = paths.clone();
         match warren_env::blocking::thread("classic-sync", move || sync_all(&for_thread)) {
             Ok(thread) => self.background = Some(BackgroundSync { segments, thread }),
-            // The process is out of threads, or is simulated.
+            // No thread can be started, in the simulation or at the limit of threads, so the writer syncs by itself.
             Err(_) => sync_all(&paths)?,
         }
         Ok(())

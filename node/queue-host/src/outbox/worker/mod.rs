@@ -89,8 +89,9 @@ struct Worker {
     reader: Reader,
     fence: Fence,
     waiting: Waiting,
-    /// The highest position that the intake has had, and the last [`Query::examined_below`].
+    /// Every letter with a lower id has been tried at least once. Unlike the intake's position, a sweep does not reset this.
     furthest: u64,
+    /// The last [`Query::examined_below`] that the worker sent to its source.
     examined_below: u64,
     /// When the worker last logged that letters have no route.
     warned_at: Option<Instant>,

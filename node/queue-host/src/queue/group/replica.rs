@@ -38,7 +38,7 @@ pub(super) struct Replica {
     /// What the queue was called, once this node has seen its deletion.
     pub deleted: Option<Box<SourceName>>,
     keys: KeyCharge,
-    /// Whether the node lists this queue as poisoned.
+    /// Whether this queue is in [`GroupContext::poisoned`]. The copy spares each applied entry that list's lock.
     is_poisoned: bool,
 }
 

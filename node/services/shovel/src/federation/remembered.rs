@@ -134,7 +134,7 @@ pub async fn remember(worker: &Worker, upstream: &Upstream, uri: &Uri, queue: &s
     write_all(worker, writes).await
 }
 
-/// Makes a queue a former one of `link`.
+/// The write that marks a recorded queue as no longer used, so that the link or shovel `link` drains and deletes it.
 pub fn as_former(stored: &Stored<UpstreamQueue>, link: u64) -> Write {
     let mut record = stored.record.clone();
     record.link = link;
