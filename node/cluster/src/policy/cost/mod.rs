@@ -108,10 +108,9 @@ impl Cost {
 
         // A first dead-letter exchange brings the default limit with it. That is the remedy for poison messages, and it
         // loses none unless the owner lets dead letters be dropped.
-        let may_drop = new.get("dead-letter-strategy").is_some_and(|strategy| strategy == "at-most-once");
         let gains_default_limit = [old, new].iter().all(|settings| settings.get("delivery-limit").is_none());
         let passes_delivery_limit = is_stricter(old.limits.deliveries, new.limits.deliveries)
-            && (may_drop || !gains_default_limit)
+            && (new.drops_dead_letters() || !gains_default_limit)
             && backlog.is_none_or(|backlog| new.limits.is_passed_by_failures(backlog));
 
         let endangered = match backlog {
