@@ -31,7 +31,7 @@ impl LoginAttempt<'_> {
         }
 
         if let Some(page) = transport.foreign_local_page() {
-            tracing::warn!(peer = %transport.peer_addr(), origin = page.origin, key = page.origins_key, "login failed from a page that counts as remote");
+            tracing::warn!(peer = %transport.peer_addr(), origin = page.origin, key = page.origins_key, "login failed; pages from this origin cannot use loopback-only users");
         }
         if !self.failure_delay.is_zero() {
             tokio::time::sleep(self.failure_delay).await;

@@ -58,7 +58,7 @@ pub enum Refusal {
     SystemExchange { exchange: String, vhost: String },
     #[error("cannot publish to internal exchange '{exchange}' in vhost '{vhost}'")]
     InternalExchange { exchange: String, vhost: String },
-    #[error("user '{user}' needs the tag {tag} to put messages")]
+    #[error("user '{user}' needs the tag {tag} to restore or transfer messages")]
     PutWithoutTag { user: String, tag: &'static str },
     #[error("queue '{queue}' in vhost '{vhost}' in exclusive use")]
     ExclusiveUse { queue: String, vhost: String },

@@ -36,7 +36,9 @@ pub enum ReadError {
     #[error("the stream is deleted")]
     Deleted,
     /// Every replica has reported that it lacks the chunk at this offset.
-    #[error("offset {0} is missing or corrupt on every replica: start behind it, or run discard_lost_segments")]
+    #[error(
+        "offset {0} is missing or corrupt on every replica: subscribe at a later offset, or run discard_lost_segments"
+    )]
     Lost(u64),
 }
 

@@ -110,7 +110,7 @@ pub enum Error {
     #[error("line {number}: {cause}")]
     Line { number: u64, cause: LineError },
     #[error(
-        "{cause}; the first {imported} messages are imported, and some later ones may be: --skip {imported} goes on"
+        "{cause}; the first {imported} messages are imported, and some later ones may be: run again with --skip {imported} to resume"
     )]
     PartlyImported { imported: u64, cause: Box<Error> },
     #[error("no import into the queue is on record: start without --resume, or use --skip")]

@@ -78,7 +78,7 @@ impl Gap {
             tracing::warn!(
                 group = replica.id.0,
                 index,
-                "log entry is unreadable; the replica votes, and does not lead"
+                "log entry is unreadable; this replica cannot become leader until it is repaired"
             );
             self.unreadable = Some(index);
         }
