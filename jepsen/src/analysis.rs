@@ -174,7 +174,7 @@ impl Results {
         if unjudged.is_empty() {
             return self.headline();
         }
-        format!("{} Not judged: {}.", self.headline(), unjudged.join(", "))
+        format!("{} Not evaluated: {}.", self.headline(), unjudged.join(", "))
     }
 
     fn headline(&self) -> String {

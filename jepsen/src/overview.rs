@@ -192,7 +192,7 @@ impl Overview {
             None if self.is_attached => return "Outages fail the run only with --max-outage.".to_owned(),
             None => return "These workloads do not check availability.".to_owned(),
         };
-        let mut text = format!("Availability was judged for {judged} of {} s", self.seconds);
+        let mut text = format!("Availability was evaluated for {judged} of {} s", self.seconds);
         if !self.faults.is_empty() {
             text += &format!(", and during {} of {} faults", self.judged_faults(), self.faults.len());
         }
@@ -239,7 +239,7 @@ impl Overview {
         let at_risk: Vec<&QueueRow> = self.queues.iter().filter(|row| row.risk.is_some()).collect();
         if !at_risk.is_empty() {
             let mut text =
-                format!("{} of your {} queues would not outlast the loss of a node:", at_risk.len(), self.queues.len());
+                format!("{} of your {} queues would not survive the loss of a node:", at_risk.len(), self.queues.len());
             for row in at_risk.iter().take(MOST_NAMED) {
                 text += &format!("\n  {} {}.", user_queues::title(&row.queue), row.risk.as_deref().unwrap_or_default());
                 if row.lost > 0 {
@@ -374,7 +374,7 @@ impl fmt::Display for Overview {
         } else if !self.faults.is_empty() {
             writeln!(
                 f,
-                "{:width$}  {:9}  {:>11}  {:>18}  {:>17}  judged",
+                "{:width$}  {:9}  {:>11}  {:>18}  {:>17}  evaluated",
                 "fault", "nodes", "outage", "wait with majority", "wait of bystander"
             )?;
             for fault in &self.faults {
@@ -397,7 +397,7 @@ impl fmt::Display for Overview {
         if lost_at_risk > 0 {
             writeln!(
                 f,
-                "Of the lost messages, {lost_at_risk} were in queues that would not outlast the loss of a node."
+                "Of the lost messages, {lost_at_risk} were in queues that would not survive the loss of a node."
             )?;
         }
         write!(f, "{}", self.coverage())
@@ -430,8 +430,10 @@ mod tests {
             Results { overview, ..Results::default() }.verdict()
         };
         assert!(verdict(Some(60), vec![fault(true)]).ends_with("and recovered."));
-        assert!(verdict(Some(60), vec![fault(false); 6]).ends_with("Not judged: availability during 6 of 6 faults."));
-        assert!(verdict(Some(7), Vec::new()).ends_with("Not judged: availability for 93 of 100 s."));
-        assert!(verdict(None, Vec::new()).ends_with("Not judged: availability."));
+        assert!(
+            verdict(Some(60), vec![fault(false); 6]).ends_with("Not evaluated: availability during 6 of 6 faults.")
+        );
+        assert!(verdict(Some(7), Vec::new()).ends_with("Not evaluated: availability for 93 of 100 s."));
+        assert!(verdict(None, Vec::new()).ends_with("Not evaluated: availability."));
     }
 }

@@ -107,7 +107,7 @@ fn ctrl_c_heals_the_fault_and_still_gives_a_verdict() {
         until [ $(deaths) -ge $enough ]; do sleep 0.2; done; kill -INT -$PPID";
     let (status, output) = broker.attach(begin, "--time-limit 7200 --fault-duration 3600");
     assert_eq!(status, Some(0), "{output}");
-    assert!(output.lines().any(|line| line.starts_with("PASSED") && line.contains("Not judged: availability")));
+    assert!(output.lines().any(|line| line.starts_with("PASSED") && line.contains("Not evaluated: availability")));
     assert!(broker.run("cat store/latest/confirms.svg").1.contains("mine-1"));
     assert_eq!(broker.run(&format!("'{HARNESS}' replay store/latest")).0, Some(254));
 }

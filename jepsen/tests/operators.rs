@@ -48,7 +48,7 @@ fn a_run_takes_the_users_files_and_names_what_it_leaves_out() {
         "Faults injected: 1.",
         "valid    bystanders/neighbours",
         "valid    definitions/messages",
-        "WARNING: 2 of your 3 queues would not outlast the loss of a node",
+        "WARNING: 2 of your 3 queues would not survive the loss of a node",
         r#"queue "<b>cart" in "shop" is transient"#,
         r#"queue "single" in "shop" is on one node"#,
     ] {

@@ -141,7 +141,7 @@ mod tests {
         let unlimited = results(None, &consumed);
         assert_eq!(unlimited.valid, Validity::Valid);
         assert_eq!(unlimited.overview.outages[0].length.ms, 7000);
-        assert!(unlimited.verdict().contains("Not judged: availability, causes of redeliveries"));
+        assert!(unlimited.verdict().contains("Not evaluated: availability, causes of redeliveries"));
 
         assert_eq!(results(Some(7.5), &consumed).valid, Validity::Valid);
         assert_eq!(results(Some(6.5), &consumed).summary(), "invalid availability");

@@ -65,7 +65,7 @@ pub(super) fn faults(run: &Run<'_>, page: &mut String) {
     page.push_str(
         "<table><tr><th>fault</th><th>nodes</th><th class=\"num\">began at</th><th class=\"num\">lasted</th>\
          <th class=\"num\">outage</th><th class=\"num\">wait with majority</th><th class=\"num\">wait of bystander</th>\
-         <th class=\"num\">judged</th></tr>\n",
+         <th class=\"num\">evaluated</th></tr>\n",
     );
     let colours = colours(run.faults);
     for (fault, row) in run.faults.all.iter().zip(&overview.faults) {
@@ -88,7 +88,7 @@ pub(super) fn faults(run: &Run<'_>, page: &mut String) {
          publishers, perhaps because the fault left no majority, or because they all were on the nodes that it hit. \
          A <i>wait with majority</i> is the longest that a publisher on one of the other nodes waited for a confirm, \
          and 5 s fail the run. A <i>bystander</i> uses only its own node, which the fault spared, and 3 s fail the \
-         run. Time in which the host stalled is shown, but fails nothing. A fault is <i>judged</i> if it left a \
+         run. Time in which the host stalled is shown, but fails nothing. A fault is <i>evaluated</i> if it left a \
          majority, and publishers used that majority for 5 s besides such time.</p>\n",
     );
 }
@@ -125,7 +125,7 @@ pub(super) fn queues(run: &Run<'_>, page: &mut String) {
     rows.sort_by_key(|row| (row.risk.is_none(), row.queue.load.is_none()));
 
     page.push_str(
-        "<h2>Your queues</h2>\n<table><tr><th>virtual host</th><th>queue</th><th>type</th><th>outlasts a node</th>\
+        "<h2>Your queues</h2>\n<table><tr><th>virtual host</th><th>queue</th><th>type</th><th>survives a node</th>\
          <th class=\"num\">replicas</th><th class=\"num\">confirmed</th><th class=\"num\">lost</th>\
          <th class=\"num\">outage</th></tr>\n",
     );

@@ -53,7 +53,7 @@ pub(super) fn force_standalone(call: &Call) -> Exit {
     if !call.flag("i-accept-data-loss") {
         complain!(
             "Error:\nData that only the other nodes hold will be lost, and they can only join again without their data. Pass \
-             --i-accept-data-loss if the majority is gone for good."
+             --i-accept-data-loss if the majority is permanently lost."
         );
         return Exit::Usage;
     }

@@ -87,7 +87,8 @@ async fn watch(call: &Call, mut status: Status) -> Result<Status, Error> {
             return Err(Error::new(Code::Unavailable, progress));
         }
         if call.globals.timeout.is_some_and(|limit| began.elapsed() >= limit) || heard_at.elapsed() >= ABSENCE_TIMEOUT {
-            let advice = "It goes on: repeat the command on any running node to watch it, or end it with cancel_moves";
+            let advice =
+                "It continues: repeat the command on any running node to watch it, or end it with cancel_moves";
             return Err(Error::new(Code::Timeout, format!("{progress}\n{advice}")));
         }
         if progress != shown {

@@ -117,7 +117,7 @@ async fn restart(call: &Call, member: &Member, label: &str, check_time: Duration
             began = Instant::now();
         }
         if matches!(stage, Stage::Alarmed(_)) && began.elapsed() >= ALARM_GRACE.min(call.timeout) {
-            let message = format!("{status}, which blocks all publishers. Check its limits before you go on.");
+            let message = format!("{status}, which blocks all publishers. Check its limits before you continue.");
             return Err(Error::new(Code::Unavailable, message));
         }
         if began.elapsed() >= call.timeout {

@@ -117,7 +117,7 @@ def test_a_backup_accounts_for_the_outbox_of_a_deleted_queue(site: Site) -> None
     site.publish(source, ["owed"])
     site.channel.basic_reject(site.channel.basic_get(source)[0].delivery_tag, requeue=False)
     site.channel.queue_delete(source)
-    site.run("backup", "create", site.files / "draining", status=1, says="still had messages to pass on")
+    site.run("backup", "create", site.files / "draining", status=1, says="still had messages to forward")
 
     site.channel.queue_purge(full)
     site.await_depth(full, 1)

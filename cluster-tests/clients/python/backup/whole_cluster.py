@@ -104,7 +104,7 @@ def back_up_without_a_node(site: Site) -> None:
     site.run("backup", "verify", degraded, status=1, says="lacks the messages of queue 'orders'")
 
     # So far, each deleted queue was seen drained by the first backup, or had most of its nodes among those that run.
-    assert "to pass on" not in (degraded / "manifest.json").read_text()
+    assert "messages to forward" not in (degraded / "manifest.json").read_text()
     for queue in lone_queues:
         site.channel.queue_delete(queue)
     site.run("backup", "create", site.files / "undrained", "--skip-unavailable", status=1)

@@ -133,7 +133,7 @@ def test_a_declare_must_match_one_whole_set_and_consumers_stay(case: Case) -> No
     next(deliveries)
 
     lines = ["x-max-length: 1000 -> none", "x-message-ttl: 30000 -> 60000 (waiting messages keep their deadlines)"]
-    equal(sorted(change(case, "quorum", patch).splitlines()), ["Declares with the former arguments still succeed.", *lines])
+    equal(sorted(change(case, "quorum", patch).splitlines()), ["Declares with the previous arguments still succeed.", *lines])
     equal(change(case, "quorum", patch), "The queue has these arguments already.")
     declare(case, "quorum", old)
     equal(listed(case, "quorum"), {"x-message-ttl": 60000})

@@ -41,7 +41,7 @@ def test_it_is_refused_while_dead_letters_are_not_covered(east: Region, west: Re
     east.publish(east.declare("deleted", "quorum", message_ttl=0, overflow="reject-publish", **route), ["letter"] * 200)
     assert eventually(lambda: east.depth("full") and not east.depth("deleted"), WAIT)
     east.channel.queue_delete("deleted")
-    west.run("standby", "promote", "--planned", status=UNAVAILABLE, says="a deleted queue has yet to pass on")
+    west.run("standby", "promote", "--planned", status=UNAVAILABLE, says="a deleted queue has yet to forward")
 
     # Once the letters are gone, the command gets as far as its next check.
     east.channel.queue_delete("full")

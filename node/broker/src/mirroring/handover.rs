@@ -220,7 +220,7 @@ impl Mirroring {
                 && queue.conversion().handover == Some(Handover::ToLog)
                 && self.classic.has(group)
             {
-                tracing::error!(queue = %queue.name, vhost = %queue.vhost, "new replica is corrupt: the queue goes on from the classic store");
+                tracing::error!(queue = %queue.name, vhost = %queue.vhost, "new replica is corrupt: the queue continues from the classic store");
                 return Some(false);
             }
             if Instant::now() >= warn_at {

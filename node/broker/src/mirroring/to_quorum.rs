@@ -55,7 +55,7 @@ pub enum ConvertError {
     #[error(transparent)]
     Metadata(#[from] WriteError),
     #[error(
-        "timed out, but the conversion goes on: see `list_queues name type conversion conversion_progress members`"
+        "timed out, but the conversion continues: see `list_queues name type conversion conversion_progress members`"
     )]
     Timeout,
 }

@@ -64,7 +64,7 @@ pub fn message(name: &str, phase: Phase, configured: Option<bool>, denied: bool)
             format!("To permit it for now, set \"deprecated_features.permit.{name} = true\". ")
         }
         Phase::PermittedByDefault | Phase::DeniedByDefault => format!(
-            "To go on using it when it is not permitted by default any more, set the following parameter in the configuration: \
+            "To keep using it when it is not permitted by default any more, set the following parameter in the configuration: \
              \"deprecated_features.permit.{name} = true\". To try life without it, set \"deprecated_features.permit.{name} = false\". "
         ),
     };

@@ -54,7 +54,7 @@ pub enum Gap {
     )]
     NewSource,
     #[error(
-        "was unavailable or restarted during the backup, so what it passed on meanwhile may be missing: repeat the \
+        "was unavailable or restarted during the backup, so what it forwarded meanwhile may be missing: repeat the \
          backup once its node is stable"
     )]
     Interrupted,

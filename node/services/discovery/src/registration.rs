@@ -174,7 +174,11 @@ impl Rounds {
         let may_form = founder.as_ref() == Some(&self.node.identity);
         if founder.is_some() && !may_form && self.may_log(now) {
             let key = self.registry.founder_key();
-            tracing::info!(?founder, key, "waiting for the registered cluster; delete the key if it is gone for good");
+            tracing::info!(
+                ?founder,
+                key,
+                "waiting for the registered cluster; delete the key if it is permanently lost"
+            );
         }
         Ok(Some(Listing { peers, may_form }))
     }

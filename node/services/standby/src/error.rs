@@ -93,7 +93,7 @@ pub enum Error {
          that node, or add --accept-uncovered"
     )]
     UncoveredUnavailable { vhost: String, queue: String },
-    #[error("a deleted queue has yet to pass on {messages} dead letters, which would be lost: try again later")]
+    #[error("a deleted queue has yet to forward {messages} dead letters, which would be lost: try again later")]
     DeletedQueueDrains { messages: u64 },
     #[error("waiting for clients to close")]
     ClientsRemain,
@@ -101,7 +101,7 @@ pub enum Error {
     Behind,
     #[error("the planned promotion timed out and is called off; the primary serves again")]
     SwitchoverTimeout,
-    #[error("the promotion has not finished and goes on: {reason}")]
+    #[error("the promotion is still running: {reason}")]
     PromotionPending { reason: String },
     #[error("some of the primary's records could not be written yet")]
     NotConverged,

@@ -37,7 +37,7 @@ pub const COMMANDS: &[Command] = &[
     .options(&["local", "critical"])
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Fails if something is wrong with the cluster, and says what mends it")
+    .about("Fails if something is wrong with the cluster, and says how to fix it")
     .meanings(&[
         ("local", "Counts only the findings that name this node"),
         ("critical", "Counts only critical findings"),

@@ -33,7 +33,7 @@ pub const COMMANDS: &[Command] = &[
         .of(QUEUES)
         .within(60)
         .in_vhost()
-        .about("Stops a queue's deliveries while publishes go on")
+        .about("Stops a queue's deliveries while publishes continue")
         .example("orders")
         .runs(&async |c| reply(c.broker()?.topology().set_paused(OPERATOR, c.vhost(), c.arg("queue")?, true).await)),
     command("resume", &["queue"], "Resuming queue '{queue}' in vhost '{vhost}' ...", Kind::Done(""))

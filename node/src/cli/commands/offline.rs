@@ -13,7 +13,7 @@ pub const COMMANDS: &[Command] = &[
         .about("Lists the commands that start with a prefix")
         .example("list"),
     query("version", &[], "", Kind::Own(Own::Version))
-        .about("Prints the RabbitMQ version that needs no feature flag; server_version asks a node"),
+        .about("Prints 4.3.0 without contacting a node; server_version asks a node"),
     query("check_config", &["file?"], "", Kind::Own(Own::CheckConfig))
         .check()
         .about("Validates a configuration file")

@@ -74,7 +74,7 @@ pub const COMMANDS: &[Command] = &[
         .runs(&async |c| shovels::restart_link(c.broker()?, c.request).await),
     command("forget_upstream_queue", &["queue"], "Forgetting upstream queue \"{queue}\" ...", Kind::Done(""))
         .in_vhost()
-        .about("Gives up a former queue of a link or shovel that cannot be drained")
+        .about("Gives up an old upstream queue that a link or shovel cannot drain")
         .example("'federation: orders -> west'")
         .runs(&async |c| shovels::forget_upstream_queue(c.broker()?, c.request).await),
 ];

@@ -234,13 +234,13 @@ pub const COMMANDS: &[Command] = &[
     command(
         "forget_arguments",
         &["queue"],
-        "Forgetting the former arguments of queue '{queue}' in vhost '{vhost}' ...",
+        "Forgetting the previous arguments of queue '{queue}' in vhost '{vhost}' ...",
         Kind::Done(""),
     )
     .of(QUEUES)
     .within(60)
     .own_entries()
-    .about("Stops accepting declares with a queue's former arguments")
+    .about("Stops accepting declares with a queue's previous arguments")
     .example("orders")
     .runs(&async |c| reply(c.broker()?.forget_arguments(OPERATOR, &*c.queue()?).await)),
     query(

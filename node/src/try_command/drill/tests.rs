@@ -103,7 +103,7 @@ fn a_recovery_counts_only_once_it_has_lasted() {
 fn publishes_that_waited_in_the_socket_are_no_recovery() {
     assert_eq!(
         sentences(Fault::Alarm, &recording("1+", "1 1 1", "1+ 1 1 1 1")),
-        ["The program did not go on publishing to the default exchange after an alarm blocked publishers."]
+        ["The program did not resume publishing to the default exchange after an alarm blocked publishers."]
     );
     assert_eq!(sentences(Fault::Alarm, &recording("1+", "1 1 1", "1+ 1+ 1+ 1+")), ["recovered after 3.0 s"]);
 }

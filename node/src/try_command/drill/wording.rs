@@ -61,7 +61,7 @@ pub fn problem(problem: &Problem, faults: &[Fault]) -> String {
         Problem::NotSubscribed { queue, before, missing, .. } => {
             format!("{missing} of the {before} consumers of {} did not subscribe again", quoted(queue))
         }
-        Problem::NotResumed(stalled) => format!("The program did not go on {}", activity(stalled)),
+        Problem::NotResumed(stalled) => format!("The program did not resume {}", activity(stalled)),
     };
 
     let cause = |fault: &Fault| match (fault, problem) {
@@ -85,7 +85,9 @@ pub fn doubt(doubt: Doubt) -> String {
         Doubt::NoHeartbeats => "Without heartbeats, the program cannot notice a frozen node.".into(),
         Doubt::LongHeartbeat(seconds) => format!("The heartbeat timeout of {seconds} s is too long to wait for."),
         Doubt::Untouched => "The fault touched nothing of this program.".into(),
-        Doubt::FreezeUnnoticed => "The program did not notice the frozen node, and went on when that woke up.".into(),
+        Doubt::FreezeUnnoticed => {
+            "The program did not notice the frozen node, and continued when the node woke up.".into()
+        }
         Doubt::OnlyIdle => "The program was idle and did not connect again. It may do so when it has work.".into(),
         Doubt::EndsByItself => "The program ends by itself too soon.".into(),
     }
@@ -126,7 +128,7 @@ pub fn risk(risk: Risk, names: &BTreeSet<Name>) -> (String, Remedy) {
         ),
         Risk::NoReplicas => (
             format!("Only one node holds {queues}."),
-            "Use quorum queues for messages that must outlast a node.",
+            "Use quorum queues for messages that must survive the loss of a node.",
             "docs/guides/queue-types.md#setting-the-type",
         ),
     };

@@ -108,7 +108,7 @@ impl Api {
             definitions.iter().any(|(key, body)| key.kind == Kind::Queue && body["type"] == "quorum");
         if has_quorum_queues && document::has_fair_priorities(&exported) {
             report.recommendations.insert(
-                "set quorum_queue.default_priority_mode = fair on the target's nodes, so that quorum queues go on \
+                "set quorum_queue.default_priority_mode = fair on the target's nodes, so that quorum queues keep \
                  delivering two high-priority messages for each normal one",
             );
         }

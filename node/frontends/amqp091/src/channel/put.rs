@@ -155,6 +155,6 @@ fn stored(head: &[u8], body: &[u8]) -> Option<Message> {
 }
 
 fn invalid_envelope() -> ProtocolError {
-    let text = "a put needs valid headers 'exchange', 'routing-key' and 'properties', or 'head'";
+    let text = "a direct enqueue needs valid headers 'exchange', 'routing-key' and 'properties', or 'head'";
     ProtocolError::new(ReplyCode::PreconditionFailed, text)
 }

@@ -21,7 +21,7 @@ pub fn routes() -> Vec<Route> {
     };
     let leaders = |pattern| Route::new(pattern, Management, "Every replicated queue has a leader", leaders);
     vec![
-        Route::new("GET /health/findings", Management, "What is wrong with the cluster, and what mends it", findings),
+        Route::new("GET /health/findings", Management, "What is wrong with the cluster, and how to fix it", findings),
         Route::new("GET /health/checks/cluster", Management, "The cluster has no finding", no_findings)
             .query(&["local:boolean?", "critical:boolean?"]),
         local("GET /health/checks/alarms", Management, "No node has an alarm", |call| alarms(call, None)),

@@ -14,7 +14,7 @@ pub fn routes() -> Vec<Route> {
             .own_entries()
             .body(&["x-message-ttl:integer?", "x-max-length:integer?", "x-dead-letter-exchange:string?"])
             .query(&["dry_run:boolean?", "force:boolean?"]),
-        Route::new("DELETE /queues/{vhost}/{queue}/former-arguments", Management, "Forget former arguments", forget)
+        Route::new("DELETE /queues/{vhost}/{queue}/former-arguments", Management, "Forget previous arguments", forget)
             .own_entries(),
     ]
 }

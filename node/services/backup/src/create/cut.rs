@@ -230,7 +230,7 @@ impl Backup<'_> {
         if drains.is_draining {
             for queue in names_or(drains.draining, "a queue or exchange") {
                 drains.notices.push(format!(
-                    "{queue} was deleted and still had messages to pass on, which may be missing: repeat the backup \
+                    "{queue} was deleted and still had messages to forward, which may be missing: repeat the backup \
                      once the queues behind it take messages"
                 ));
             }

@@ -94,7 +94,7 @@ impl Node {
             reply.is_draining |= state.is_draining;
             for node in view.nodes().filter(|node| state.silent.contains(&node.id)) {
                 reply.notices.push(format!(
-                    "node {} is down, and a deleted {kind} may still have messages to pass on there, which would be missing: start that node, or forget it",
+                    "node {} is down, and a deleted {kind} may still have messages to forward there, which would be missing: start that node, or forget it",
                     node.name
                 ));
             }

@@ -41,7 +41,7 @@ impl Backups {
         if self.status.is_overdue() {
             let minutes = unprotected.as_secs() / 60;
             let reason = format!("No scheduled backup has been clean for {minutes} minutes. {last_clean}");
-            let remedy = "Mend the other findings, or raise backup.interval if a run takes longer. See the backups:";
+            let remedy = "Fix the other findings, or raise backup.interval if a run takes longer. See the backups:";
             found.push(finding(Problem::BackupOverdue, reason, remedy, &list));
         }
         if let Some(error) = record.last.as_ref().and_then(|run| run.prune_error.as_ref()) {

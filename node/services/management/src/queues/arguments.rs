@@ -54,7 +54,7 @@ impl Outcome {
             summary.extend(risk.map(|risk| format!("The change {risk}, so it needs --force.")));
             summary.push("Nothing was changed.".to_owned());
         } else {
-            summary.push("Declares with the former arguments still succeed.".to_owned());
+            summary.push("Declares with the previous arguments still succeed.".to_owned());
         }
 
         let Plan { queue, changes, .. } = plan;

@@ -138,7 +138,7 @@ impl Cutover<'_, '_> {
         if self.options.accept.contains(&Step::Definitions) {
             return self.accept_definitions().map(|()| false);
         }
-        self.console.note("These definitions have changed. Make them equal, or go on with --accept definitions.");
+        self.console.note("These definitions have changed. Make them equal, or continue with --accept definitions.");
         Ok(true)
     }
 

@@ -69,7 +69,7 @@ impl Cutover<'_, '_> {
                 None => format!("  deleted queue {queue}: the source no longer has it, and its copy {had}"),
                 Some(reason) => format!(
                     "  kept queue {queue}, which the source no longer has: {reason}. Delete it unless a client will \
-                     consume it, since its bindings go on filling it"
+                     consume it, since its bindings keep filling it"
                 ),
             });
         }

@@ -45,7 +45,7 @@ impl Cutover<'_, '_> {
         let is_held = self.print_losses() && !self.options.accept.contains(&step);
         if is_held {
             self.console.note(&format!(
-                "These messages may be lost. Publish them again if they are, and go on with --accept {}.",
+                "These messages may be lost. Publish them again if they are, and continue with --accept {}.",
                 step.name()
             ));
         } else {

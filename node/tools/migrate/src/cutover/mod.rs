@@ -253,8 +253,9 @@ impl Cutover<'_, '_> {
             let problems = self.unsafe_links()?;
             if !problems.is_empty() {
                 problems.iter().for_each(|line| self.console.print(&format!("  {line}")));
-                self.console
-                    .note("Their links still run. Change these queues' policies, or go on with --accept definitions.");
+                self.console.note(
+                    "Their links still run. Change these queues' policies, or continue with --accept definitions.",
+                );
                 return Ok(Status::Unfinished);
             }
         }

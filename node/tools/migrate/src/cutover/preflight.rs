@@ -331,7 +331,7 @@ impl Cutover<'_, '_> {
         for (path, definition) in &self.state.held_back {
             if source.are_named_in(definition) {
                 warnings.push(format!(
-                    "{path} names the source by its address, so its copy in the target goes on using the source; \
+                    "{path} names the source by its address, so its copy in the target keeps using the source; \
                      amqp:///VHOST means the cluster that it runs in"
                 ));
             }

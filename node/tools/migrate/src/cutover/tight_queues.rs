@@ -43,7 +43,7 @@ impl Cutover<'_, '_> {
         };
         let risks = [
             ("a burst can exceed these queues' length limit", by_length),
-            ("they can outlast these queues' time to live", by_ttl),
+            ("they can exceed these queues' time to live", by_ttl),
         ];
         Ok(risks.into_iter().filter_map(warning).collect())
     }

@@ -140,7 +140,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
         }
         if self.under_way && !self.options.dry_run {
             self.console
-                .note("Federation stays disabled. Repeat the command to go on, or run `warren transfer restore`.");
+                .note("Federation stays disabled. Repeat the command to continue, or run `warren transfer restore`.");
         }
         outcome
     }

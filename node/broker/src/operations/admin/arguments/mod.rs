@@ -110,7 +110,7 @@ impl Broker {
             }
 
             if self.replace_record(actor, &stored, &stored.with_former_arguments(Vec::new())).await? {
-                tracing::info!(%actor, queue = &*queue.name, vhost = &*queue.vhost, "former queue arguments forgotten");
+                tracing::info!(%actor, queue = &*queue.name, vhost = &*queue.vhost, "previous queue arguments forgotten");
                 self.add_to_history("queue.arguments.forgotten", actor, &stored, [("former_arguments", former.into())]);
                 return Ok(());
             }

@@ -33,7 +33,7 @@ pub enum Refusal {
     TooLong(String),
     #[error("a new value is invalid ({0})")]
     Unusable(String),
-    #[error("it has {MAX_FORMER_SETS} former sets of arguments: run forget_arguments once no program declares them")]
+    #[error("it has {MAX_FORMER_SETS} previous sets of arguments: run forget_arguments once no program declares them")]
     TooManyFormerSets,
     #[error("the change {0}, so it needs --force")]
     NeedsForce(Risk),

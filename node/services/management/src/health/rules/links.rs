@@ -25,7 +25,7 @@ impl Rules<'_> {
                 Some(relays) => format!("Node {} reaches {} only through {}.", from.name, to.name, relays.join(", ")),
                 None => format!("Node {} cannot reach {}.", from.name, to.name),
             };
-            let remedy = "Mend the network or the firewall between them. Test it from the first one's host:";
+            let remedy = "Fix the network or the firewall between them. Test it from the first one's host:";
             self.add(
                 Problem::LinkDown,
                 &[from, to],
@@ -40,7 +40,7 @@ impl Rules<'_> {
             let queues = self.groups(|group| health.needs(group, node.id));
             let reason =
                 format!("Node {name} is the only relay between other nodes, so the cluster splits if it stops.");
-            let remedy = "Keep it running until the broken links are mended. This waits until it may stop:";
+            let remedy = "Keep it running until the broken links are fixed. This waits until it may stop:";
             let command = format!("warren upgrade -n {name} await_online_quorum_plus_one");
             self.add(Problem::SoleRelay, &[node], &queues, reason, remedy, command);
         }
@@ -56,7 +56,7 @@ impl Rules<'_> {
             "Node {name} cannot resolve {} ({error}). It dials the last addresses that it knows, until it restarts.",
             hosts.join(", ")
         );
-        let remedy = "Mend the name server or its records before you restart the node. Test a name with:";
+        let remedy = "Fix the name server or its records before you restart the node. Test a name with:";
         let command = format!("warren diagnostics -n {name} resolve_hostname {}", quoted(first));
         self.add(Problem::NameUnresolved, &[node], &[], reason, remedy, command);
     }

@@ -24,7 +24,7 @@ impl Rules<'_> {
                 ),
                 NodeState::Down => (
                     "down",
-                    "Start it, or mend its network. Use forget_cluster_node only if it is lost for good. This shows \
+                    "Start it, or fix its network. Use forget_cluster_node only if it is permanently lost. This shows \
                      whether it is back:",
                     format!("warren diagnostics -n {name} ping"),
                 ),

@@ -55,7 +55,7 @@ impl Rules<'_> {
         let sources: Vec<_> = all.filter(|(group, _)| stalled.contains(&group.0)).collect();
         if sources.len() < stalled.len() {
             let reason = format!(
-                "A deleted queue on node {} cannot pass on its last dead letters, and will drop them.",
+                "A deleted queue on node {} cannot forward its last dead letters, and will drop them.",
                 node.name
             );
             let remedy = "Bring their target back, or make room in it. This lists the queues in trouble:";
@@ -85,7 +85,7 @@ impl Rules<'_> {
         for ((vhost, obstacle), queues) in by_obstacle.into_iter().take(MAX_NAMED) {
             let why = obstacle.map(|obstacle| format!(", because {obstacle}")).unwrap_or_default();
             let reason =
-                format!("Queues on node {} cannot pass on their dead letters or held messages{why}.", node.name);
+                format!("Queues on node {} cannot forward their dead letters or held messages{why}.", node.name);
             let remedy = "Bind a target, or bring it back, or make room in it. To give the messages up, use \
                           discard_dead_letters, or set the dead-letter-strategy at-most-once. The bindings show the \
                           targets:";
@@ -118,7 +118,7 @@ impl Rules<'_> {
             (
                 Outage::Minority,
                 "Queues are unavailable, because too few of their replicas are up to form a majority.",
-                "Start their nodes. If those are lost for good, use force_shrink on a node that still has a replica, or delete \
+                "Start their nodes. If those are permanently lost, use force_shrink on a node that still has a replica, or delete \
                  a queue that has none. This shows which are missing:",
             ),
             (

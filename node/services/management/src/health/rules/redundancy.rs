@@ -41,7 +41,7 @@ impl Rules<'_> {
         let weakened = self.groups(|group| !is_small(group) && is_fragile(group));
         if let Some(first) = weakened.first() {
             let reason = "These are one failure from stopping: they have no connected, up-to-date voter to spare.";
-            let remedy = "Mend the other findings before you stop a node. This shows the replicas:";
+            let remedy = "Fix the other findings before you stop a node. This shows the replicas:";
             self.add(Problem::AtRisk, &[], &weakened, reason.to_owned(), remedy, status_command(first));
         }
 

@@ -18,7 +18,7 @@ const watched = new Map();
 const ACTIONS = {
   redrive: { verb: "Redrive", done: "redriven", effect: "Each dead letter returns to the queue that it last died in." },
   move: { verb: "Move", done: "moved", effect: "A message leaves this queue once the other has confirmed it." },
-  delete: { verb: "Delete", done: "deleted", effect: "The messages are gone for good, and are not dead-lettered." },
+  delete: { verb: "Delete", done: "deleted", effect: "The messages are deleted permanently, and are not dead-lettered." },
 };
 
 /** @param {Api.Named} queue */

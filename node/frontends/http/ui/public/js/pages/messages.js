@@ -141,7 +141,7 @@ export function getMessages({ vhost, name }) {
       notice(
         "warn",
         ackmode.endsWith("false")
-          ? "The messages leave the queue for good."
+          ? "The messages leave the queue permanently."
           : "The messages are marked as redelivered, and may reach their delivery limit. Peek avoids that.",
       ),
     ],

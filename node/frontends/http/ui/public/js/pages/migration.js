@@ -36,7 +36,7 @@ function start() {
   openForm({
     title: "Start migration",
     verb: "Start",
-    fields: () => "All nodes must be running. Clients stay connected. There is no way back to the legacy store.",
+    fields: () => "All nodes must be running. Clients stay connected. You cannot return to the legacy store.",
     submit: async () => {
       requestError = "";
       // The reply comes when the migration ends; the page shows its progress meanwhile.

@@ -59,7 +59,7 @@ function pauseButton(queue) {
   const resource = `${resourceOf(queue)}/pause`;
   if (queue.paused)
     return confirmButton("Resume", queue.name, "Consumers get messages again.", () => remove(resource), "primary");
-  const effect = "Consumers get no further messages until it is resumed. Publishing, expiry and length limits go on.";
+  const effect = "Consumers get no further messages until it is resumed. Publishing, expiry and length limits continue.";
   return confirmButton("Pause", queue.name, effect, () => put(resource));
 }
 

@@ -35,7 +35,7 @@ export function changeArguments({ vhost, name, type, arguments: declared }) {
     title: `Change the arguments of ${name}`,
     verb: "Change",
     fields: () => [
-      note("Messages, bindings and consumers stay. Programs can go on declaring the former arguments."),
+      note("Messages, bindings and consumers stay. Programs can still declare the previous arguments."),
       editor.view(shortcuts(type)),
       checkbox("dryRun", "Only show the effect (dry run)"),
       checkbox("force", "Force a change that removes messages, hastens expiry or ends atomic commits"),
@@ -61,6 +61,6 @@ export function formerArguments({ vhost, name, former_arguments: sets = [] }) {
   const forget = () => remove(path`queues/${vhost}/${name}/former-arguments`);
   return when(sets.length, [
     sets.map((set, index) => [note(`Set ${index + 1}`), Object.keys(set).length ? pairs(set) : note("No arguments")]),
-    confirmButton("Forget", `the former arguments of ${name}`, effect, forget, "danger"),
+    confirmButton("Forget", `the previous arguments of ${name}`, effect, forget, "danger"),
   ]);
 }

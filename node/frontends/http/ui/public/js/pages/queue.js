@@ -70,7 +70,7 @@ const detailsCard = (queue) =>
       Members: queue.members?.join(", "),
       Owner: queue.owner_pid_details && link(queue.owner_pid_details.name, "connections", queue.owner_pid_details.name),
       Arguments: pairs(queue.arguments),
-      "Former arguments": formerArguments(queue),
+      "Previous arguments": formerArguments(queue),
       Policy: queue.policy,
       "Operator policy": queue.operator_policy,
       "Effective policy": pairs(queue.effective_policy_definition),
