@@ -175,7 +175,7 @@ const TLS_RESTRICTIONS: &str = "
 /// The beginnings of the keys that restrict nothing by themselves, or that share their code with a line above.
 const OTHERS: &str = "
     amqp10. amqp_client. amqp10_client. auth_backends.* auth_cache. auth_http. auth_ldap.
-    backup. cluster_formation. cluster_name cpu_cores net_ticktime
+    backup. classic_queue.default_replicas cluster_formation. cluster_name cpu_cores net_ticktime
     cluster_tags. collect_statistics_interval consumer_disconnected_timeout consumer_timeout
     consumer_timeout_response
     credential_validator.validation_backend default_limits.vhosts.*.pattern default_policies. default_queue_type

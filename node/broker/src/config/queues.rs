@@ -37,6 +37,8 @@ pub struct QueueSettings {
     pub unlimited_wildcards: bool,
     /// Whether classic queues sync the messages that a durable queue must keep, and do so before a confirm.
     pub classic_fsync: bool,
+    /// The replicas of a new durable classic queue that no policy mirrors. With 1 it stays in the classic store.
+    pub classic_replicas: usize,
     /// How long a consumer may hold a message.
     pub consumer_timeout: Duration,
     /// How long a consumer keeps its messages while its node is unreachable. `None` stands for a minute, or until the
@@ -73,6 +75,7 @@ impl Default for QueueSettings {
             requeues_to_back: false,
             unlimited_wildcards: false,
             classic_fsync: true,
+            classic_replicas: 3,
             consumer_timeout: Duration::from_secs(30 * 60),
             consumer_disconnected_timeout: None,
             dead_letter_prefetch: 32,

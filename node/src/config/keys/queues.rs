@@ -74,6 +74,19 @@ pub(super) const KEYS: &[Key] = &[
         s.queues.consumer_disconnected_timeout.map_or(default.into(), millis)
     }),
     key(
+        "classic_queue.default_replicas",
+        "3",
+        "replicas of a new durable [classic queue](../guides/classic-queues.md) on three or more nodes; with `1` it stays on one node",
+    )
+    .parsed(|d, _, v| {
+        let replicas = match value::integer(v, 1..=99)? {
+            2 => Err(ValueError::Must { rule: "be 1, or 3 or more, because two replicas survive no failure" }),
+            replicas => Ok(replicas as usize),
+        };
+        set(&mut d.settings.queues.classic_replicas, replicas)
+    })
+    .shown(|s| s.queues.classic_replicas.into()),
+    key(
         "classic_queue.fsync",
         "true",
         "with `false`, a power loss can take messages that a [classic queue](../guides/classic-queues.md#durability) has confirmed",
