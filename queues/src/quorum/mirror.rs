@@ -12,7 +12,7 @@ use super::effects::{DeadReason, Effects};
 use super::handling::Handling;
 use super::messages::{Message, Pending, When};
 use super::state::{Meta, Queue};
-use super::version::{MV4, MV5, MV6, MV8};
+use super::version::{MV4, MV5, MV6, MV8, MV10};
 use super::{Reply, codec};
 use crate::classic::{self, Rejections};
 use crate::consumer::ConsumerKey;
@@ -23,8 +23,9 @@ use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_sessio
 /// The argument by which a consumer of a mirrored queue asks that only messages which a consumer has held are marked as
 /// redelivered. Its value does not matter.
 ///
-/// Every assignment to a consumer is in the log, so a new leader knows those messages exactly. It marks the rest of the
-/// backlog only to behave like RabbitMQ. MQTT cannot afford that, because it drops marked messages at QoS 0.
+/// Every assignment to a consumer is in the log, so a new leader knows those messages exactly. Before version 10 it
+/// marks the rest of the backlog too, unless the consumer has this argument. MQTT needs it there, because it drops marked
+/// messages at QoS 0.
 pub const EXACT_MARKS_ARGUMENT: &str = "x-warren-exact-marks";
 
 /// Makes a queue behave as a classic one:
@@ -34,7 +35,8 @@ pub const EXACT_MARKS_ARGUMENT: &str = "x-warren-exact-marks";
 /// - Dead letters are kept for a worker whatever the strategy, and count neither for limits nor for a purge.
 /// - A consumer can be exclusive, and one without a prefetch limit can hold any number of messages.
 /// - A single active consumer does not make way for a higher priority, and does not prevent a dequeue.
-/// - A new leader delivers the messages that it found as redelivered, as a promoted mirror of RabbitMQ does.
+/// - Before version 10, a new leader delivers the messages that it found as redelivered, as a promoted mirror of RabbitMQ
+///   does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClassicRules {
     /// The highest priority; 0 for a plain queue. A message without one has 0.
@@ -376,12 +378,12 @@ impl Mirror {
         if meta.term > known_term { Some(Promotion { term: meta.term, at: meta.reference }) } else { self.promotion }
     }
 
-    /// Marks a message that is about to be delivered, if it was published under an earlier leader. `arguments` are
-    /// those of the consumer, which may opt out with [`EXACT_MARKS_ARGUMENT`].
+    /// Before version 10, marks a message that is about to be delivered if it was published under an earlier leader.
+    /// `arguments` are those of the consumer, which may opt out with [`EXACT_MARKS_ARGUMENT`].
     pub fn mark(&self, meta: &Meta, arguments: &[u8], message: &mut Message) {
         let is_inherited = self.promotion_at(meta).is_some_and(|promotion| message.reference < promotion.at);
         let wants_exact_marks = || meta.version >= MV8 && TableRef::new(arguments).get(EXACT_MARKS_ARGUMENT).is_some();
-        if self.rules.is_some() && is_inherited && !wants_exact_marks() {
+        if meta.version < MV10 && self.rules.is_some() && is_inherited && !wants_exact_marks() {
             message.acquired_count = message.acquired_count.max(1);
         }
     }

@@ -25,7 +25,7 @@ def test_members_follow_the_policy(case: Case) -> None:
     equal(bodies(case, 3), ["0", "1", "2"])
 
 
-def test_a_new_leader_marks_the_waiting_messages_and_keeps_their_order(case: Case) -> None:
+def test_a_new_leader_marks_no_waiting_message_and_keeps_their_order(case: Case) -> None:
     set_policy(case)
     case.queue(messages=3)
     await_members(case, NODES)
@@ -35,7 +35,7 @@ def test_a_new_leader_marks_the_waiting_messages_and_keeps_their_order(case: Cas
     becomes(lambda: view(case)["leader"], successor)
     case.channel.basic_publish("", "q", "3")
     got = [take(case) for _ in range(3)]
-    equal([(int(body), method.redelivered) for method, _, body in got], [(1, True), (2, True), (3, False)])
+    equal([(int(body), method.redelivered) for method, _, body in got], [(1, False), (2, False), (3, False)])
 
 
 def test_leaders_are_rebalanced(case: Case) -> None:

@@ -27,6 +27,8 @@ fn a_consumer_that_asks_for_exact_marks_gets_them_from_version_8() {
 }
 
 #[test]
-fn other_consumers_get_the_whole_backlog_marked() {
+fn other_consumers_get_the_whole_backlog_marked_before_version_10() {
     assert_eq!(marks(MV8, &FieldTable::new()), [true; 3]);
+    assert_eq!(marks(MV9, &FieldTable::new()), [true; 3]);
+    assert_eq!(marks(MV10, &FieldTable::new()), [true, false, false]);
 }
