@@ -101,14 +101,13 @@ pub async fn run(supervisor: std::sync::Weak<QueueSupervisor>, changes: &mut mps
         match change {
             // A replayed log names queues and members that are long gone, so each change is checked against the current
             // metadata.
-            QueueChange::Created(group) => {
-                supervisor.follow_members(group).await;
-                supervisor.replicas.may_grow().notify_one();
-            }
-            QueueChange::Changed(group) => {
+            QueueChange::Created(group) | QueueChange::Changed(group) => {
                 let mut groups = BTreeSet::from([group]);
-                next = take_changed(changes, &mut groups);
+                next = take_alike(changes, &change, &mut groups);
                 join_all(groups.into_iter().map(|group| supervisor.follow_members(group))).await;
+                if matches!(change, QueueChange::Created(_)) {
+                    supervisor.replicas.may_grow().notify_one();
+                }
             }
             QueueChange::Deleted(queue) if !supervisor.exists(queue.group) => {
                 supervisor.hosts.report_deleted_member(&queue).await;
@@ -150,16 +149,18 @@ pub async fn run(supervisor: std::sync::Weak<QueueSupervisor>, changes: &mut mps
     }
 }
 
-/// Adds the queues of the `Changed` events at the head of `changes` to `groups`. Returns the first other event, if it
-/// has taken one.
-fn take_changed(
+/// Adds the queues of the events at the head of `changes` to `groups`, while they are `Created` or `Changed` like
+/// `first`. Returns the first other event, if it has taken one.
+fn take_alike(
     changes: &mut mpsc::UnboundedReceiver<QueueChange>,
+    first: &QueueChange,
     groups: &mut BTreeSet<GroupId>,
 ) -> Option<QueueChange> {
     while groups.len() < MAX_BATCH {
-        match changes.try_recv().ok()? {
-            QueueChange::Changed(group) => groups.insert(group),
-            other => return Some(other),
+        match (first, changes.try_recv().ok()?) {
+            (QueueChange::Created(_), QueueChange::Created(group))
+            | (QueueChange::Changed(_), QueueChange::Changed(group)) => groups.insert(group),
+            (_, other) => return Some(other),
         };
     }
     None
