@@ -29,6 +29,7 @@ pub struct Setup {
     tested: bool,
     shovels: bool,
     returning_leaders: bool,
+    default_replicas: bool,
     prefix: Option<&'static str>,
 }
 
@@ -82,6 +83,13 @@ impl Setup {
         self
     }
 
+    /// Lets durable classic queues have their default replicas. They stay on one node otherwise, because tests use them
+    /// to reach the classic store, or stop the node that has them.
+    pub fn default_replicas(mut self) -> Setup {
+        self.default_replicas = true;
+        self
+    }
+
     /// Begins the nodes' names with this instead of `w`.
     pub fn named(mut self, prefix: &'static str) -> Setup {
         self.prefix = Some(prefix);
@@ -104,6 +112,9 @@ impl Setup {
         }
         let _ = writeln!(peers, "shovel.enabled = {0}\nfederation.enabled = {0}", self.shovels);
         let _ = writeln!(peers, "queue_leader_return.enabled = {}", self.returning_leaders);
+        if !self.default_replicas {
+            peers.push_str("classic_queue.default_replicas = 1\n");
+        }
         // PBKDF2 is slow in an unoptimised build, and RabbitMQ's side of a comparison cannot read it.
         let _ = writeln!(peers, "password_hashing_module = rabbit_password_hashing_sha256");
         let library = self.faulty_disks.then(|| disk::compile_preload("src/faults/disk.c", directory.path()));

@@ -65,7 +65,8 @@ class Warren:
             for n in NODES
         ]
         for node in self.nodes:
-            node.configure(*node_list(self.nodes))
+            # The classic queues of declarations.py are to load the metadata, and not the stalled node's Raft log.
+            node.configure(*node_list(self.nodes), "classic_queue.default_replicas = 1")
             node.server += options
 
     def start(self, nodes: Sequence[int]) -> None:

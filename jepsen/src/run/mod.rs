@@ -218,6 +218,12 @@ async fn on_host(
     }
     workloads.push(Arc::new(Bystanders::new(options.nodes)));
 
+    // The built-in workloads use classic queues for what lives on one node. With the user's files the nodes keep the
+    // default, so that the report on the user's queues is true of the real cluster.
+    if program != Program::RabbitMq && options.config.is_none() && options.definitions.is_none() {
+        lines.push("classic_queue.default_replicas = 1".to_owned());
+    }
+
     // Later lines win, so a workload gets what it depends on whatever the user's file says.
     lines.extend(workloads.iter().flat_map(|workload| workload.settings()).chain(options.node_setting.clone()));
     let has_flags_off = lines.iter().any(|line| line.contains("forced_on_init") && line.contains("-khepri_db"));

@@ -102,6 +102,8 @@ class Cluster(ExitStack):
             f"prometheus.tcp.ip = {HOST}",
             f"prometheus.tcp.port = {node.metrics}",
             f"mqtt.durable_queue_type = {'quorum' if node is self.nodes[QUORUM_SESSIONS] else 'classic'}",
+            # The flows cover classic queues both on one node and, through a policy, mirrored.
+            "classic_queue.default_replicas = 1",
             *self.extra_settings.get(self.nodes.index(node), []),
         )
 
