@@ -11,8 +11,8 @@ use warren_cluster_tests::Setup;
 const NAMES: &str = "
     addresses/reply-address broker/quota broker/used cluster.hello cluster.join
     cluster.standing cluster.time deduplication/evict feature_flags.ask feature_flags.join_turn metadata.announce
-    metadata.applied metadata.legacy placement/report queues/browse queues/deleters queues/evicted queues/order
-    queues/repair queues/restarting queues/stopping recent-history/fetch recent-history/push secret/fingerprints
+    metadata.applied metadata.legacy placement/report placement/room queues/browse queues/deleters queues/evicted
+    queues/order queues/repair queues/restarting queues/stopping recent-history/fetch recent-history/push secret/fingerprints
     standby/append standby/drains standby/outboxes standby/outflows standby/read streams/clients streams/endpoints
     streams/holes streams/read streams/status metadata.synced queues/results queues/configure mqtt/takeover
     replies/hold broker/evict-client

@@ -173,12 +173,10 @@ impl Policies {
         self.policies.iter().any(|view| view.exchanges && view.record.definition.contains_key(ALTERNATE_EXCHANGE))
     }
 
-    /// Whether any of either kind mirrors classic queues.
-    pub fn mirror(&self) -> bool {
-        self.policies
-            .iter()
-            .chain(&self.operators)
-            .any(|view| view.classic && view.record.definition.contains_key("ha-mode"))
+    /// The definitions of either kind that apply to classic queues and have an `ha-mode`.
+    pub fn with_ha_mode(&self) -> impl Iterator<Item = &Definition> {
+        let classic = self.policies.iter().chain(&self.operators).filter(|view| view.classic);
+        classic.map(|view| &view.record.definition).filter(|definition| definition.contains_key("ha-mode"))
     }
 
     /// Whether there are none of either kind.

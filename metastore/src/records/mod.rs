@@ -9,6 +9,7 @@ mod backup_schedule;
 mod binding;
 mod cluster;
 mod conversion;
+mod default_replicas;
 mod event;
 mod exchange;
 mod feature_flags;

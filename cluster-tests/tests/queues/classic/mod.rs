@@ -2,6 +2,7 @@
 
 mod arguments;
 mod backlog;
+mod default_replicas;
 mod mirrored;
 mod storage;
 

@@ -1,11 +1,14 @@
-//! Mirrored classic queues: gives each classic queue the members that its `ha-mode` policy asks for, or none.
+//! Mirrored classic queues: gives each classic queue the members that its default or its `ha-mode` policy asks for, or
+//! none. The rule is in `placement::mirrors`.
 //!
 //! The node that serves a queue takes one step (`plan`) at a time, and derives the next from the queue's record, so a
 //! restart or another leader goes on where it stopped. Messages move between the classic store and the Raft
 //! log (`handover`) only while the queue has one member; the others are added afterwards, or removed before, like those
 //! of a quorum queue.
 
+mod admission;
 mod copy;
+pub(crate) mod defaults;
 mod differences;
 mod handover;
 mod headroom;
@@ -27,7 +30,7 @@ use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
 use warren_cluster::metadata::{Metadata, Observer, WriteError};
 use warren_env::time::Instant;
-use warren_metastore::records::{Delta, Queue, QueueKind};
+use warren_metastore::records::{Delta, Handover, Queue, QueueKind};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::hosts::QueueHosts;
@@ -37,6 +40,7 @@ use warren_queue_host::queue::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_raft::runtime::Host;
 
+use self::admission::{Admission, Admissions};
 use self::plan::Step;
 use crate::config::NodeConfig;
 use crate::placement::{Placer, is_moving};
@@ -56,7 +60,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 const TURN: Duration = Duration::from_secs(600);
 const CATCH_UP_POLL: Duration = Duration::from_millis(20);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A member whose node is down for this long is replaced, if the policy allows another node. Restarts take less.
+/// A member whose node is down for this long is replaced, if another node may have it. Restarts take less.
 const REPLACE_AFTER: Duration = Duration::from_secs(600);
 
 /// Why queues cannot be converted in this cluster.
@@ -132,7 +136,11 @@ impl Observer for Requests {
 
 /// Runs until the broker is gone.
 pub(crate) async fn run(mirroring: Weak<Mirroring>, requests: Arc<Requests>) {
-    let Some(mut policies) = mirroring.upgrade().map(|mirroring| mirroring.metadata.policies_changed()) else { return };
+    let Some(metadata) = mirroring.upgrade().map(|mirroring| mirroring.metadata.clone()) else { return };
+    let mut policies = metadata.policies_changed();
+    let mut nodes = metadata.nodes_changed();
+    drop(metadata);
+
     let mut due = VecDeque::new();
     let mut running = FuturesUnordered::new();
     let mut busy = BTreeSet::<GroupId>::new();
@@ -182,6 +190,7 @@ pub(crate) async fn run(mirroring: Weak<Mirroring>, requests: Arc<Requests>) {
                 scan_at = scan_at.min(rest_until.unwrap_or(scan_at));
             }
             Ok(()) = policies.changed() => scan_at = now,
+            Ok(()) = nodes.changed() => scan_at = scan_at.min(Instant::now() + MIN_BACKOFF),
             () = requests.added.notified() => {}
             () = tokio::time::sleep_until(scan_at) => {}
         }
@@ -203,6 +212,7 @@ pub struct Mirroring {
     quarantine: Arc<Quarantine>,
     placer: Arc<Placer>,
     replicas: Arc<Replicas>,
+    admissions: Admissions,
 }
 
 impl Mirroring {
@@ -229,6 +239,7 @@ impl Mirroring {
             quarantine: Arc::clone(quarantine),
             placer: Arc::clone(placer),
             replicas: Arc::clone(replicas),
+            admissions: Admissions::default(),
         }
     }
 
@@ -255,9 +266,22 @@ impl Mirroring {
     /// Works on a queue until nothing is due. After a failure, returns when to try again.
     async fn take_steps(&self, group: GroupId, lost: &[NodeId]) -> Option<Instant> {
         let started = Instant::now();
+        // The claim is kept until the new members have caught up, since their copies take the room too.
+        let mut claim = None;
         loop {
             let queue = self.metadata.queue_of_group(group)?;
             let outcome = match self.next_step(&queue, lost)? {
+                Step::HandOver(Handover::ToLog) if claim.is_none() && self.placer.follows_default(&queue) => {
+                    match self.admit(&queue).await {
+                        Admission::Granted(granted) => claim = Some(granted),
+                        // Rest for a time that differs between queues, so that two claims do not meet again.
+                        Admission::Contended => {
+                            return Some(Instant::now() + MIN_BACKOFF + Duration::from_millis(group.0 % 1000));
+                        }
+                        Admission::Refused => return None,
+                    }
+                    continue;
+                }
                 Step::Wait if started.elapsed() >= TURN => return None,
                 step => self.take_step(group, step, lost).await,
             };

@@ -11,7 +11,7 @@ use warren_metastore::records::{OperatorPolicy, Parameter, Permission, Policy, U
 use super::policy::{LIMITS, MAX_CONNECTIONS, MAX_QUEUES, PolicySpec, SetError, VHOST_LIMITS, checked_except};
 pub use crate::config::vhost_defaults::{DefaultLimits, DefaultPolicy, DefaultUser, VhostDefaults};
 use crate::operations::admin::Accounts;
-use warren_cluster::policy::{Kind, has_mirroring_keys, mirroring_notes};
+use warren_cluster::policy::{Kind, mirroring_notes, uses_mirroring};
 
 impl DefaultPolicy {
     /// An operator policy for the virtual hosts whose names match. The virtual host in `spec` is ignored.
@@ -29,9 +29,9 @@ impl DefaultPolicy {
         &self.policy
     }
 
-    /// Whether it has `ha-*` keys.
+    /// Whether it has `ha-*` keys that ask for mirrors.
     pub fn mirrors(&self) -> bool {
-        has_mirroring_keys(&self.policy.definition)
+        uses_mirroring(&self.policy.definition)
     }
 }
 

@@ -23,7 +23,7 @@ use warren_raft::runtime::Host;
 
 use crate::config::NodeConfig;
 
-pub(crate) use mirrors::is_moving;
+pub(crate) use mirrors::{is_moving, takes_default_replicas};
 pub use weakness::Weakness;
 
 /// The fewest voters that survive the loss of one.

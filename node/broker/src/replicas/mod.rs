@@ -230,6 +230,11 @@ impl Replicas {
         &self.may_grow
     }
 
+    /// The connections to the other nodes.
+    pub(crate) fn transport(&self) -> &Transport {
+        &self.transport
+    }
+
     /// Starts this node's part of a queue, unless it is running.
     #[warren_env::boxed]
     pub async fn start_here(&self, queue: &Queue) {

@@ -88,6 +88,7 @@ pub(super) fn spawn(
     tasks.spawn("mirroring", (Arc::downgrade(&broker.mirroring), requests), |(mirroring, requests)| {
         mirroring::run(mirroring, requests)
     });
+    tasks.spawn("default replicas", Arc::downgrade(&broker.mirroring), mirroring::defaults::run);
 
     let state = (Arc::clone(&broker.hosts), Arc::clone(broker.replicas.may_grow()));
     tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));

@@ -92,6 +92,7 @@ fn register_calls(broker: &Arc<Broker>, calls: &Arc<PeerCalls>) {
     broker.metadata.events().deletions.register_calls(calls);
     broker.replicas.register_member_calls(calls);
     broker.relocations.register_placement_calls(calls);
+    broker.mirroring.register_calls(calls);
     broker.reply_addresses.register_reply_calls(calls);
     broker.register_browse_calls(calls);
     broker.register_argument_calls(calls);

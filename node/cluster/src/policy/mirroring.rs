@@ -50,8 +50,12 @@ impl Mirrors {
     }
 }
 
-/// Whether a definition has any of the keys.
-pub fn has_mirroring_keys(definition: &Definition) -> bool {
+/// Whether a definition uses mirroring. A policy that asks for exactly one replica does not: it turns replication off.
+pub fn uses_mirroring(definition: &Definition) -> bool {
+    has_mirroring_keys(definition) && Mirrors::of(definition) != Some(Mirrors::Exactly(1))
+}
+
+fn has_mirroring_keys(definition: &Definition) -> bool {
     definition.keys().any(|key| key.starts_with("ha-"))
 }
 

@@ -30,7 +30,7 @@ pub use keys::term;
 pub use keys::{Kind, problems};
 pub use leader_locator::LeaderLocator;
 pub use merge::merged;
-pub use mirroring::{Mirrors, has_mirroring_keys, mirroring_notes};
+pub use mirroring::{Mirrors, mirroring_notes, uses_mirroring};
 pub use options::{ATOMIC_COMMIT_KEY, MAX_OPTION, QuorumSettings, has_schedule_ids, quorum_options};
 pub use priority_mode::priority_mode;
 pub use protection::{PROTECTION_KEY, protector};

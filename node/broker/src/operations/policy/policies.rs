@@ -82,7 +82,7 @@ impl Parameters {
         &self,
         definition: &warren_metastore::records::Definition,
     ) -> Result<Vec<&'static str>, crate::mirroring::Disabled> {
-        if warren_cluster::policy::has_mirroring_keys(definition) {
+        if warren_cluster::policy::uses_mirroring(definition) {
             crate::mirroring::check_enabled(&self.flags, &self.metadata)?;
         }
         let nodes: Vec<_> = self.metadata.nodes().iter().map(|node| node.id).collect();

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::now_ms;
-use warren_cluster::policy::{self, LeaderLocator};
+use warren_cluster::policy::{self, LeaderLocator, Mirrors};
 use warren_metastore::projections::Policies;
 use warren_metastore::records::{Definition, Member, Queue, QueueKind, SessionOwner};
 use warren_proto::ids::{Incarnation, MemberUid, NodeId};
@@ -16,8 +17,8 @@ use super::QueueSpec;
 use crate::operations::Topology;
 use crate::operations::exchange::bare;
 use crate::placement::model::ALL_NODES;
-use crate::placement::new_group;
 use crate::placement::planner::Zones;
+use crate::placement::{new_group, takes_default_replicas};
 
 impl Topology {
     /// The record of a new queue, with the nodes that it is to live on.
@@ -33,8 +34,7 @@ impl Topology {
         self.place_queue((self.choose_home(kind, spec, &policies), &policies), vhost, user, kind, spec, owner)
     }
 
-    /// Like [`new_queue`](Self::new_queue), for an import whose `policies` are not stored yet. A classic queue gets its
-    /// mirrors only once those policies are stored.
+    /// Like [`new_queue`](Self::new_queue), for an import whose `policies` are not stored yet.
     pub(crate) fn new_queue_under(
         &self,
         policies: &Policies,
@@ -86,10 +86,26 @@ impl Topology {
         let is_leaving = !spec.exclusive && kind != QueueKind::MqttQos0 && self.placer.leaving_nodes().contains(&home);
         let home = if is_leaving { self.placer.node_to_lead(kind) } else { home };
 
+        let mut queue = Queue {
+            vhost: Arc::clone(vhost),
+            name: spec.name.as_str().into(),
+            kind,
+            durable: spec.durable,
+            auto_delete: spec.auto_delete,
+            exclusive_owner: owner,
+            arguments: bare(&spec.arguments),
+            user: Arc::clone(user),
+            created_ms: now_ms(),
+            ..Queue::default()
+        };
+        if takes_default_replicas(&queue) && self.flags.has(Release::V0_10) {
+            queue.set_default_replicas(self.config.queues.classic_replicas);
+        }
+
         let mut full_size = 0;
         let members = match kind {
-            QueueKind::Classic if owner.is_none() => self.place_mirrors(home, vhost, &spec.name).unwrap_or_default(),
-            QueueKind::Classic | QueueKind::MqttQos0 => Vec::new(),
+            QueueKind::Classic => self.place_mirrors(home, &queue, policies).unwrap_or_default(),
+            QueueKind::MqttQos0 => Vec::new(),
             QueueKind::Quorum | QueueKind::Stream => {
                 let size = self.placer.asked_size(kind, &spec.arguments, policies);
                 full_size = match size {
@@ -106,23 +122,13 @@ impl Topology {
         // A policy can keep a mirrored queue off the node that it was declared on.
         let home = members.first().filter(|_| kind == QueueKind::Classic).map_or(home, |first| first.node);
 
-        let mut queue = Queue {
-            vhost: Arc::clone(vhost),
-            name: spec.name.as_str().into(),
-            kind,
-            durable: spec.durable,
-            auto_delete: spec.auto_delete,
-            exclusive_owner: owner,
-            arguments: bare(&spec.arguments),
-            group: new_group(),
-            home,
-            leader: (!members.is_empty()).then_some(home),
-            machine_version: if members.is_empty() { 0 } else { self.version_for(&members) },
-            members,
-            user: Arc::clone(user),
-            created_ms: now_ms(),
-            ..Queue::default()
-        };
+        queue.group = new_group();
+        queue.home = home;
+        if !members.is_empty() {
+            queue.leader = Some(home);
+            queue.machine_version = self.version_for(&members);
+            queue.members = members;
+        }
         if queue.is_replicated() {
             queue.set_preferred_leader(home);
         }
@@ -135,13 +141,14 @@ impl Topology {
         queue
     }
 
-    /// The members of a new classic queue that a policy mirrors. Nodes that are down get theirs later, unless the queue
-    /// has a majority without them.
-    fn place_mirrors(&self, home: NodeId, vhost: &str, name: &str) -> Option<Vec<Member>> {
-        let mirrors = self.placer.mirrors_by_policy(vhost, name)?;
-        crate::mirroring::check_enabled(&self.flags, &self.metadata).ok()?;
-        let policies = policy::merged(&self.metadata.queue_policies(vhost, name, QueueKind::Classic));
-        let zones = self.placer.zones_by(&FieldTable::new(), &policies);
+    /// The members of a new classic queue that is mirrored. Nodes that are down get theirs later, unless the queue has a
+    /// majority without them.
+    fn place_mirrors(&self, home: NodeId, queue: &Queue, policies: &Definition) -> Option<Vec<Member>> {
+        // The `policies` of an import are not stored yet. A queue that only they mirror begins without members, or it
+        // would be converted back until they are.
+        self.placer.lasting_mirrors(queue)?;
+        let mirrors = self.placer.mirrors_under(queue, Mirrors::of(policies))?;
+        let zones = self.placer.zones_by(&FieldTable::new(), policies);
         let mut members = self.place(home, mirrors.size(), &zones, |node| mirrors.allows(node));
         let is_up = |member: &Member| self.queue_transport.is_up(member.node);
         if members.iter().filter(|member| is_up(member)).count() <= members.len() / 2 {

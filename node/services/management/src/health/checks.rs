@@ -132,9 +132,11 @@ pub async fn mirror_sync_critical(process: &dyn Process) -> Result<Vec<Affected>
     };
     let mut found = at_minimum_quorum(process).await?;
     let view = broker.metadata().projections().load();
-    found.extend(
-        view.queues().filter(|queue| queue.sole_node() == Some(broker.me())).map(|queue| Affected::queue(queue)),
-    );
+    // A queue that waits for its default replicas does not count. It may wait for room, or for this drained node to
+    // return, and a stop that awaits this check would then never begin.
+    let unconverted = view.queues().filter(|queue| queue.sole_node() == Some(broker.me()));
+    let by_policy = unconverted.filter(|queue| !broker.placer().follows_default(&queue.record()));
+    found.extend(by_policy.map(|queue| Affected::queue(queue)));
     found.retain(|affected| {
         let queue = affected.virtual_host.as_ref().and_then(|vhost| view.queue(vhost, &affected.name));
         queue.is_some_and(|queue| is_redundant(&queue.record()))

@@ -17,6 +17,7 @@ mod placement;
 mod restart;
 mod roster;
 mod rules;
+mod single_copies;
 mod summary;
 mod survey;
 #[cfg(test)]
@@ -67,6 +68,7 @@ pub struct Health {
     /// The queues that live on one node.
     unreplicated: Vec<Unreplicated>,
     weak_placements: Vec<placement::WeakPlacement>,
+    single_copies: single_copies::SingleCopies,
     /// Set if the loss of one zone would stop the metadata store.
     metadata_weakness: Option<Weakness>,
     network: Network,
@@ -109,6 +111,7 @@ impl Health {
             groups,
             unreplicated,
             weak_placements: Vec::new(),
+            single_copies: Default::default(),
             metadata_weakness: None,
             backups: None,
             standby: None,

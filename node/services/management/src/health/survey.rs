@@ -42,6 +42,7 @@ impl Health {
         Ok(Health {
             unreplicated: unreplicated(broker),
             weak_placements: super::placement::find(broker, &queues),
+            single_copies: super::single_copies::SingleCopies::find(broker),
             metadata_weakness: broker.placer().metadata_weakness(),
             backups: super::backups::Backups::read(broker),
             standby: Lag::read(broker),

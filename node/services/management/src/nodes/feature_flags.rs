@@ -5,7 +5,7 @@ use warren_broker::Broker;
 use warren_broker::feature_flags::catalogue::features::CLASSIC_QUEUE_MIRRORING;
 use warren_broker::feature_flags::registry::Phase;
 use warren_broker::feature_flags::{EnableError, Skipped, controller};
-use warren_metastore::records::QueueKind;
+use warren_broker::policy::uses_mirroring;
 
 use crate::{Actor, Code, Error, Result};
 
@@ -116,9 +116,9 @@ pub fn used_features(broker: &Broker) -> Vec<String> {
     // Detect mirroring here and not in the feature flags. Its flag is always enabled, and a node refuses to start if
     // the flags find such a deprecated feature in use.
     let view = broker.metadata().projections().load();
-    if view.vhosts().filter_map(|vhost| view.vhost(&vhost.name)).any(|vhost| vhost.policies().mirror())
-        || view.queues().any(|queue| queue.kind == QueueKind::Classic && queue.is_replicated())
-    {
+    // Only policies count. The replicas that queues have by default are not deprecated.
+    let mut vhosts = view.vhosts().filter_map(|vhost| view.vhost(&vhost.name));
+    if vhosts.any(|vhost| vhost.policies().with_ha_mode().any(uses_mirroring)) {
         used.push(CLASSIC_QUEUE_MIRRORING.to_owned());
         used.sort();
     }

@@ -111,7 +111,13 @@ pub fn convert_queues(definitions: &mut Definitions, original: &Policies, to: Mi
                 .iter()
                 .flatten()
                 .any(|policy| policy.definition.contains_key("ha-mode"));
-            let stays = if is_kept { "stays classic" } else { "stays classic with one replica" };
+            let stays = if is_kept {
+                "stays classic"
+            } else if queue["durable"] == true && queue["auto_delete"] != true {
+                "stays classic with the default number of replicas"
+            } else {
+                "stays classic with one replica"
+            };
             let outcome = match (to, obstacle(queue, setting("overflow"))) {
                 (_, Some(why)) => format!("{stays}: a quorum queue cannot {why}"),
                 (MirroredTo::Classic, None) => format!("{stays}; see --mirrored-to"),

@@ -1,0 +1,159 @@
+//! Durable classic queues that opt into nothing, on nodes with the shipped default.
+
+use std::time::Duration;
+
+use lapin::options::QueueDeclareOptions;
+use lapin::types::FieldTable;
+use serde_json::{Value, json};
+use warren_cluster_tests::amqp::text;
+use warren_cluster_tests::{Node, Program, Setup, Stop, wait_for};
+
+use super::{Client, PERSISTENT};
+
+const SOON: Duration = Duration::from_secs(90);
+const ONE_COPY: &str = r#"{"ha-mode": "exactly", "ha-params": 1}"#;
+const UNPLANNED: &str = "still have one copy";
+
+/// The replicas of a queue that is not being converted, with 0 for a queue in the classic store.
+fn replicas(node: &Node, queue: &str) -> Option<usize> {
+    let rows = node.ctl_rows(&["list_queues", "name", "type", "mirrored", "conversion", "members"])?;
+    let row = rows.into_iter().find(|row| row["name"] == queue)?;
+    assert_eq!(row["type"], "classic");
+    let members = row["members"].as_array().filter(|_| row["mirrored"] == true).map_or(0, Vec::len);
+    (row["conversion"].is_null() || row["conversion"] == "").then_some(members)
+}
+
+fn await_replicas(node: &Node, queue: &str, count: usize) {
+    wait_for(&format!("{count} replicas of {queue}"), SOON, || (replicas(node, queue)? == count).then_some(()));
+}
+
+fn findings(node: &Node) -> String {
+    node.ctl_ok(&["cluster_status"])
+}
+
+#[test]
+fn a_durable_queue_outlasts_its_disk_and_still_looks_like_a_classic_queue() {
+    let denied = "deprecated_features.permit.classic_queue_mirroring = false";
+    let mut cluster = Setup::new().default_replicas().line(denied).start(3);
+    let client = Client::of(&cluster[0]);
+    client.declare("plain", &[]);
+    client.declare("typed", &[("x-queue-type", text("classic"))]);
+    client.declare("mqtt-subscription-deviceqos1", &[]);
+    let durable = QueueDeclareOptions::durable();
+    for (queue, options) in [
+        ("exclusive", QueueDeclareOptions { exclusive: true, ..durable }),
+        ("auto-delete", QueueDeclareOptions { auto_delete: true, ..durable }),
+        ("transient", QueueDeclareOptions::default()),
+    ] {
+        client.runtime.block_on(client.channel.queue_declare(queue.into(), options, FieldTable::default())).unwrap();
+        assert_eq!(replicas(&cluster[0], queue), Some(0), "{queue}");
+    }
+    let found = ["plain", "typed", "mqtt-subscription-deviceqos1"].map(|queue| replicas(&cluster[0], queue));
+    assert_eq!(found, [Some(3), Some(3), Some(0)]);
+
+    // The way to one copy is open although mirroring is denied, and neither it nor the default is deprecated.
+    cluster[0].ctl_ok(&["set_policy", "single", "^single$", ONE_COPY]);
+    client.declare("single", &[]);
+    assert_eq!(replicas(&cluster[0], "single"), Some(0));
+    assert!(!cluster[0].ctl_ok(&["list_deprecated_features", "--used"]).contains("classic_queue_mirroring"));
+    assert!(!findings(&cluster[0]).contains(UNPLANNED));
+    let export: Value = cluster[0].ctl_ok(&["export_definitions", "-"]).parse().unwrap();
+    let plain = export["queues"].as_array().unwrap().iter().find(|queue| queue["name"] == "plain").unwrap();
+    assert_eq!((&plain["arguments"], export["policies"].as_array().unwrap().len()), (&json!({}), 1));
+
+    client.publish(("", "plain"), 0..200, 100, PERSISTENT);
+    cluster[0].stop(Stop::Kill);
+    cluster[0].wipe();
+    let survivor = Client::of(&cluster[1]);
+    assert_eq!(survivor.ready("plain"), 200);
+    let first = survivor.get("plain");
+    assert_eq!((super::number(&first), first.redelivered), (0, false));
+    survivor.expect("plain", 1..200);
+}
+
+#[test]
+fn every_argument_of_a_classic_queue_works_with_the_default_replicas() {
+    let cluster = Setup::new().default_replicas().start(3);
+    Program::python("queues/classic_arguments.py").arg("--ports", cluster.ports()).pass();
+}
+
+#[test]
+fn the_third_node_converts_the_queues_whose_owner_chose_nothing_else() {
+    let mut cluster = Setup::new().default_replicas().lay_out_with_one_to_come(2);
+    cluster[1].configure(|text| text + "classic_queue.default_replicas = 1\n");
+    cluster.start_first(2);
+    let client = Client::of(&cluster[0]);
+    client.declare("jobs", &[]);
+    client.publish(("", "jobs"), 0..100, 100, PERSISTENT);
+    Client::of(&cluster[1]).declare("chosen", &[]);
+    assert_eq!(replicas(&cluster[0], "jobs"), Some(0));
+
+    cluster.restart(2);
+    await_replicas(&cluster[0], "jobs", 3);
+    cluster[0].ctl_ok(&["set_policy", "limit", ".*", r#"{"max-length": 1000}"#]);
+
+    // The queue keeps its number under a leader whose file has another, and can still be given one copy.
+    wait_for("the transfer", SOON, || {
+        cluster[0].ctl(&["transfer_leadership", "jobs", cluster[1].name()]).status.success().then_some(())
+    });
+    assert_eq!(replicas(&cluster[1], "jobs"), Some(3));
+    cluster[0].ctl_ok(&["set_policy", "single", "^jobs$", ONE_COPY, "--priority", "1"]);
+    await_replicas(&cluster[1], "jobs", 0);
+    cluster[0].ctl_ok(&["clear_policy", "single"]);
+    await_replicas(&cluster[1], "jobs", 3);
+
+    assert_eq!(replicas(&cluster[0], "chosen"), Some(0));
+    assert!(!findings(&cluster[0]).contains(UNPLANNED));
+    client.expect("jobs", 0..100);
+}
+
+#[test]
+fn existing_queues_are_named_until_the_flag_and_room_allow_their_conversion() {
+    let mut cluster = Setup::new().default_replicas().line("feature_flags.forced_on_init = -warren_0.10.0").lay_out(3);
+    cluster[1].configure(|text| text + "classic_queue.default_replicas = 1\n");
+    cluster.start_all();
+    let client = Client::of(&cluster[0]);
+    client.declare("jobs", &[]);
+    client.publish(("", "jobs"), 0..100, 100, PERSISTENT);
+    Client::of(&cluster[1]).declare("chosen", &[]);
+    let before = findings(&cluster[0]);
+    assert!(before.contains(UNPLANNED) && before.contains("enable_feature_flag warren_0.10.0"), "{before}");
+
+    cluster[2].ctl_ok(&["set_disk_free_limit", "100000GB"]);
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.10.0"]);
+    wait_for("the refusal", SOON, || cluster[0].log().contains("queue keeps one copy until").then_some(()));
+    wait_for("the choice to be stored", SOON, || {
+        let waiting = findings(&cluster[0]);
+        assert!(waiting.contains(UNPLANNED) && waiting.contains("queue 'jobs'"), "{waiting}");
+        (!waiting.contains("queue 'chosen'")).then_some(())
+    });
+
+    cluster[0].ctl_ok(&["check_if_node_is_mirror_sync_critical"]);
+
+    cluster[2].ctl_ok(&["set_disk_free_limit", "1MB"]);
+    await_replicas(&cluster[0], "jobs", 3);
+    assert_eq!(replicas(&cluster[0], "chosen"), Some(0));
+    assert!(!findings(&cluster[0]).contains(UNPLANNED));
+    client.expect("jobs", 0..100);
+}
+
+#[test]
+fn a_decommission_moves_the_replicas_and_takes_none_away_unasked() {
+    let mut cluster = Setup::new().default_replicas().lay_out_with_one_to_come(3);
+    cluster.start_first(3);
+    let client = Client::of(&cluster[0]);
+    client.declare("jobs", &[]);
+    client.publish(("", "jobs"), 0..100, 100, PERSISTENT);
+    drop(client);
+
+    let refused = cluster[1].ctl(&["decommission", cluster[0].name()]);
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && message.contains("--allow-fewer-replicas"), "{refused:?}");
+
+    cluster.restart(3);
+    cluster[1].ctl_ok(&["decommission", cluster[0].name()]);
+    await_replicas(&cluster[1], "jobs", 3);
+    cluster[1].ctl_ok(&["decommission", cluster[3].name(), "--allow-fewer-replicas"]);
+    await_replicas(&cluster[1], "jobs", 2);
+    Client::of(&cluster[1]).expect("jobs", 0..100);
+}
