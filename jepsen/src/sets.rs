@@ -82,6 +82,10 @@ const CI: &[(&str, &str)] = &[
     ("--workload queue,meta-set,members --nemesis partition-random-node --rate 10 --time-limit 50", LONG_CUTS),
     ("--workload migrate,meta-set,queue --nemesis kill --rate 10 --time-limit 30", OFTEN),
     ("--workload classic --nemesis kill-all --rate 20 --time-limit 20 --calm 0", OFTEN),
+    (
+        "--workload classic --nemesis kill,wipe --node-setting classic_queue.default_replicas=3 --rate 20 --time-limit 25 --calm 0",
+        OFTEN,
+    ),
     ("--workload classic --nemesis power-loss-all --rate 20 --time-limit 20 --calm 0", OFTEN),
     (
         "--workload queue-order,register-local,unique-create,meta-refs,flag-enable --nemesis kill --rate 10 --pipeline 8 --time-limit 30",

@@ -18,6 +18,7 @@ mod controls;
 mod costs;
 mod crowd;
 mod damage;
+mod default_replicas;
 mod defects;
 mod departure;
 mod drawn;
@@ -107,6 +108,9 @@ struct Run {
     /// Runs planned maintenance in place of faults, and accepts no excuse of a crash
     #[arg(long, conflicts_with_all = ["script", "control", "standby"])]
     planned: bool,
+    /// Gives durable classic queues their default replicas, as shipped. Other runs keep them on one node
+    #[arg(long, conflicts_with_all = ["control", "standby"])]
+    replicated: bool,
 }
 
 impl Run {
@@ -119,7 +123,7 @@ impl Run {
         }
         let run = || match self.standby {
             Some(story) => standby::run(self.seed, story),
-            None => run::run(self.seed, self.script, self.control, self.planned),
+            None => run::run(self.seed, self.script, self.control, self.planned, self.replicated),
         };
         let stats = std::panic::catch_unwind(run).unwrap_or_default();
         let (hash, violation) = trace::summary();

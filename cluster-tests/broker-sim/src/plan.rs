@@ -54,6 +54,9 @@ pub struct Plan {
     pub zones: &'static str,
     /// The configuration has `classic_queue.fsync = false`. Only then may a power loss take a confirmed message.
     pub turns_fsync_off: bool,
+    /// Durable classic queues get their default replicas. Otherwise the configuration keeps them on one node, which
+    /// most workloads and scripts are about.
+    pub replicates_classic: bool,
     /// How often the kernel syncs all files.
     pub writeback_ms: u64,
     /// The size of segments, caches and log tails. `None`: as shipped.
@@ -148,6 +151,17 @@ impl Plan {
         plan
     }
 
+    /// The same plan with the shipped default for classic queues. A plan in which an upgrade would convert queues while
+    /// a node may be lost stays as it is: on its way a queue has one member and then two, and neither survives that.
+    pub fn with_default_replicas(self) -> Self {
+        Plan { replicates_classic: self.upgrade.is_none() || !self.may_lose_a_node(), ..self }
+    }
+
+    /// Whether the default alone puts each durable classic queue on all nodes, from its declaration on.
+    pub fn mirrors_by_default(&self) -> bool {
+        self.replicates_classic && self.nodes == 3 && self.upgrade.is_none()
+    }
+
     /// Whether a node's data may be gone at the end, so that no unreplicated queue can be relied on.
     pub fn may_lose_a_node(&self) -> bool {
         self.faults.contains(&Fault::DiskLoss) || self.departure.is_some()
@@ -213,6 +227,7 @@ impl Plan {
             stays_on_legacy_store: false,
             zones: "",
             turns_fsync_off: !rng.bool(),
+            replicates_classic: false,
             writeback_ms: pick(rng, &[1_000, 5_000, 30_000]),
             segment_bytes: pick(rng, &[None, Some(SMALLEST_SEGMENT_BYTES), Some(32 << 10)]),
             small_bounds: false,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tokio::task::LocalSet;
+use warren_broker::feature_flags::catalogue::WARREN_0_10;
 use warren_broker::legacy_store::PartitionHandling;
 
 use crate::bounds;
@@ -22,6 +23,7 @@ use crate::replicas;
 use crate::scripts::Script;
 use crate::system::{self, now};
 use crate::trace::{self, note, violation};
+use crate::upgrade::Upgrade;
 use crate::workloads::{self, Workload};
 use crate::world::{CLIENTS_IP, PROGRESS_BOUND_MS, Phase, World};
 use crate::zones;
@@ -59,7 +61,13 @@ struct Run {
     filled: BTreeSet<&'static str>,
 }
 
-pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_planned: bool) -> Stats {
+pub fn run(
+    seed: u64,
+    script: Option<Script>,
+    control: Option<Control>,
+    is_planned: bool,
+    is_replicated: bool,
+) -> Stats {
     let mut rng = Rng::with_seed(seed);
     let plan = match script {
         Some(Script::OneMessage) => Plan { step_ms: crate::one_message::STEP_MS, ..Plan::quiet(3, &mut rng) },
@@ -75,11 +83,16 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>, is_plann
         Some(Script::CutOffMinority) => Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::Ignore),
         Some(Script::PausedMinority) => Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::PauseMinority),
         Some(Script::ZonesFail) => Plan { zones: zones::LAYOUT, ..Plan::quiet(zones::LAYOUT.len(), &mut rng) },
+        Some(Script::DefaultReplicasAfterUpgrade) => {
+            let upgrade = Some(Upgrade::Releases(&[WARREN_0_10]));
+            Plan { upgrade, replicates_classic: true, ..Plan::quiet(3, &mut rng) }
+        }
         Some(script) => Plan::quiet(script.nodes(), &mut rng),
         None if control.is_some() => Plan::quiet(controls::NODES, &mut rng),
         None if is_planned => Plan::draw_planned(seed, &mut rng),
         None => Plan::draw(seed, &mut rng).with_grey_faults(seed).with_legacy_partitions(seed),
     };
+    let plan = if is_replicated { plan.with_default_replicas() } else { plan };
     note!("{plan:?}");
     if plan.has_narrow_windows() {
         warren_raft::failpoint::set("admission.heavy", "return").expect("a valid action");

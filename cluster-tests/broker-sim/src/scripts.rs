@@ -100,6 +100,8 @@ pub enum Script {
     ChainOfRelays,
     /// A removal that was meant for a mirrored queue takes no member from the quorum queue that it has become
     LateRemovalOfMirror,
+    /// After the upgrade a classic queue waits until all nodes have room, gets its replicas, and outlasts its disk
+    DefaultReplicasAfterUpgrade,
     /// A replica that is added after a change of arguments reaches the same state as its peers
     ReplicaAfterChange,
     /// A leader that lacks the metadata does not bring back a removed argument
@@ -280,6 +282,7 @@ impl Script {
             Script::ConfirmLostWithHome => confirm_lost_with_home(&world).await,
             Script::ChainOfRelays => chain_of_relays(&world).await,
             Script::LateRemovalOfMirror => late_removal_of_mirror(&world).await,
+            Script::DefaultReplicasAfterUpgrade => crate::default_replicas::after_upgrade(&world).await,
             Script::DiskFullBriefly => disk_full_briefly(&world).await,
             Script::DamageEverywhere => crate::damage::everywhere(&world).await,
             Script::DamageAtLeader => crate::damage::at_leader(&world).await,

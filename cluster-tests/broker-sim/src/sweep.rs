@@ -59,6 +59,9 @@ pub struct Sweep {
     /// Runs planned maintenance in place of faults, and accepts no excuse of a crash
     #[arg(long, conflicts_with_all = ["standby", "mixed", "pairs"])]
     planned: bool,
+    /// Gives durable classic queues their default replicas, as shipped. Other runs keep them on one node
+    #[arg(long, conflicts_with_all = ["standby", "mixed"])]
+    replicated: bool,
 }
 
 #[derive(Default)]
@@ -188,6 +191,7 @@ impl Sweep {
             arguments.extend(["--defect", defect.get_name()].map(str::to_owned));
         }
         arguments.extend(self.planned.then(|| "--planned".to_owned()));
+        arguments.extend(self.replicated.then(|| "--replicated".to_owned()));
         arguments.extend(self.ignore.iter().map(|text| format!("--ignore={text}")));
         arguments
     }

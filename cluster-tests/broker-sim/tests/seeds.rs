@@ -29,6 +29,16 @@ fn seeds_from_17() {
 }
 
 #[test]
+fn seeds_with_the_default_replicas_of_classic_queues() {
+    passes("sweep --from 5 --count 4 --jobs 1 --replicated");
+}
+
+#[test]
+fn a_classic_queue_of_the_previous_release_gets_its_replicas_when_all_nodes_have_room() {
+    passes("run 1 --script default-replicas-after-upgrade");
+}
+
+#[test]
 fn the_metadata_outlasts_each_of_three_zones() {
     passes("run 1 --script zones-fail");
 }

@@ -15,7 +15,7 @@ use super::caller::{Caller, Failure};
 use super::{Broken, OperationError, Workload, queues};
 use crate::check::neighbours::{LIMIT_NS, ROUND_TRIP, WORKLOAD};
 use crate::client::amqp::{self, Nack, PublishResult, Session, SessionError, Settlement};
-use crate::cluster::Node;
+use crate::cluster::{Node, Program};
 use crate::context::Context;
 use crate::host::NodeIndex;
 
@@ -50,6 +50,16 @@ async fn create_vhost(context: &Context, node: &Node) -> io::Result<()> {
             let name = policy["name"].as_str().unwrap_or_default();
             node.run("ctl", &["clear_operator_policy", "-p", VHOST, name], SET_UP_LIMIT).await?;
         }
+    }
+
+    // Keep each queue on its client's node if the configuration may replicate it.
+    let options = &context.options;
+    let may_replicate = options.config.is_some()
+        || options.definitions.is_some()
+        || options.node_setting.iter().any(|line| line.contains("classic_queue.default_replicas"));
+    if may_replicate && context.cluster.program != Program::RabbitMq {
+        let one_copy = r#"{"ha-mode": "exactly", "ha-params": 1}"#;
+        node.run("ctl", &["set_policy", "-p", VHOST, "one-copy", ".*", one_copy], SET_UP_LIMIT).await?;
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde_json::json;
 use tokio::time::timeout;
 use warren_client::amqp091::Client;
 use warren_metastore::records::QueueKind;
@@ -17,6 +18,7 @@ use warren_proto::ids::NodeId;
 
 use super::{Cast, NAME, confirms_and_delivery};
 use crate::clients::{Queue, connect, publisher, short};
+use crate::drawn::policy;
 use crate::health::RECONNECT_MS;
 use crate::node::{self, HOSTS, Status};
 use crate::system::now;
@@ -83,6 +85,9 @@ pub async fn start(world: &Rc<World>, node: usize, route: Route, flood: Option<C
     let queue = Queue::new(&format!("{NAME}.{name}"), kind, world.plan.nodes);
     note!("{} is declared at {} and used at {}", queue.name, HOSTS[home], HOSTS[node]);
 
+    if kind == QueueKind::Classic && world.plan.replicates_classic {
+        policy::set_up(world, &queue.name, policy::on_one_node(world, json!({}))).await;
+    }
     let mut client = connect(home).await?;
     queue.declare(&mut client).await?;
     let name = short(&queue.name);

@@ -1,6 +1,6 @@
 //! Gives one queue a policy of its own.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use warren_broker::operations::Actor;
 use warren_broker::operations::policy::PolicySpec;
 use warren_broker::policy::Kind;
@@ -18,6 +18,15 @@ pub async fn set(world: &World, name: &str, definition: Value) -> Attempt {
         broker.parameters().set_policy(&Actor::Operator, Kind::Policy, spec).await
     });
     set.await
+}
+
+/// Adds the keys that keep a classic queue on one node, if the configuration does not.
+pub fn on_one_node(world: &World, mut definition: Value) -> Value {
+    if world.plan.replicates_classic {
+        definition["ha-mode"] = json!("exactly");
+        definition["ha-params"] = json!(1);
+    }
+    definition
 }
 
 /// Sets it before any fault.

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use serde_json::Value;
 use warren_queue_features::{Features, Kind, Overflow, Rules, Scale, Strategy};
 
 use super::policy;
@@ -34,6 +35,8 @@ pub struct DrawnQueue {
     /// Whether it may have a TTL, a length limit or a delivery limit.
     pub may_have_limits: bool,
     pub changes: PolicyChanges,
+    /// It is a mirrored queue whose policy has no `ha-mode`.
+    pub is_mirrored_by_default: bool,
 }
 
 /// Whether a run can have such a queue anywhere on a message's way.
@@ -71,6 +74,7 @@ impl DrawnQueue {
             next: None,
             may_have_limits: true,
             changes,
+            is_mirrored_by_default: false,
         }
     }
 
@@ -81,11 +85,19 @@ impl DrawnQueue {
         self.set_policy_rules(self.features.policy);
         note!("{self:?}");
 
-        policy::set_up(world, &self.name, self.features.policy_definition()).await;
+        policy::set_up(world, &self.name, self.policy_definition()).await;
         if self.changes != PolicyChanges::Manual {
             world.spawn_duty(self.clone().change_policies(Rc::clone(world)));
         }
         self.queue()
+    }
+
+    fn policy_definition(&self) -> Value {
+        let mut definition = self.features.policy_definition();
+        if let Some(keys) = definition.as_object_mut().filter(|_| self.is_mirrored_by_default) {
+            keys.remove("ha-mode");
+        }
+        definition
     }
 
     /// Prepares and declares it.
@@ -148,13 +160,13 @@ impl DrawnQueue {
                 self.features.kind = kind;
             }
             self.draw_policy(&world);
-            if let Err(error) = policy::set(&world, &self.name, self.features.policy_definition()).await {
+            if let Err(error) = policy::set(&world, &self.name, self.policy_definition()).await {
                 note!("{} may have kept its policy: {error}", self.name);
             }
         }
 
         self.features.policy = Rules::default();
-        while policy::set(&world, &self.name, self.features.policy_definition()).await.is_err() {
+        while policy::set(&world, &self.name, self.policy_definition()).await.is_err() {
             world.sleep(200..1_000).await;
         }
     }

@@ -71,6 +71,9 @@ fn queue_settings(plan: &Plan) -> QueueSettings {
         ..Default::default()
     };
 
+    if !plan.replicates_classic {
+        queues.classic_replicas = 1;
+    }
     if plan.turns_fsync_off {
         queues.classic_fsync = false;
     }

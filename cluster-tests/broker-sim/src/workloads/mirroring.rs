@@ -25,7 +25,9 @@ pub async fn start_mirrored(world: &Rc<World>, name: &str) {
     if !world.has_baseline() {
         return queues::start(world, name, Kind::Classic).await;
     }
-    queues::start_clients(world, &mut draw_chain(world, name, Kind::Mirrored), Needs::Majority).await;
+    let mut chain = draw_chain(world, name, Kind::Mirrored);
+    chain.head().is_mirrored_by_default = world.plan.mirrors_by_default();
+    queues::start_clients(world, &mut chain, Needs::Majority).await;
 }
 
 /// A conversion excuses nothing that a classic queue is not excused for.
@@ -66,6 +68,8 @@ async fn convert(world: Rc<World>, mut queue: DrawnQueue) {
         is_mirrored = !is_mirrored || world.one_in(4);
         if is_mirrored {
             add_mirrors(&world, &mut definition);
+        } else {
+            definition = policy::on_one_node(&world, definition);
         }
 
         // With that a quorum queue would promise its clients something else.
@@ -95,7 +99,7 @@ fn add_mirrors(world: &World, definition: &mut Value) {
 /// Whatever the faults have interrupted, the queue ends up as its last policy says.
 async fn check_settles(world: &World, name: &str) {
     let (members, definition) =
-        if world.one_in(2) { (0, unmirrored()) } else { (world.plan.nodes, json!({"ha-mode": "all"})) };
+        if world.one_in(2) { (0, unmirrored(world)) } else { (world.plan.nodes, json!({"ha-mode": "all"})) };
     let deadline = now() + SETTLE_TIMEOUT_MS;
     loop {
         // Again each time, since a change that timed out may still be applied.
@@ -117,9 +121,9 @@ async fn check_settles(world: &World, name: &str) {
     }
 }
 
-/// A policy without effect.
-fn unmirrored() -> Value {
-    json!({"queue-version": 2})
+/// A policy that leaves the queue on one node, and has no other effect.
+fn unmirrored(world: &World) -> Value {
+    policy::on_one_node(world, json!({"queue-version": 2}))
 }
 
 async fn ask_for_quorum(world: &World, name: &str) -> Attempt {

@@ -96,7 +96,6 @@ fn kind_of(row: &Value) -> String {
 fn describe(vhost: &str, row: &Value) -> UserQueue {
     let policy = &row["effective_policy_definition"];
     let named = policy["ha-params"].as_array().filter(|_| policy["ha-mode"] == "nodes");
-    let is_mirrored = matches!(text(policy, "ha-mode"), "all" | "exactly");
     UserQueue {
         vhost: vhost.to_owned(),
         name: text(row, "name").to_owned(),
@@ -105,7 +104,7 @@ fn describe(vhost: &str, row: &Value) -> UserQueue {
         auto_delete: row["auto_delete"] == true,
         replicas: replicas(row),
         named_replicas: named.map(Vec::len),
-        is_plain_classic: row["type"] == "classic" && !(is_mirrored && replicas(row) > 1),
+        is_plain_classic: row["type"] == "classic" && replicas(row) <= 1,
         syncs_classic: true,
         limits: limits(row),
         load: None,
