@@ -30,6 +30,8 @@ options_of() {
     small) echo "--size 12 --producers 1 --consumers 1 --queues 1" ;;
     large | tls) echo "--size 1024 --producers 1 --consumers 1 --queues 1" ;;
     classic-small | classic-large) echo "$(options_of "${1#classic-}") --queue-type classic" ;;
+    # What a program gets that declares a durable queue and opts into nothing.
+    durable-*) echo "$(options_of "${1#durable-}") --queue-type classic" ;;
     classic-4k) echo "--size 4096 --queue-type classic" ;;
     classic-huge) echo "--size 102400 --window 200 --queue-type classic" ;;
     # No two messages have the same properties, so a broker cannot reuse what it made of the last one.
@@ -202,7 +204,7 @@ case $case in
   http-classic | http-quorum)
     python3 -B "$here/bench_http.py" "http://127.0.0.1:$(port 4)" --metrics "http://127.0.0.1:$(port 40)/metrics" \
       --type "${case#http-}" --queues "$(scaled 10000)" --keep ;;
-  # The queues are on the first node, and all clients on the others.
+  # The queues are led by the first node, and all clients are on the others.
   fanout-classic)
     addresses=$first load amqp091 "$case" --keep --messages 1 >/dev/null
     addresses=${addresses#*,} load amqp091 "$case" --keep

@@ -54,6 +54,12 @@ def ordinary(load: str, case: str) -> list[Figure]:
 
 
 THROUGHPUT = {
+    "Three nodes, the default durable queue: three synced copies in Warren, one unsynced copy in RabbitMQ": [
+        Figure("durable queue, 1 KiB", 3, "durable-large"),
+        Figure("durable queues, 200 services on 100 of them, 1 KiB", 3, "durable-services"),
+        Figure("durable queue, waiting for each confirm, 1 KiB", 3, "durable-confirm"),
+        Figure("durable queue, large messages, 100 KiB", 3, "durable-huge"),
+    ],
     "Three nodes, many messages in flight": [
         Figure("quorum queue, 12 B", 3, "small"),
         Figure("quorum queue, 12 B, AMQP 1.0", 3, "amqp10-small"),
@@ -171,10 +177,12 @@ LIMITS = [
 ]
 
 HEADLINES = [
+    Figure("default durable queue, 3 nodes, 1 KiB", 3, "durable-large"),
+    Figure("the same with 100 KiB", 3, "durable-huge"),
     Figure("quorum queue, 3 nodes, 12 B", 3, "small"),
     Figure("quorum queue, 3 nodes, 1 KiB", 3, "large"),
     Figure("the same, waiting for each confirm", 3, "confirm"),
-    Figure("classic queue, 1 KiB", 1, "classic-large"),
+    Figure("classic queue, 1 node, 1 KiB", 1, "classic-large"),
     Figure("MQTT, QoS 1", 1, "mqtt-qos1"),
     IDLE,
     Figure("memory under the 1 KiB quorum load", 3, "large", "resident_mb", " MB"),

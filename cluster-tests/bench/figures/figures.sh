@@ -52,6 +52,8 @@ bench() {
 # The most important first, in case time runs out. Light loads precede heavy ones, which leave caches full.
 # A case without a consumer leaves its queue behind, so `stream-large` follows those that declare other types.
 BENCH_SECONDS=$lone_seconds bench 3 rabbit3 limit confirm-only confirm confirm-ack confirm-8k
+BENCH_SECONDS=$lone_seconds bench 3 rabbit3 durable-confirm
+bench 3 rabbit3 durable-services durable-large durable-huge
 bench 3 rabbit3 ordinary-idle ordinary-trickle ordinary-one-queue ordinary-services
 bench 3 rabbit3 get workers paced declare-classic declare-quorum \
   services small headers amqp10-small large tls many huge mebibyte queues200 fanout-classic fanout stream-large failover neighbours mqtt-fleet

@@ -19,6 +19,8 @@ THROUGHPUT_NOTE = """\
 Messages consumed per second; without a consumer, confirmed. Each figure is the median of {rounds} runs of {seconds} s,
 or of {lone_seconds} s where one publisher waits for each confirm.
 Latency is from publish to confirm; for MQTT, to delivery. Pairs of values are Warren's / RabbitMQ's."""
+DEFAULT_QUEUE_NOTE = """\
+Warren's default queue confirms a message once two of its three copies are synced. RabbitMQ's has one copy, and does not sync it first."""
 LIMIT_NOTE = """\
 One publisher waits for each confirm of three nodes (`confirm-only`).
 The [limit](../internals/benchmarking.md#the-machines-limit) is a program that only sends, writes and syncs.
@@ -103,7 +105,7 @@ def headlines(run: Run) -> str:
     return (
         f"Messages per second from one publisher to one consumer, with all nodes and the load on one {run.facts['cores']}-core machine\n"
         f"([chart and more figures](docs/reference/performance.md)):\n\n{table(['', 'Warren', 'RabbitMQ ' + run.facts['rabbitmq']], rows)}"
-        f"\n\n{extremes(run)}"
+        f"\n\n{DEFAULT_QUEUE_NOTE}\n{extremes(run)}"
     )
 
 
