@@ -1,8 +1,8 @@
-//! A log file that is rotated, and can be opened again.
+//! A log file that is rotated, and that follows its path when another program rotates it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -24,8 +24,12 @@ pub struct LogFile {
 #[derive(Debug)]
 struct OpenFile {
     file: File,
+    /// Its device and inode.
+    identity: (u64, u64),
     size: u64,
     written: Timestamp,
+    /// Whether it was moved away, and a new file could not be opened.
+    is_stranded: bool,
 }
 
 impl LogFile {
@@ -51,17 +55,43 @@ impl LogFile {
         *self.file.lock() = append(&self.path, self.mode)?;
         Ok(())
     }
+
+    /// Opens a new file if the path no longer leads to the open one. This is checked for every line, because logrotate
+    /// may compress and delete the old file at once. Until a new file can be opened, lines go on into the old one.
+    fn follow(&self, open: &mut OpenFile) {
+        match self.path.metadata() {
+            // Opening a pipe could block.
+            Ok(found) if !found.is_file() => return,
+            Ok(found) if (found.dev(), found.ino()) == open.identity => {
+                // The file may have been copied and truncated.
+                open.size = open.size.min(found.len());
+                return;
+            }
+            Ok(_) | Err(_) => {}
+        }
+        match append(&self.path, self.mode) {
+            Ok(new) => *open = new,
+            Err(_) if open.is_stranded => {}
+            Err(error) => {
+                open.is_stranded = true;
+                complain!("Error: failed to reopen {}: {error}", self.path.display());
+            }
+        }
+    }
 }
 
 fn append(path: &Path, mode: u32) -> io::Result<OpenFile> {
     let file = OpenOptions::new().create(true).append(true).mode(mode).open(path)?;
     let metadata = file.metadata()?;
-    Ok(OpenFile { file, size: metadata.len(), written: metadata.modified()?.try_into().map_err(io::Error::other)? })
+    let written = metadata.modified()?.try_into().map_err(io::Error::other)?;
+    Ok(OpenFile { file, identity: (metadata.dev(), metadata.ino()), size: metadata.len(), written, is_stranded: false })
 }
 
 impl Write for &LogFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut open = self.file.lock();
+        self.follow(&mut open);
+
         let now = Timestamp::now();
         // Never renames a device or a link, such as /dev/stdout.
         let is_regular = || self.path.symlink_metadata().is_ok_and(|metadata| metadata.is_file());
@@ -94,6 +124,23 @@ mod tests {
         b"abcdefg".chunks(1).for_each(|line| (&log).write_all(line).unwrap());
         let read = |name| std::fs::read_to_string(directory.path().join(name)).unwrap_or_default();
         assert_eq!(["w.log", "w.log.0", "w.log.1", "w.log.2"].map(read), ["g", "ef", "cd", ""]);
+    }
+
+    #[test]
+    fn a_line_goes_to_the_path_after_a_rotation_without_a_signal() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = LogFile::open(directory.path().join("w.log"), Rotation::default(), 0o600).unwrap();
+        let read = |name| std::fs::read_to_string(directory.path().join(name)).unwrap();
+        for (archive, creates) in [("first", true), ("second", false)] {
+            (&log).write_all(archive.as_bytes()).unwrap();
+            std::fs::rename(log.path(), directory.path().join(archive)).unwrap();
+            if creates {
+                File::create(log.path()).unwrap();
+            }
+        }
+        (&log).write_all(b"third").unwrap();
+        assert_eq!(["first", "second", "w.log"].map(read), ["first", "second", "third"]);
+        assert_eq!(log.path().metadata().unwrap().mode() & 0o777, 0o600);
     }
 
     #[test]
