@@ -1,4 +1,5 @@
-//! The key that signs requests: a fixed one, or a role's temporary one, which is renewed before it expires.
+//! The key that signs requests: a fixed one, or a role's temporary one, which is renewed before it expires,
+//! or when the store says that it has.
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -14,7 +15,7 @@ const RENEWAL_PAUSE_SECONDS: i64 = 20;
 /// A key is not used this close to its end, since a request takes time to arrive.
 const EXPIRY_MARGIN_SECONDS: i64 = 10;
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     pub key_id: String,
     pub secret: String,
@@ -30,6 +31,8 @@ pub enum Identity {
 pub struct Assumed {
     role: Role,
     session: Mutex<Option<Session>>,
+    /// Held while a key that the store has refused is replaced.
+    replacing: Mutex<()>,
 }
 
 /// A temporary key. The times are in seconds since 1970.
@@ -45,7 +48,11 @@ impl Identity {
             let token = session_token.clone();
             return Ok(Identity::Key(Credentials { key_id: key.clone(), secret: secret.clone(), token }));
         }
-        Ok(Identity::Role(Box::new(Assumed { role: Role::new(settings)?, session: Mutex::default() })))
+        Ok(Identity::Role(Box::new(Assumed {
+            role: Role::new(settings)?,
+            session: Mutex::default(),
+            replacing: Mutex::default(),
+        })))
     }
 
     pub fn credentials(&self, http: &Http) -> Result<Credentials, S3Error> {
@@ -54,9 +61,35 @@ impl Identity {
             Identity::Role(assumed) => assumed.credentials(http),
         }
     }
+
+    pub fn is_role(&self) -> bool {
+        matches!(self, Identity::Role(_))
+    }
+
+    /// Gets another key for one that the store calls expired, unless it is a fixed key.
+    pub fn replace(&self, refused: &Credentials, http: &Http) -> Result<(), S3Error> {
+        match self {
+            Identity::Key(_) => Ok(()),
+            Identity::Role(assumed) => assumed.replace(refused, http),
+        }
+    }
 }
 
 impl Assumed {
+    /// All threads are refused together, and only the first asks. If that fails, it leaves no key, so that the others do
+    /// not wait here one after the other.
+    fn replace(&self, refused: &Credentials, http: &Http) -> Result<(), S3Error> {
+        let _replacing = self.replacing.lock();
+        if self.session.lock().as_ref().is_none_or(|session| session.credentials != *refused) {
+            return Ok(());
+        }
+        let renewed = self.role.assume(http).map(Session::new);
+        let mut current = self.session.lock();
+        *current = None;
+        *current = Some(renewed?);
+        Ok(())
+    }
+
     fn credentials(&self, http: &Http) -> Result<Credentials, S3Error> {
         if let Some(session) = self.session.lock().as_mut().filter(|session| session.is_valid()) {
             if now() < session.renew_at {
@@ -70,11 +103,7 @@ impl Assumed {
         let renewed = self.role.assume(http);
         let mut current = self.session.lock();
         match renewed {
-            Ok((credentials, expires)) => {
-                let expires = expires.as_second();
-                let session = Session { credentials, expires, renew_at: expires - RENEWAL_MARGIN_SECONDS };
-                Ok(current.insert(session).credentials.clone())
-            }
+            Ok(issued) => Ok(current.insert(Session::new(issued)).credentials.clone()),
             Err(error) => {
                 let Some(session) = current.as_mut().filter(|session| session.is_valid()) else { return Err(error) };
                 tracing::warn!(%error, "failed to renew the key for S3; the old one is still valid");
@@ -86,6 +115,11 @@ impl Assumed {
 }
 
 impl Session {
+    fn new((credentials, expires): (Credentials, Timestamp)) -> Self {
+        let expires = expires.as_second();
+        Session { credentials, expires, renew_at: expires - RENEWAL_MARGIN_SECONDS }
+    }
+
     fn is_valid(&self) -> bool {
         now() + EXPIRY_MARGIN_SECONDS < self.expires
     }

@@ -3,15 +3,21 @@
 use std::io;
 use std::path::PathBuf;
 
-/// The codes for which AWS documents a retry, although their status is 400 or 409.
-const RETRIED_CODES: [&str; 6] = [
+/// The codes for which AWS documents a retry, whatever the status that they come with.
+const RETRIED_CODES: [&str; 9] = [
     "BadDigest",
     "ConditionalRequestConflict",
     "IDPCommunicationError",
+    "InternalError",
     "OperationAborted",
     "RequestTimeout",
+    "ServiceUnavailable",
+    "SlowDown",
     "Throttling",
 ];
+
+/// The codes with which a store refuses a temporary key that a new one would cure.
+const EXPIRED_CODES: [&str; 3] = ["ExpiredToken", "InvalidToken", "TokenRefreshRequired"];
 
 /// The codes with which MinIO and Ceph refuse an upload beyond a quota. A full disk has the status 507.
 pub const QUOTA_CODES: [&str; 2] = ["QuotaExceeded", "XMinioAdminBucketQuotaExceeded"];
@@ -53,6 +59,10 @@ pub enum S3Error {
     TwoIdentities,
     #[error("AWS_CONTAINER_CREDENTIALS_FULL_URI must be an https:// URL, or name loopback or the agent of ECS or EKS")]
     InvalidContainerUri,
+    #[error("it answered {status} {code}: {message}")]
+    RoleRefused { status: u16, code: String, message: String },
+    #[error("its reply has no key")]
+    NoKey,
     #[error("the instance has no role")]
     NoInstanceRole,
     #[error("failed to read the identity token {path}: {cause}")]
@@ -64,10 +74,15 @@ pub enum S3Error {
 }
 
 impl S3Error {
+    /// Whether the store has refused the key as expired.
+    pub(super) fn is_expired_key(&self) -> bool {
+        matches!(self, S3Error::Refused { code, .. } if EXPIRED_CODES.contains(&code.as_str()))
+    }
+
     /// Whether the same request may succeed later.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
-            S3Error::Refused { status, code, .. } => {
+            S3Error::Refused { status, code, .. } | S3Error::RoleRefused { status, code, .. } => {
                 matches!(status, 408 | 429 | 500 | 502..=504) || RETRIED_CODES.contains(&code.as_str())
             }
             S3Error::Connection { .. } => true,

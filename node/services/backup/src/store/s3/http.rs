@@ -8,7 +8,7 @@ use ureq::http::{Method, Response};
 use url::Url;
 use warren_net::TlsConnector;
 
-use super::error::QUOTA_CODES;
+use super::refusal::{MAX_BYTES, Refusal, printable};
 use super::{S3Error, xml};
 
 /// An attempt fails after this time without progress. A request of this age gets no more than [`MIN_ATTEMPTS`].
@@ -26,8 +26,6 @@ const FIRST_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1
 const IDLE_CONNECTIONS: usize = 16;
 /// Above the size of any page.
 const MAX_BODY_BYTES: u64 = 1 << 30;
-const MAX_ERROR_BYTES: u64 = 64 << 10;
-const MAX_ERROR_CHARS: usize = 300;
 
 #[derive(Clone)]
 pub struct Request<'a> {
@@ -38,11 +36,13 @@ pub struct Request<'a> {
     pub body: &'a [u8],
     /// A larger reply is an error.
     pub max_bytes: u64,
+    /// Set if a refusal in plain text may be shown, without these secrets of the request.
+    pub secrets: Option<Vec<String>>,
 }
 
 impl Request<'_> {
     pub fn new(method: Method, url: Url) -> Self {
-        Request { method, url, headers: Vec::new(), body: &[], max_bytes: MAX_BODY_BYTES }
+        Request { method, url, headers: Vec::new(), body: &[], max_bytes: MAX_BODY_BYTES, secrets: None }
     }
 
     pub fn with_header(mut self, name: &'static str, value: &str) -> Self {
@@ -75,14 +75,17 @@ impl Http {
         Http { agent: warren_net::http_agent(config, tls), stall_timeout }
     }
 
-    /// Repeats an idempotent request after transient errors, with exponential backoff and jitter.
-    pub fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T, S3Error>) -> Result<T, S3Error> {
+    /// Repeats an idempotent request after the errors that `may_pass`, with exponential backoff and jitter.
+    pub fn retry<T>(
+        &self,
+        may_pass: impl Fn(&S3Error) -> bool,
+        mut attempt: impl FnMut() -> Result<T, S3Error>,
+    ) -> Result<T, S3Error> {
         let started = Instant::now();
         let mut pause = FIRST_PAUSE;
         for made in 1..MAX_ATTEMPTS {
             match attempt() {
-                Err(error)
-                    if error.is_transient() && (made < MIN_ATTEMPTS || started.elapsed() < self.stall_timeout) => {}
+                Err(error) if may_pass(&error) && (made < MIN_ATTEMPTS || started.elapsed() < self.stall_timeout) => {}
                 outcome => return outcome,
             }
             std::thread::sleep(pause.mul_f64(0.5 + warren_env::random::rng().f64() / 2.0));
@@ -92,7 +95,10 @@ impl Http {
     }
 
     /// Makes one attempt, and returns the body of a successful reply.
-    pub fn send(&self, Request { method, url, headers, body, max_bytes }: Request<'_>) -> Result<Vec<u8>, S3Error> {
+    pub fn send(
+        &self,
+        Request { method, url, headers, body, max_bytes, secrets }: Request<'_>,
+    ) -> Result<Vec<u8>, S3Error> {
         let failed = |cause: ureq::Error| S3Error::Connection { server: self.route_to(&url), cause: cause.into() };
 
         let has_body = method == Method::PUT || method == Method::POST;
@@ -104,7 +110,7 @@ impl Http {
         };
         let mut response = sent.map_err(|_| S3Error::Unsendable)?.map_err(failed)?;
         if !response.status().is_success() {
-            return Err(refusal(response));
+            return Err(refusal(response, secrets.as_deref()));
         }
 
         let announced = response.body().content_length().unwrap_or(0);
@@ -114,7 +120,15 @@ impl Http {
         let mut content = Vec::with_capacity(announced as usize);
         let mut reader = response.body_mut().as_reader().take(max_bytes + 1);
         reader.read_to_end(&mut content).map_err(|error| failed(error.into()))?;
-        if content.len() as u64 > max_bytes { Err(S3Error::TooLarge(max_bytes)) } else { Ok(content) }
+        if content.len() as u64 > max_bytes {
+            return Err(S3Error::TooLarge(max_bytes));
+        }
+
+        // A gateway may have sent its status before it knew the outcome. No object of a backup is such a document.
+        if content.len() as u64 <= MAX_BYTES && xml::is_error(&content) {
+            return Err(Refusal::read(&content).into_error(response.status()));
+        }
+        Ok(content)
     }
 
     /// Names a server, and the proxy on the way to it, without their secrets.
@@ -127,22 +141,13 @@ impl Http {
     }
 }
 
-fn refusal(mut response: Response<ureq::Body>) -> S3Error {
-    let printable = |text: &str| text.chars().filter(|c| !c.is_control()).take(MAX_ERROR_CHARS).collect::<String>();
+fn refusal(mut response: Response<ureq::Body>, secrets: Option<&[String]>) -> S3Error {
     let status = response.status();
     let region = response.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
     if let Some(region) = region.filter(|_| status.as_u16() == 301) {
         return S3Error::OtherRegion { region: printable(region) };
     }
 
-    // Take only these two fields. Others, and the pages of proxies, may quote the signed request.
-    let body = response.body_mut().with_config().limit(MAX_ERROR_BYTES).read_to_vec().unwrap_or_default();
-    let [code, message] = xml::fields(&body, ["Code", "Message"]);
-    let code = printable(code.as_deref().or(status.canonical_reason()).unwrap_or_default());
-    let message = printable(message.as_deref().unwrap_or("it gave no reason"));
-    let status = status.as_u16();
-    if status == 507 || QUOTA_CODES.contains(&code.as_str()) {
-        return S3Error::Full { status, code, message };
-    }
-    S3Error::Refused { status, code, message }
+    let body = response.body_mut().with_config().limit(MAX_BYTES).read_to_vec().unwrap_or_default();
+    secrets.map_or_else(|| Refusal::read(&body), |secrets| Refusal::read_with_text(&body, secrets)).into_error(status)
 }

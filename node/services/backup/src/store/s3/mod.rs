@@ -5,6 +5,7 @@
 mod credentials;
 mod error;
 mod http;
+mod refusal;
 mod role;
 mod settings;
 mod signature;
@@ -53,7 +54,8 @@ impl Client {
     fn send(&self, request: &Request<'_>) -> Result<Vec<u8>, S3Error> {
         let body_hash = signature::sha256(request.body);
         let mut was_cut_off = false;
-        self.http.retry(|| {
+        let may_pass = |error: &S3Error| error.is_transient() || (error.is_expired_key() && self.identity.is_role());
+        let reply = self.http.retry(may_pass, || {
             // Sign each attempt anew, since both a signature and a temporary key expire.
             let mut attempt = request.clone();
             let credentials = self.identity.credentials(&self.http)?;
@@ -64,8 +66,20 @@ impl Client {
             if was_cut_off && !attempt.body.is_empty() {
                 attempt = attempt.with_header("expect", "100-continue");
             }
-            self.http.send(attempt).inspect_err(|error| was_cut_off |= matches!(error, S3Error::Connection { .. }))
-        })
+            let outcome = self.http.send(attempt);
+            match &outcome {
+                Err(S3Error::Connection { .. }) => was_cut_off = true,
+                Err(error) if error.is_expired_key() => self.identity.replace(&credentials, &self.http)?,
+                _ => {}
+            }
+            outcome
+        })?;
+
+        // S3 answers a change without a body. A document, such as a proxy's page for signing in, is from somebody else.
+        if request.method != Method::GET && !reply.trim_ascii().is_empty() {
+            return Err(S3Error::Malformed);
+        }
+        Ok(reply)
     }
 }
 
@@ -171,7 +185,11 @@ impl Store for Prefix {
         let is_own = || self.get(name).map(|stored| stored.as_deref() == Some(content));
         match self.send(name, &self.upload(name, content).with_header("if-none-match", "*")) {
             // The object may be from an earlier attempt of this call, whose reply was lost.
-            Err(Error::Bucket { cause: S3Error::Refused { status: 412, .. }, .. }) => is_own(),
+            Err(Error::Bucket { cause: S3Error::Refused { status, code, .. }, .. })
+                if status == 412 || code == "PreconditionFailed" =>
+            {
+                is_own()
+            }
             // Backblaze B2 has no conditional writes. A rival that has also found no object uploads its own during the
             // pause, so both read the same winner afterwards. This is Fischer's mutual exclusion.
             Err(Error::Bucket { cause: S3Error::Refused { status, code, .. }, .. })

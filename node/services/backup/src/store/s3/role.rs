@@ -4,11 +4,12 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use ureq::http::Method;
+use ureq::http::{Method, StatusCode};
 use url::{Host, Url, form_urlencoded};
 
 use super::credentials::Credentials;
 use super::http::{Http, Request};
+use super::refusal::Refusal;
 use super::settings::parse_endpoint;
 use super::{S3Error, S3Settings, xml};
 
@@ -86,10 +87,18 @@ impl Role {
             Role::Instance { url, local } => ("the instance metadata service", of_instance(local, url)),
         };
         let key = issued.and_then(|Issued { access_key_id, secret_access_key, token, expiration }| {
-            let expires: Timestamp = expiration.parse().map_err(|_| S3Error::Malformed)?;
+            let expires: Timestamp = expiration.parse().map_err(|_| S3Error::NoKey)?;
             Ok((Credentials { key_id: access_key_id, secret: secret_access_key, token: Some(token) }, expires))
         });
-        key.map_err(|cause| S3Error::Role { service, cause: cause.into() })
+        key.map_err(|cause| {
+            let cause = match cause {
+                S3Error::Refused { status, code, message } | S3Error::Full { status, code, message } => {
+                    S3Error::RoleRefused { status, code, message }
+                }
+                other => other,
+            };
+            S3Error::Role { service, cause: cause.into() }
+        })
     }
 }
 
@@ -127,13 +136,14 @@ fn of_web_identity(http: &Http, url: &Url, arn: &str, token_file: &str) -> Resul
         [Some(access_key_id), Some(secret_access_key), Some(token), Some(expiration)] => {
             Ok(Issued { access_key_id, secret_access_key, token, expiration })
         }
-        _ => Err(S3Error::Malformed),
+        _ => Err(without_key(&reply)),
     }
 }
 
 fn of_container(http: &Http, url: &Url, variables: &ContainerVariables) -> Result<Issued, S3Error> {
     let token = variables.token_file.as_deref().map(read_token).transpose()?.or_else(|| variables.token.clone());
-    let mut request = small_request(Method::GET, url.clone());
+    let mut request =
+        Request { secrets: Some(token.iter().cloned().collect()), ..small_request(Method::GET, url.clone()) };
     request.headers.extend(token.map(|token| ("authorization", token)));
     parse(&http.send(request)?)
 }
@@ -142,7 +152,8 @@ fn of_instance(http: &Http, url: &Url) -> Result<Issued, S3Error> {
     let ask = |method: Method, path: &str, header: &'static str, value: &str| {
         let mut url = url.clone();
         url.set_path(path);
-        http.send(small_request(method, url).with_header(header, value))
+        let secrets = Some(if method == Method::GET { vec![value.to_owned()] } else { Vec::new() });
+        http.send(Request { secrets, ..small_request(method, url) }.with_header(header, value))
     };
     let text = |reply: Vec<u8>| String::from_utf8_lossy(&reply).trim().to_owned();
 
@@ -163,7 +174,13 @@ fn small_request(method: Method, url: Url) -> Request<'static> {
 
 /// The parser's error is dropped, since it may quote the key.
 fn parse(reply: &[u8]) -> Result<Issued, S3Error> {
-    serde_json::from_slice(reply).map_err(|_| S3Error::Malformed)
+    serde_json::from_slice(reply).map_err(|_| without_key(reply))
+}
+
+/// The error for a reply that has the status of a success.
+fn without_key(reply: &[u8]) -> S3Error {
+    let refusal = Refusal::read(reply);
+    if refusal.has_reason() { refusal.into_error(StatusCode::OK) } else { S3Error::NoKey }
 }
 
 /// The file is read for each renewal, since the platform rotates the token.

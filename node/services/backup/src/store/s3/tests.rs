@@ -100,7 +100,7 @@ fn a_hung_request_is_tried_three_times() {
     let url: Url = format!("http://{}", silent.local_addr().unwrap()).parse().unwrap();
     let http = Http::new(None, None, Duration::from_millis(20));
     let mut attempts = 0;
-    let outcome = http.retry(|| {
+    let outcome = http.retry(S3Error::is_transient, || {
         attempts += 1;
         http.send(super::Request::new(Method::GET, url.clone()))
     });
@@ -279,6 +279,61 @@ fn an_expired_key_is_not_used_after_a_failed_renewal() {
     let store = server.open(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", url.as_str())]).unwrap();
     store.delete("page").unwrap();
     assert!(store.delete("page").unwrap_err().to_string().contains("at the container's agent"));
+}
+
+#[test]
+fn a_change_counts_only_if_its_reply_is_empty() {
+    let server = Server::start(vec![error(200, "InternalError"), reply(200, "\n"), error(200, "AccessDenied")]);
+    server.store().put("page", b"content").unwrap();
+    assert!(server.store().delete("page").unwrap_err().to_string().contains("200 AccessDenied: why"));
+    assert_eq!(server.requests().len(), 3);
+
+    let server = Server::start(vec![reply(200, "<html>Sign in</html>")]);
+    assert!(matches!(server.store().put("page", b"content"), Err(Error::Bucket { cause: S3Error::Malformed, .. })));
+}
+
+fn with_agent(server: &Server, agent: &Server) -> Prefix {
+    let url = agent.settings.endpoint.as_deref().unwrap();
+    server
+        .open(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", url), ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "hunter2")])
+        .unwrap()
+}
+
+#[test]
+fn a_roles_key_that_the_store_calls_expired_is_replaced_once() {
+    let agent = Server::start(vec![issued("old", 3600), issued("new", 3600)]);
+    let server = Server::start(vec![error(400, "ExpiredToken"), reply(200, "")]);
+    let store = with_agent(&server, &agent);
+    let Client { identity, http, .. } = &*store.client;
+    let old = identity.credentials(http).unwrap();
+
+    store.put("page", b"content").unwrap();
+    assert!(server.requests()[1].contains("x-amz-security-token: new"));
+    // Another thread was refused with the same key.
+    identity.replace(&old, http).unwrap();
+    assert_eq!(agent.requests().len(), 2);
+}
+
+#[test]
+fn a_fixed_key_that_has_expired_fails_at_once() {
+    let server = Server::start(vec![error(400, "ExpiredToken"); 2]);
+    assert!(server.store().get("page").unwrap_err().to_string().contains("ExpiredToken"));
+    assert_eq!(server.requests().len(), 1);
+}
+
+#[test]
+fn the_reason_of_a_credentials_service_is_shown_without_its_secrets() {
+    for (status, body, expected) in [
+        (400, r#"{"code": "Denied", "message": "why", "token": "hunter2"}"#, "it answered 400 Denied: why"),
+        (200, r#"{"Code": "Denied", "Message": "why", "SecretAccessKey": "hunter2"}"#, "it answered 200 Denied: why"),
+        (200, r#"{"Code": "Success", "SecretAccessKey": "hunter2"}"#, "its reply has no key"),
+        (403, "hunter2 is no token\n", "it answered 403 Forbidden: [redacted] is no token"),
+        (403, "<html>hunter2", "it answered 403 Forbidden: it gave no reason"),
+    ] {
+        let agent = Server::start(vec![reply(status, body)]);
+        let text = with_agent(&Server::start(Vec::new()), &agent).get("page").unwrap_err().to_string();
+        assert!(text.ends_with(&format!("at the container's agent: {expected}")), "{text}");
+    }
 }
 
 #[test]

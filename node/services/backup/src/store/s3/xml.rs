@@ -12,11 +12,16 @@ pub struct Keys {
 }
 
 fn parse(body: &[u8]) -> Option<Document<'_>> {
-    Document::parse(std::str::from_utf8(body).ok()?).ok()
+    Document::parse(std::str::from_utf8(body).ok()?.trim_start()).ok()
 }
 
 fn text<'a>(parent: Node<'a, '_>, name: &str) -> Option<&'a str> {
     parent.descendants().find(|node| node.tag_name().name() == name)?.text()
+}
+
+/// Whether the body is an error document of S3 or of its token service.
+pub fn is_error(body: &[u8]) -> bool {
+    parse(body).is_some_and(|document| matches!(document.root_element().tag_name().name(), "Error" | "ErrorResponse"))
 }
 
 /// The text of the first element with each name.
