@@ -31,6 +31,23 @@ fn twins(app: &str, entries: &str) -> String {
 }
 
 #[test]
+fn cipher_suites_may_have_any_of_erlangs_forms() {
+    let names = |suites: &str| twins("rabbit", &format!("{{ssl_options, [{{ciphers, {suites}}}]}}"));
+    for (suite, name) in [
+        ("{ecdhe_ecdsa, aes_256_gcm, aead, sha384}", "ECDHE-ECDSA-AES256-GCM-SHA384"),
+        ("{ecdhe_rsa, aes_128_gcm, aead}", "ECDHE-RSA-AES128-GCM-SHA256"),
+        ("#{key_exchange => any, cipher => aes_128_gcm, mac => aead, prf => sha256}", "TLS_AES_128_GCM_SHA256"),
+        (r#""TLS_AES_256_GCM_SHA384""#, "TLS_AES_256_GCM_SHA384"),
+    ] {
+        assert_eq!(names(&format!("[{suite}]")), format!("ssl_options.ciphers.1 = {name}"));
+    }
+    assert_eq!(names(r#""A:B""#), "ssl_options.ciphers.1 = A; ssl_options.ciphers.2 = B");
+
+    let problems = load_section("amqp_client", "{ssl_options, [{ciphers, [{rsa, aes_128_cbc, sha}]}]}").unwrap_err();
+    assert!(problems[0].contains("no supported cipher suite"), "{problems:?}");
+}
+
+#[test]
 fn each_form_of_a_setting_has_its_twin() {
     let of_rabbit = [
         (r#"{heartbeat, 30}, {default_user, <<"app">>}"#, "heartbeat = 30; default_user = app"),

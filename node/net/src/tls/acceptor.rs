@@ -10,7 +10,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{ServerConfig, ServerConnection};
 
 use super::files::Material;
-use super::{CertificateFile, HandshakeError, TlsConnector, TlsError, TlsOptions, reload, verifier};
+use super::{CertificateFile, HandshakeError, TlsConnector, TlsError, TlsOptions, in_use, reload, verifier};
 use crate::Socket;
 
 /// One generation of a listener's files.
@@ -92,12 +92,27 @@ impl TlsAcceptor {
         super::suites::all().map(|suite| suite.openssl_name).collect()
     }
 
-    /// The certificates in use from `certfile`, the listener's own first.
+    /// The OpenSSL name of a supported suite, given Erlang's names for its key exchange and its cipher. Those decide the
+    /// hash too.
+    pub fn cipher_suite_name(key_exchange: &str, cipher: &str) -> Option<&'static str> {
+        let mut suites = super::suites::all();
+        suites
+            .find(|suite| (suite.key_exchange, suite.cipher) == (key_exchange, cipher))
+            .map(|suite| suite.openssl_name)
+    }
+
+    /// The certificates that are loaded from `certfile`, the listener's own first.
     pub fn certfile(&self) -> Option<CertificateFile> {
         self.loaded.load().material.certfile.clone()
     }
 
-    /// The certificates in use from `cacertfile`.
+    /// The certificates whose expiry would keep a peer out: the listener's own chain, and the authorities that peers have
+    /// needed since the process started.
+    pub fn certificates_in_use(&self) -> Vec<CertificateFile> {
+        in_use::select(&self.loaded.load().material)
+    }
+
+    /// The certificates that are loaded from `cacertfile`.
     pub fn cacertfile(&self) -> Option<CertificateFile> {
         self.loaded.load().material.cacertfile.clone()
     }

@@ -101,7 +101,7 @@ pub(super) fn check_issuer(root: &Certificate, intermediates: usize, purpose: we
 }
 
 /// Whether `certificate` names another authority as its issuer. Key identifiers tell authorities of one name apart.
-fn is_below(certificate: &Certificate, issuer: &Certificate) -> bool {
+pub(super) fn is_below(certificate: &Certificate, issuer: &Certificate) -> bool {
     if !certificate.is_issued_by(issuer)
         || certificate.fields.subject_public_key_info() == issuer.fields.subject_public_key_info()
     {

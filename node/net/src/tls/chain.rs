@@ -15,7 +15,7 @@ use super::files::Material;
 use super::normalize::algorithms;
 use super::refusal::{issuer_may_not_sign, refused};
 use super::revocation::RevocationLists;
-use super::{Certificate, TlsError, TlsOptions, constraints};
+use super::{Certificate, TlsError, TlsOptions, constraints, in_use};
 
 /// Verifies chains for one purpose, as `cacertfile`, `crlfile` and `depth` say.
 #[derive(Debug)]
@@ -50,8 +50,14 @@ impl ChainVerifier {
         // Remember the first error of `check_path`. It concerns a path that webpki accepted, so it is more useful than
         // webpki's errors about the other candidates.
         let first_fault = OnceCell::new();
+        let expired_root = OnceCell::new();
         let check = |path: &VerifiedPath<'_>| {
             self.check_path(path, &pool, now).map_err(|fault| {
+                if let Some(root) =
+                    self.trusted.root(path.anchor()).filter(|_| fault == CertificateError::Expired.into())
+                {
+                    expired_root.get_or_init(|| root);
+                }
                 first_fault.get_or_init(|| fault);
                 webpki::Error::UnknownIssuer
             })
@@ -59,12 +65,27 @@ impl ChainVerifier {
         let leaf = EndEntityCert::try_from(leaf).map_err(refused)?;
         let anchors = &self.trusted.anchors;
         let found = leaf.verify_for_usage(algorithms().all, anchors, &encoded, now, self.usage, None, Some(&check));
-        let Err(error) = found else { return Ok(()) };
+        let error = match found {
+            Ok(path) => {
+                self.note_authorities(&path);
+                return Ok(());
+            }
+            Err(error) => error,
+        };
 
+        // An expired root that keeps a peer out is in use too.
+        expired_root.into_inner().into_iter().for_each(in_use::note);
         if first_fault.get() == Some(&CertificateError::Expired.into()) {
             tracing::warn!("certificate refused: its authority in cacertfile has expired or is not valid yet");
         }
         Err(first_fault.into_inner().unwrap_or_else(|| refused(error)))
+    }
+
+    fn note_authorities(&self, path: &VerifiedPath<'_>) {
+        let is_on_path =
+            |listed: &&Authority| path.intermediate_certificates().any(|link| listed.normalized == link.der());
+        let intermediates = self.trusted.intermediates.iter().filter(is_on_path).map(|listed| &listed.original);
+        intermediates.chain(self.trusted.root(path.anchor())).for_each(in_use::note);
     }
 
     /// Whether an intermediate is in `cacertfile`.

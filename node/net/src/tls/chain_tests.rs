@@ -221,3 +221,29 @@ fn names_of_each_form_are_held_to_their_constraints() {
         }
     }
 }
+
+#[test]
+fn only_the_own_chain_and_the_authorities_of_peers_are_in_use() {
+    let pki = Pki::new();
+    pki.issue("sub", "root", "/CN=sub", CA);
+    pki.issue("server", "sub", "/CN=server", "");
+    for (name, options) in [("unused", "-days 1"), ("clients", ""), ("lapsed", "-days 1")] {
+        pki.issue(name, name, &format!("/CN={name} {options}"), CA);
+    }
+    let mut options = TlsOptions::default();
+    options.certfile = Some(pki.path("server"));
+    options.keyfile = Some(pki.path("server.key"));
+    let bundle = "unused clients lapsed sub root";
+    options.cacertfile = Some(pki.join("bundle", bundle));
+    let in_use = || {
+        let files = super::in_use::select(&Material::load(&options).unwrap());
+        Vec::from_iter(files.iter().flat_map(|file| &file.certificates).map(|certificate| certificate.subject()))
+    };
+    assert_eq!(in_use(), ["CN=server", "CN=sub", "CN=root"]);
+
+    for (issuer, is_admitted) in [("clients", true), ("lapsed", false)] {
+        pki.issue("leaf", issuer, "/CN=leaf", "");
+        pki.assert_verdict(is_admitted, [bundle, "leaf", ""], "");
+    }
+    assert_eq!(in_use(), ["CN=server", "CN=clients", "CN=lapsed", "CN=sub", "CN=root"]);
+}

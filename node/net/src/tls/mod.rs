@@ -11,6 +11,7 @@ mod constraints;
 mod error;
 mod files;
 mod https;
+mod in_use;
 pub(crate) mod key;
 mod normalize;
 mod options;

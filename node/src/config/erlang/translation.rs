@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use warren_net::TlsAcceptor;
 use warren_terms::{Term, Value};
 
 use super::key_mapping::{self, Shape};
@@ -163,7 +164,20 @@ impl Translation<'_> {
         match key_mapping::shape(&place.key) {
             _ if !self.is_read(place) && !self.has_subkeys(place) => self.ignore(place, term),
             Some(shape) => self.shaped(place, term, shape),
+            None if place.key.last().is_some_and(|last| last == "ciphers") => self.ciphers(place, term),
             None => self.plain(place, term),
+        }
+    }
+
+    /// A list of cipher suites, or one string of OpenSSL's names with colons between them.
+    fn ciphers(&mut self, place: &Place, term: &Term) {
+        let suites: Vec<(&Term, Option<String>)> = match (&term.value, term.list()) {
+            (Value::Text(names), _) => names.split(':').map(|name| (term, Some(name.to_owned()))).collect(),
+            (_, Some(items @ [_, ..])) => items.iter().map(|item| (item, cipher_suite(item))).collect(),
+            _ => return self.plain(place, term),
+        };
+        for ((item, name), number) in suites.into_iter().zip(1_usize..) {
+            self.expect(&place.join(&number.to_string()), item, name, "a cipher suite as a name, a tuple or a map");
         }
     }
 
@@ -301,6 +315,20 @@ impl Translation<'_> {
 
 fn joined(term: &Term, separator: &str) -> Option<String> {
     Some(term.list()?.iter().map(Term::name).collect::<Option<Vec<_>>>()?.join(separator))
+}
+
+/// The name of a suite that is given by name, as `{KeyExchange, Cipher, Mac}`, the same with a `Prf`, or as a map of those.
+/// An unsupported suite keeps its text, and so has no effect, like an unsupported name.
+fn cipher_suite(term: &Term) -> Option<String> {
+    let field =
+        |wanted| term.list()?.iter().filter_map(Term::pair).find(|(name, _)| *name == wanted).map(|(_, value)| value);
+    let (key_exchange, cipher) = match (term.tuple(), term.list()) {
+        (Some([key_exchange, cipher, _] | [key_exchange, cipher, _, _]), _) => (key_exchange, cipher),
+        (_, Some(_)) => (field("key_exchange")?, field("cipher")?),
+        _ => return term.scalar(),
+    };
+    let name = TlsAcceptor::cipher_suite_name(key_exchange.atom()?, cipher.atom()?);
+    Some(name.map_or_else(|| term.to_string(), str::to_owned))
 }
 
 fn signed(names: &Term, sign: char) -> Option<Vec<String>> {

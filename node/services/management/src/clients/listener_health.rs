@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use warren_net::ConnectionLimit;
+use warren_net::{ConnectionLimit, TlsAcceptor};
 
 use crate::{Code, Error, Process, Result};
 
@@ -46,7 +46,7 @@ pub fn expiring_certificates(process: &dyn Process, within: Duration) -> Vec<Exp
     let now = warren_env::time::wall();
     let mut expiring = Vec::new();
     for listener in process.listeners() {
-        for file in listener.tls.iter().flat_map(|tls| [tls.certfile(), tls.cacertfile()]).flatten() {
+        for file in listener.tls.iter().flat_map(TlsAcceptor::certificates_in_use) {
             let soon =
                 file.certificates.iter().filter(|c| c.not_after().duration_since(now).unwrap_or_default() <= within);
             expiring.extend(soon.map(|certificate| ExpiringCertificate {

@@ -12,6 +12,7 @@ use warren_broker::dead_letter::{REASONS, Treatment};
 use warren_broker::identity::queue_type;
 use warren_broker::symptoms::AtomicCommits;
 use warren_metastore::records::QueueKind;
+use warren_net::TlsAcceptor;
 use warren_raft::log_store::LogStoreStats;
 use warren_raft::runtime::RuntimeStats;
 use warren_raft::transport::Lane;
@@ -152,15 +153,16 @@ fn certificates(page: &mut Page, process: &dyn Process) {
     // Collect the expiry times by file, because several listeners may share a certificate file.
     let mut ends = BTreeMap::new();
     for listener in process.listeners() {
-        for file in listener.tls.iter().flat_map(|tls| [tls.certfile(), tls.cacertfile()]).flatten() {
+        for file in listener.tls.iter().flat_map(TlsAcceptor::certificates_in_use) {
             let Some(end) = file.certificates.iter().map(|certificate| certificate.not_after()).min() else { continue };
             let seconds = end.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-            ends.insert(labels(&[("file", &file.path.display().to_string())]), seconds);
+            let earliest = ends.entry(labels(&[("file", &file.path.display().to_string())])).or_insert(seconds);
+            *earliest = seconds.min(*earliest);
         }
     }
     page.metric(
         "warren_certificate_expiry_timestamp_seconds",
-        "When the first certificate of a file in use expires.",
+        "When the first certificate in use of a file expires.",
         ends,
     );
 }
