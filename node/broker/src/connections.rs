@@ -53,6 +53,32 @@ impl Traffic {
     }
 }
 
+/// The sum of the [`Traffic`] of some connections.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TrafficTotals {
+    /// Bytes received.
+    pub received: u64,
+    /// The number of reads.
+    pub reads: u64,
+    /// Bytes sent.
+    pub sent: u64,
+    /// The number of writes.
+    pub writes: u64,
+}
+
+impl TrafficTotals {
+    /// Adds what a connection has transferred so far.
+    #[must_use]
+    pub fn plus(self, traffic: &Traffic) -> Self {
+        TrafficTotals {
+            received: self.received + traffic.received.load(Ordering::Relaxed),
+            reads: self.reads + traffic.reads.load(Ordering::Relaxed),
+            sent: self.sent + traffic.sent.load(Ordering::Relaxed),
+            writes: self.writes + traffic.writes.load(Ordering::Relaxed),
+        }
+    }
+}
+
 /// What is known of a connection once it is open.
 #[derive(Debug, Clone)]
 pub struct ConnectionInfo {
@@ -325,6 +351,8 @@ pub struct Connections {
     internal: Mutex<std::collections::HashSet<u64>>,
     events: Arc<Events>,
     open: Mutex<BTreeMap<u64, Arc<Connection>>>,
+    /// The traffic of the connections that have closed. It is locked before `open`.
+    closed_traffic: Mutex<TrafficTotals>,
     /// They include the connections that are admitted and not added yet.
     pub(crate) counts: Arc<Mutex<Counts>>,
 }
@@ -360,7 +388,11 @@ impl Connections {
 
     /// Forgets a connection.
     pub fn remove(&self, id: u64) {
+        let mut closed_traffic = self.closed_traffic.lock();
         let Some(connection) = self.open.lock().remove(&id) else { return };
+        *closed_traffic = closed_traffic.plus(&connection.info.traffic);
+        drop(closed_traffic);
+
         connection.set_hold_reason(None);
         let channels = connection.change_channels(|channels| {
             // Stop counting this connection's channels. A channel that is opened from now on would never be subtracted
@@ -389,6 +421,13 @@ impl Connections {
     /// All connections, oldest first.
     pub fn list(&self) -> Vec<Arc<Connection>> {
         self.open.lock().values().cloned().collect()
+    }
+
+    /// The traffic of all connections since the node started. It never falls.
+    pub fn traffic(&self) -> TrafficTotals {
+        // Keep the lock, so that each connection counts once, and with no more than it will have when it has closed.
+        let closed = self.closed_traffic.lock();
+        self.list().iter().fold(*closed, |sum, connection| sum.plus(&connection.info.traffic))
     }
 
     /// How long connections have waited for each reason since the node started, including the waits that go on.

@@ -62,6 +62,19 @@ def test_the_sum_over_nodes_counts_everything_once(case: Case) -> None:
     becomes(lambda: totals(case, list(expected)), after)
 
 
+def test_no_counter_falls_when_its_objects_go(case: Case) -> None:
+    case.queue(messages=1, queue_type="quorum")
+    leaving = case.pika(0)
+    leaving.basic_publish("", "nowhere", bytes(100_000))
+    leaving.queue_declare("q", passive=True)
+    before = scrape(case)
+    leaving.queue_delete("q")
+    leaving.connection.close()
+    case.ctl("reset_node_auth_attempt_metrics", node=0)
+    after = scrape(case)
+    equal([name for name, value in before.items() if name.partition("{")[0].endswith("_total") and after.get(name, value) < value], [])
+
+
 def test_all_that_the_command_line_prints_is_served(case: Case) -> None:
     page = get(case, "")[1]
     types = [line for line in case.ctl("metrics").splitlines() if line.startswith("# TYPE")]

@@ -3,19 +3,22 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use warren_broker::connections::TrafficTotals;
 use warren_broker::{Broker, ChannelStats, Connection};
 use warren_management::Pid;
 use warren_management::metrics::page::{Column, Page, labels};
 
 use crate::selection::Selection;
 
-const BYTES: &[Column<Arc<Connection>>] = &[
-    ("connection_incoming_bytes_total", "Bytes read by open connections.", |c| c.info.traffic.received.load(Relaxed)),
-    ("connection_outgoing_bytes_total", "Bytes written by open connections.", |c| c.info.traffic.sent.load(Relaxed)),
+const BYTES: &[Column<TrafficTotals>] = &[
+    ("connection_incoming_bytes_total", "Bytes read from clients.", |t| t.received),
+    ("connection_outgoing_bytes_total", "Bytes written to clients.", |t| t.sent),
+];
+const PACKETS: &[Column<TrafficTotals>] = &[
+    ("connection_incoming_packets_total", "Reads from clients.", |t| t.reads),
+    ("connection_outgoing_packets_total", "Writes to clients.", |t| t.writes),
 ];
 const CONNECTIONS: &[Column<Arc<Connection>>] = &[
-    ("connection_incoming_packets_total", "Reads by open connections.", |c| c.info.traffic.reads.load(Relaxed)),
-    ("connection_outgoing_packets_total", "Writes by open connections.", |c| c.info.traffic.writes.load(Relaxed)),
     ("connection_pending_packets", "Bytes that wait to be written.", |c| c.info.traffic.pending.load(Relaxed)),
     ("connection_channels", "Open channels.", |c| c.channel_count() as u64),
 ];
@@ -52,7 +55,14 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker) {
     let label = |name, id| selection.labels(&[(name, &pid(broker, id))]);
     let open = broker.connections().list().into_iter().filter(|c| selection.has_vhost(&c.info.vhost));
     let connections: Vec<_> = open.map(|connection| (label("connection", connection.id), connection)).collect();
-    selection.write(page, "connection_coarse_metrics", BYTES, &connections);
+    // The aggregate includes closed connections, so that it never falls.
+    let traffic = if selection.is_aggregated() {
+        vec![(String::new(), broker.connections().traffic())]
+    } else {
+        connections.iter().map(|(of, c)| (of.clone(), TrafficTotals::default().plus(&c.info.traffic))).collect()
+    };
+    selection.write(page, "connection_coarse_metrics", BYTES, &traffic);
+    selection.write(page, "connection_metrics", PACKETS, &traffic);
     selection.write(page, "connection_metrics", CONNECTIONS, &connections);
 
     let channels: Vec<_> = connections.iter().flat_map(|(_, connection)| connection.channels()).collect();

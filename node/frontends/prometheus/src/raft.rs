@@ -1,5 +1,8 @@
 //! Terms, log positions and commit latency of this node's Raft members.
 
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
 use warren_broker::Broker;
 use warren_management::metrics::Database;
 use warren_management::metrics::page::{Column, Page, Row, labels};
@@ -11,6 +14,8 @@ use crate::queues::{labelled, labels_of};
 use crate::selection::{Registry, Selection};
 
 const LATENCY: &str = "Last time from append to commit on the leader, or the wait so far if that is longer.";
+const TERMS: &str = "raft_term_total";
+const TERMS_HELP: &str = "Terms of queues.";
 
 const COLUMNS: &[Column<GroupStatus>] = &[
     ("raft_term", "Current term.", |g| g.term),
@@ -24,7 +29,7 @@ const COLUMNS: &[Column<GroupStatus>] = &[
 
 /// The names of RabbitMQ 4.1 and earlier, which cover queues only. Dashboards of that time are still in use.
 const OLD_COLUMNS: &[Column<GroupStatus>] = &[
-    ("raft_term_total", "Terms of queues.", |g| g.term),
+    (TERMS, TERMS_HELP, |g| g.term),
     ("raft_log_commit_index", "Committed entries of queues.", |g| g.commit),
     ("raft_log_last_applied_index", "Applied entries of queues.", |g| g.applied),
     ("raft_log_last_written_index", "Written entries of queues.", |g| g.last_written),
@@ -35,6 +40,34 @@ const USAGE: &[Column<(u64, u64)>] = &[
     ("raft_live_bytes", "Bodies that the queue's log must keep.", |(live, _)| *live),
     ("raft_log_bytes", "What the queue's log stores, consumed messages included.", |(_, stored)| *stored),
 ];
+
+/// The terms that scrapes have seen, from which their sum goes on when a queue or its member here is gone.
+#[derive(Default)]
+struct Terms {
+    /// The highest term of each queue that still exists. Its member may return, and must not count twice then.
+    highest: BTreeMap<GroupId, u64>,
+    of_deleted: u64,
+}
+
+impl Terms {
+    fn sum(&mut self, current: impl Iterator<Item = (GroupId, u64)>, exists: impl Fn(GroupId) -> bool) -> u64 {
+        for (group, term) in current.filter(|(group, _)| exists(*group)) {
+            let highest = self.highest.entry(group).or_default();
+            *highest = term.max(*highest);
+        }
+        self.of_deleted += self.highest.extract_if(.., |group, _| !exists(*group)).map(|(_, term)| term).sum::<u64>();
+        self.of_deleted + self.highest.values().sum::<u64>()
+    }
+}
+
+fn write_sum_of_terms(page: &mut Page, broker: &Broker, rows: &[Row<GroupStatus>]) {
+    let service = broker.service::<Mutex<Terms>>();
+    let mut terms = service.lock();
+    // Load the view under the lock, or a concurrent scrape's older view could bring a deleted queue back.
+    let view = broker.metadata().projections().load();
+    let current = rows.iter().map(|(_, status)| (status.group, status.term));
+    page.single(TERMS, TERMS_HELP, terms.sum(current, |group| view.queue_of_group(group).is_some()));
+}
 
 /// What only their shards know of the selected queues' members. Empty for sums.
 #[derive(Default)]
@@ -70,6 +103,10 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, databases:
         .queues()
         .filter_map(|queue| labels_of(selection, queue).zip(broker.queues().status(queue.group)))
         .collect();
+    if selection.is_aggregated() {
+        // The page keeps only the first metric of a name, so this takes the place of the plain sum.
+        write_sum_of_terms(page, broker, &rows);
+    }
     selection.write(page, "ra_metrics", OLD_COLUMNS, &rows);
     if selection.is_aggregated() {
         rows.clear();
@@ -98,4 +135,22 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, databases:
         logs::write_histograms(page, databases);
     }
     page.prefix = prefix;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sum_of_terms_neither_falls_nor_jumps_when_members_come_and_go() {
+        let mut terms = Terms::default();
+        let mut sum = |current: &[(u64, u64)], deleted: u64| {
+            terms.sum(current.iter().map(|(group, term)| (GroupId(*group), *term)), |group| group != GroupId(deleted))
+        };
+        assert_eq!(sum(&[(1, 3), (2, 4)], 0), 7);
+        assert_eq!(sum(&[(2, 4)], 0), 7);
+        assert_eq!(sum(&[(1, 5), (2, 4)], 0), 9);
+        assert_eq!(sum(&[(1, 5), (2, 4)], 2), 9);
+        assert_eq!(sum(&[(1, 6)], 2), 10);
+    }
 }

@@ -1,11 +1,17 @@
 //! This node's counts of authentication attempts.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::stats::Protocol;
+
+/// The successful and the failed logins of each of [`Protocol::ALL`] at the last reset. The counters themselves go on,
+/// because Prometheus would take their fall for a restart.
+#[derive(Default)]
+struct Baseline([[AtomicU64; 2]; Protocol::ALL.len()]);
 
 fn view(protocol: &str, succeeded: u64, failed: u64) -> Value {
     json!({
@@ -17,11 +23,12 @@ fn view(protocol: &str, succeeded: u64, failed: u64) -> Value {
 /// One row for each protocol.
 pub fn by_protocol(broker: &Broker) -> Vec<Value> {
     let mut totals: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for protocol in Protocol::ALL {
+    let baseline = broker.service::<Baseline>();
+    for (protocol, [succeeded, failed]) in Protocol::ALL.into_iter().zip(&baseline.0) {
         let stats = broker.stats().protocol(protocol);
         let total = totals.entry(protocol.family()).or_default();
-        total.0 += stats.logins_succeeded.load(Relaxed);
-        total.1 += stats.logins_failed.load(Relaxed);
+        total.0 += stats.logins_succeeded.load(Relaxed).saturating_sub(succeeded.load(Relaxed));
+        total.1 += stats.logins_failed.load(Relaxed).saturating_sub(failed.load(Relaxed));
     }
     totals.into_iter().map(|(protocol, (succeeded, failed))| view(protocol, succeeded, failed)).collect()
 }
@@ -37,11 +44,13 @@ pub fn by_source(broker: &Broker) -> Vec<Value> {
     rows.collect()
 }
 
-/// Sets all counts to zero.
+/// Sets the counts of these listings to zero.
 pub fn reset(broker: &Broker) {
-    for stats in Protocol::ALL.map(|protocol| broker.stats().protocol(protocol)) {
-        stats.logins_succeeded.store(0, Relaxed);
-        stats.logins_failed.store(0, Relaxed);
+    let baseline = broker.service::<Baseline>();
+    for (protocol, [succeeded, failed]) in Protocol::ALL.into_iter().zip(&baseline.0) {
+        let stats = broker.stats().protocol(protocol);
+        succeeded.store(stats.logins_succeeded.load(Relaxed), Relaxed);
+        failed.store(stats.logins_failed.load(Relaxed), Relaxed);
     }
     broker.stats().reset_login_sources();
 }
