@@ -45,4 +45,5 @@ pub mod peer;
 pub mod stomp;
 pub mod stream;
 pub mod table;
+mod table_text;
 pub mod test_service;

@@ -53,6 +53,7 @@ mod trace;
 mod two_way;
 mod upgrade;
 mod watchdog;
+mod wills;
 mod workloads;
 mod world;
 mod zones;

@@ -146,6 +146,8 @@ pub enum Script {
     LinkLostInLine,
     /// Devices that return while their wills wait for a paused node keep no other client from connecting
     WillsForSilentNode,
+    /// The wills of a node that crashes or is given up are published once, unless their clients return
+    WillsOfFailedNode,
     /// A scrub has damage repaired while the queue hibernates
     Scrub,
     /// A deleted classic queue passes on its dead letters after a stop or crash of its node, and then leaves the store
@@ -295,6 +297,7 @@ impl Script {
             Script::RepliesToNewQueues => crate::grey::scripts::replies_to_new_queues(&world).await,
             Script::LinkLostInLine => crate::crowd::lose_link_in_line(&world).await,
             Script::WillsForSilentNode => crate::crowd::wills_for_silent_node(&world).await,
+            Script::WillsOfFailedNode => crate::wills::of_failed_node(&world).await,
             Script::CrowdAtStop => crate::crowd::stop(&world).await,
             Script::Crowd => crate::crowd::run(&world).await,
             Script::BusyMetadata => crate::grey::scripts::busy_metadata(&world).await,

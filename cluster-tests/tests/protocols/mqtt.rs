@@ -53,7 +53,7 @@ impl Nodes {
 #[test]
 fn clients_work_on_any_node() {
     let mut nodes = Nodes::start(3, "mqtt.tcp_listen_options.send_timeout = 120s");
-    nodes.pass("connections,sessions,messages,shares,rights,retained,interop,operations", &Value::Null);
+    nodes.pass("connections,sessions,messages,shares,rights,retained,dots,interop,operations", &Value::Null);
     assert!(nodes.cluster.iter().any(|node| node.log().contains(STAR_HINT)));
     let names_origin = |line: &str| line.contains("https://elsewhere.test") && line.contains("web_mqtt.allow_origins");
     assert!((0..nodes.count).any(|index| nodes.cluster[index].log().lines().any(names_origin)));

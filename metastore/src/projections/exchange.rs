@@ -159,7 +159,12 @@ impl ExchangeView {
                 if self.record.kind.is_federation_upstream()
                     && !hop_limit::admits(TableRef::new(&self.record.arguments), headers) => {}
             Table::Fanout(fanout) => fanout.iter().for_each(found),
-            Table::Topic(topic) => keys.iter().for_each(|key| topic.for_each_match(key, found)),
+            Table::Topic(topic) => {
+                keys.iter().for_each(|key| topic.for_each_match(key, found));
+                if let Some(exact_key) = headers.and_then(HeaderLookup::dotted_mqtt_key) {
+                    topic.for_each_mqtt_match(exact_key, found);
+                }
+            }
             Table::Headers(bindings) => bindings.for_each_match(headers, found),
             Table::Selectors(bindings) => bindings.for_each_match(headers, found),
             Table::Balancer(balancer) => balancer.choose(node, keys, headers).into_iter().for_each(found),

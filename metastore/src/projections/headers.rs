@@ -28,6 +28,11 @@ pub trait HeaderLookup {
     fn property(&self, _property: Property) -> Option<ValueRef<'_>> {
         None
     }
+
+    /// The [exact key](warren_proto::mqtt::topic) of an MQTT topic that has a dot within a level.
+    fn dotted_mqtt_key(&self) -> Option<&[u8]> {
+        None
+    }
 }
 
 impl HeaderLookup for PropertiesRef<'_> {
@@ -65,6 +70,10 @@ impl HeaderLookup for Message {
 
     fn property(&self, property: Property) -> Option<ValueRef<'_>> {
         property_value(&self.properties(), property).or_else(|| self.amqp10_property(property))
+    }
+
+    fn dotted_mqtt_key(&self) -> Option<&[u8]> {
+        Message::dotted_mqtt_key(self)
     }
 }
 

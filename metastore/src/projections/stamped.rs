@@ -36,4 +36,8 @@ impl HeaderLookup for StampedHeaders<'_> {
         // The timestamp is only hashed, and milliseconds spread better than seconds.
         if is_stamped { Some(ValueRef::Timestamp(self.now_ms)) } else { own }
     }
+
+    fn dotted_mqtt_key(&self) -> Option<&[u8]> {
+        self.published?.dotted_mqtt_key()
+    }
 }

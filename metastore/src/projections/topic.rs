@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use super::Map;
 use super::destinations::{Destination, Destinations};
+use crate::records::{MqttSession, MqttShare};
 
 /// `#` words that a new binding key may have by default; more are refused with 406.
 pub const MAX_HASH_WORDS: usize = 2;
@@ -247,6 +248,43 @@ impl Topic {
             if let Some(word) = word {
                 open.extend(edges.literal.get(word).map(|child| (&**child, used + 1, hashes)));
                 open.extend(edges.star.as_ref().map(|child| (&**child, used + 1, hashes)));
+            }
+        }
+    }
+
+    /// Calls `found` for the queues of the MQTT subscriptions that match an [exact key](warren_proto::mqtt::topic) only
+    /// because their `*` stands for a whole level, which may have several words. For other bindings it stays one word.
+    pub(super) fn for_each_mqtt_match<'a>(&'a self, exact_key: &[u8], found: &mut impl FnMut(&'a Destination)) {
+        let mut report = |node: &'a Node| {
+            node.here.for_each(&mut |destination| {
+                let is_mqtt = |name: &str| {
+                    [MqttSession::QUEUE_PREFIX, MqttShare::QUEUE_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+                };
+                if matches!(destination, Destination::Queue(queue) if is_mqtt(&queue.name)) {
+                    found(destination);
+                }
+            });
+        };
+
+        let levels = words(exact_key);
+        // Nodes to visit, each with the levels already used, and whether a `*` on the way took several words.
+        let mut open: SmallVec<(&'a Node, usize, bool), 32> = SmallVec::new();
+        open.push((&self.root, 0, false));
+        while let Some((node, used, is_wider)) = open.pop() {
+            if is_wider && used == levels.len() {
+                report(node);
+            }
+            let Some(edges) = &node.edges else { continue };
+            // In an MQTT filter, `#` can only be last.
+            if is_wider && let Some(hash) = &edges.hash {
+                report(hash);
+            }
+            if let Some(level) = levels.get(used) {
+                let mut parts = level.split(|byte| *byte == b'/');
+                let literal =
+                    parts.try_fold(node, |node, word| node.edges.as_ref()?.literal.get(word).map(|child| &**child));
+                open.extend(literal.map(|child| (child, used + 1, is_wider)));
+                open.extend(edges.star.as_ref().map(|child| (&**child, used + 1, is_wider || level.contains(&b'/'))));
             }
         }
     }

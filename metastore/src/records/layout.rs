@@ -45,6 +45,7 @@ const MQTT_SESSIONS: &str = "mqtt_sessions";
 const MQTT_SHARES: &str = "mqtt_shares";
 const MQTT_ASSIGNMENTS: &str = "mqtt_assignments";
 const MQTT_RETAINED: &str = "mqtt_retained";
+const MQTT_WILLS: &str = "mqtt_wills";
 const BACKUP_SCHEDULE: &str = "backup_schedule";
 const MARKS: &str = "marks";
 const RELOCATION: &str = "relocation";
@@ -196,6 +197,10 @@ pub(crate) fn upstream_queue(vhost: &str, exchange: &str, id: u64) -> Path {
 
 pub(crate) fn mqtt_sessions(vhost: &str) -> Path {
     self::vhost(vhost).child(word(MQTT_SESSIONS))
+}
+
+pub(crate) fn mqtt_wills(vhost: &str) -> Path {
+    self::vhost(vhost).child(word(MQTT_WILLS))
 }
 
 pub(crate) fn mqtt_shares(vhost: &str) -> Path {

@@ -1,4 +1,5 @@
-//! Retained MQTT messages, by routing key.
+//! Retained MQTT messages, by the [exact key](warren_proto::mqtt::topic) of their topic. Those of earlier releases are
+//! under their routing key.
 //!
 //! The first levels of a key are directories, named with their dot, so a filter reads only the directories that it can
 //! match. The payload of a leaf is the stored message.

@@ -59,6 +59,10 @@ pub struct MqttSession {
     /// Whether that user's permissions are those in the metadata, which any node can check later.
     #[prost(bool, tag = "14")]
     pub is_internal_user: bool,
+    /// Whether each of its bindings tells the dots of its filter from the slashes. Not so if the session began before
+    /// `warren_0.10.0` was enabled, or was imported.
+    #[prost(bool, tag = "15")]
+    pub has_exact_filters: bool,
 }
 
 /// A session's membership in a shared subscription.
@@ -73,6 +77,9 @@ pub struct MqttShare {
     /// The subscription identifier.
     #[prost(uint32, optional, tag = "3")]
     pub id: Option<u32>,
+    /// Whether a dot in the filter is an ordinary character. Not so if it joined before `warren_0.10.0` was enabled.
+    #[prost(bool, tag = "4")]
+    pub is_exact: bool,
 }
 
 impl Record for MqttSession {
@@ -84,11 +91,14 @@ impl Record for MqttSession {
     }
 
     fn decode(payload: &Payload) -> Result<Self, Invalid> {
-        Ok(stored::decode::<Self, Self>(payload, 14)?.0)
+        Ok(stored::decode::<Self, Self>(payload, 15)?.0)
     }
 }
 
 impl MqttSession {
+    /// How the names of a session's own queues begin.
+    pub const QUEUE_PREFIX: &str = "mqtt-subscription-";
+
     /// The session of a client.
     pub fn get(tree: &Tree, vhost: &str, client_id: &str) -> Result<Option<Stored<Self>>, Invalid> {
         stored::get(tree, &path(vhost, client_id))

@@ -8,8 +8,8 @@ use serde_json::{Map, Value, json};
 
 use super::{
     BackupRun, BackupSchedule, BindingNode, DestinationKind, Exchange, FeatureFlags, GlobalParameter, ImportProgress,
-    LatestJob, MqttSession, Node, NodeMaintenance, OperatorPolicy, Parameter, Permission, Place, Policy, Queue,
-    QueueMark, Record, Relocation, RestoreProgress, ShovelPosition, Standby, StandbyDrill, StandbyHeartbeat,
+    LatestJob, MqttSession, MqttWill, Node, NodeMaintenance, OperatorPolicy, Parameter, Permission, Place, Policy,
+    Queue, QueueMark, Record, Relocation, RestoreProgress, ShovelPosition, Standby, StandbyDrill, StandbyHeartbeat,
     StandbyOrigin, TopicPermission, UpstreamQueue, User, Vhost, binding, described, mqtt_assignment, mqtt_retained,
     mqtt_session, mqtt_takeover, standby,
 };
@@ -55,6 +55,7 @@ const KINDS: &[Kind] = &[
     record::<NodeMaintenance>(named),
     record::<FeatureFlags>(named),
     record::<MqttSession>(session),
+    record::<MqttWill>(will),
     record::<RestoreProgress>(restore),
     record::<Standby>(standby_state),
     record::<StandbyOrigin>(standby_origin),
@@ -177,6 +178,20 @@ fn session(entry: &Entry<'_>) -> Option<Value> {
         "queues": session.queues,
         "user": session.user,
         "is_internal_user": session.is_internal_user,
+        "has_exact_filters": session.has_exact_filters,
+    }))
+}
+
+fn will(entry: &Entry<'_>) -> Option<Value> {
+    let will: MqttWill = entry.decode()?;
+    Some(json!({
+        "client_id": entry.step(0)?,
+        "node": id(will.node),
+        "incarnation": id(will.incarnation),
+        "consumer": id(will.consumer),
+        "message_bytes": will.message.len(),
+        "delay_seconds": will.delay,
+        "internal_user": will.internal_user,
     }))
 }
 
@@ -399,6 +414,7 @@ mod tests {
         for payload in [
             Standby { sealed_urls: secret.into(), ..Standby::default() }.encode(),
             MqttSession { will: secret.into(), ..MqttSession::default() }.encode(),
+            MqttWill { message: secret.into(), ..MqttWill::default() }.encode(),
             Parameter { value: secret.into(), ..Parameter::default() }.encode(),
             Payload { bytes: secret.as_bytes().into(), ..sample(mqtt_retained::KIND) },
         ] {

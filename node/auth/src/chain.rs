@@ -57,6 +57,7 @@ impl Default for Chain {
 }
 
 /// Who decides what a user may do.
+#[derive(Clone)]
 pub enum Authority {
     /// The permissions in the metadata.
     Internal,

@@ -1,12 +1,13 @@
 //! Conversions between AMQP 1.0 values and [field values](crate::table).
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use uuid::Uuid;
 
 use super::composite::Symbol;
 use super::encode::{Encode, write_list, write_map};
 use super::value::{Map, Value};
 use crate::amqp091::ShortStr;
-use crate::table::{FieldTable, FieldValue, ValueRef};
+use crate::table::{FieldTable, FieldValue, TableRef, ValueRef};
 
 /// A longer long string is converted to binary without being inspected.
 const MAX_TEXT: usize = 4096;
@@ -58,6 +59,60 @@ impl<'a> Value<'a> {
             scalar => scalar.as_field_ref()?.to_value().ok(),
         }
     }
+
+    /// A [checked](Self::check) value as a message's header. What field tables have no type for becomes text, and a
+    /// described value loses its descriptor.
+    pub(crate) fn to_header(self) -> FieldValue {
+        match self {
+            Value::List(list) => FieldValue::Array(list.iter().map(Value::to_header).collect()),
+            Value::Array(array) => FieldValue::Array(array.iter().map(Value::to_header).collect()),
+            Value::Map(map) => {
+                FieldValue::Table(map.iter().map(|(key, value)| (key.to_name(), value.to_header())).collect())
+            }
+            Value::Described(mut bytes) => {
+                let content = Value::read(&mut bytes).and_then(|_descriptor| Value::read(&mut bytes));
+                content.map_or(FieldValue::Void, Value::to_header)
+            }
+            Value::Uuid(id) => FieldValue::text(Uuid::from_bytes(id).urn().to_string()),
+            Value::Ulong(number) if i64::try_from(number).is_err() => FieldValue::text(number.to_string()),
+            Value::Timestamp(ms @ ..0) => FieldValue::text(ms.div_euclid(1000).to_string()),
+            Value::Opaque(code, bytes) => opaque_text(code, bytes)
+                .map_or_else(|| FieldValue::ByteArray(Bytes::copy_from_slice(bytes)), FieldValue::text),
+            scalar => scalar.to_field(Unrepresentable::Skip).unwrap_or(FieldValue::Void),
+        }
+    }
+
+    /// The key of a map as the name of a field.
+    fn to_name(self) -> ShortStr {
+        if let Some(name) = self.as_str() {
+            return ShortStr::truncated(name);
+        }
+        let encoded = FieldTable::new().with("", self.to_header()).to_bytes();
+        TableRef::new(&encoded).get("").map(|key| ShortStr::truncated(&key.to_text())).unwrap_or_default()
+    }
+}
+
+/// The text of a char, or of a finite decimal in IEEE 754's encoding with a binary integer, such as `150e-2`.
+fn opaque_text(code: u8, bytes: &[u8]) -> Option<String> {
+    let bits = bytes.iter().fold(0_u128, |bits, byte| bits << 8 | u128::from(*byte));
+    let (width, exponent_width, bias): (u32, u32, i32) = match code {
+        0x73 => return char::from_u32(bits as u32).map(String::from),
+        0x74 => (32, 8, 101),
+        0x84 => (64, 10, 398),
+        0x94 => (128, 14, 6176),
+        _ => return None,
+    };
+    let field = |from: u32, length: u32| bits >> from & ((1_u128 << length) - 1);
+
+    // Two set bits behind the sign move the exponent by two bits, and put 100 before the stored digits.
+    let digits_width = width - 1 - exponent_width;
+    let (exponent, digits) = match field(width - 5, 4) {
+        0b1111 => return None,
+        0b1100.. => (field(digits_width - 2, exponent_width), 1 << digits_width | field(0, digits_width - 2)),
+        _ => (field(digits_width, exponent_width), field(0, digits_width)),
+    };
+    let sign = if field(width - 1, 1) == 1 { "-" } else { "" };
+    Some(format!("{sign}{digits}e{}", exponent as i32 - bias))
 }
 
 impl Map<'_> {

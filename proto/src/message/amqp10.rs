@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::head::{DEAD_LETTERED, DURABLE, Fields, PROTOCOL_AMQP10};
 use super::{Content, Format, Message};
-use crate::amqp10::{Encode, Encoded, Header, Sections, Symbol, Unrepresentable, Value, descriptor, write_descriptor};
+use crate::amqp10::{Encode, Encoded, Header, Sections, Symbol, Value, descriptor, write_descriptor};
 use crate::amqp091::Property;
 use crate::table::ValueRef;
 
@@ -65,7 +65,7 @@ impl Message {
         });
         let Some(mut sections) = self.sections() else {
             let short = added.filter(|(name, _)| u8::try_from(name.len()).is_ok());
-            let headers = short.filter_map(|(name, value)| Some((name, value.to_field(Unrepresentable::Skip)?)));
+            let headers = short.map(|(name, value)| (name, value.to_header()));
             return self.with_headers(&headers.collect::<Vec<_>>());
         };
         let mut all: Vec<(&str, Value<'_>)> = added.collect();

@@ -1,7 +1,7 @@
 //! Messages published with MQTT.
 //!
 //! Their content is the AMQP 0-9-1 form, which routing, dead-lettering and AMQP consumers read as it is. What that form
-//! cannot hold is in private annotations, so a plain message with QoS 0 or 1 has none.
+//! cannot hold is in private annotations.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::mqtt::properties::{self, Value, id};
 use crate::mqtt::topic::Translation;
 use crate::mqtt::{Properties, Qos};
 use crate::path::encode_segment;
-use crate::table::{FieldTable, FieldValue};
+use crate::table::{FieldTable, FieldValue, ValueRef};
 
 /// The annotation with the encoded [`MqttAttributes`].
 const ATTRIBUTES: &str = "mqtt";
@@ -23,6 +23,10 @@ const ATTRIBUTES: &str = "mqtt";
 const PROPERTIES: &str = "mqtt-properties";
 /// The annotation with the queue of the shared subscription that a message was handed over from.
 const SHARE: &str = "mqtt-share";
+/// The annotation with the [exact key](crate::mqtt::topic) of the topic. It is void if that is the routing key.
+const EXACT_KEY: &str = "mqtt-key";
+/// That annotation when it is void, encoded. Most messages have no other, and are spared a table.
+const PLAIN_KEY_FIELD: &[u8] = b"\x08mqtt-keyV";
 /// The header for the response topic, as a routing key.
 pub(super) const REPLY_TO_TOPIC: &str = "x-reply-to-topic";
 /// The header for correlation data that is no short string.
@@ -81,6 +85,8 @@ pub struct MqttEnvelope<'a> {
     pub properties: Properties<'a>,
     /// A value for the annotation `x-opt-mqtt-client-id`.
     pub client_id: Option<&'a str>,
+    /// Whether the message records which dots of its routing key separate levels.
+    pub is_exact: bool,
 }
 
 impl Message {
@@ -88,8 +94,17 @@ impl Message {
     pub fn from_mqtt(envelope: &MqttEnvelope<'_>, payload: Bytes, now_ms: impl FnOnce() -> u64) -> Self {
         let block = (!envelope.properties.0.is_empty()).then(|| envelope.amqp091_properties().to_bytes());
         let plain = if envelope.attributes.qos == Qos::Zero { PropertiesRef::EMPTY.block() } else { PERSISTENT };
+        let mut table = envelope.annotations(now_ms);
+        let is_dotted = envelope.is_exact && envelope.topic.contains('.');
+        if is_dotted {
+            table.push(EXACT_KEY, &*envelope.translation.exact_key(envelope.topic));
+        }
         let mut annotations = BytesMut::new();
-        envelope.annotations(now_ms).encode_bare(&mut annotations);
+        table.encode_bare(&mut annotations);
+        if envelope.is_exact && !is_dotted {
+            annotations.extend_from_slice(PLAIN_KEY_FIELD);
+        }
+
         let key = envelope.translation.key(envelope.topic);
         let fields = Fields {
             format: Format::Annotated,
@@ -111,6 +126,38 @@ impl Message {
         stored.filter(|_| !self.is_dead_lettered()).unwrap_or(MqttAttributes { qos, ..MqttAttributes::default() })
     }
 
+    /// The [exact key](crate::mqtt::topic) of its topic. `None` if only its routing key is known, because it was
+    /// published with another protocol or by an earlier release, or has got another key since.
+    #[inline]
+    pub fn exact_mqtt_key(&self) -> Option<&[u8]> {
+        let key = self.routing_key();
+        match self.annotations().get(EXACT_KEY)? {
+            ValueRef::LongStr(exact) => {
+                exact.iter().map(|byte| if *byte == b'/' { &b'.' } else { byte }).eq(key).then_some(exact)
+            }
+            _ => (!self.is_dead_lettered()).then_some(key),
+        }
+    }
+
+    /// The exact key if it is known, and otherwise the routing key. A retained message is stored under it.
+    pub fn mqtt_key(&self) -> &str {
+        std::str::from_utf8(self.exact_mqtt_key().unwrap_or(self.routing_key())).unwrap_or_default()
+    }
+
+    /// The exact key if a level of its topic has a dot.
+    #[inline]
+    pub fn dotted_mqtt_key(&self) -> Option<&[u8]> {
+        self.exact_mqtt_key().filter(|exact| *exact != self.routing_key())
+    }
+
+    /// The topic that subscribers get.
+    pub fn mqtt_topic(&self, translation: Translation) -> String {
+        match self.dotted_mqtt_key() {
+            Some(exact) => translation.exact_topic(&String::from_utf8_lossy(exact)),
+            None => translation.topic(&self.routing_key_lossy()),
+        }
+    }
+
     /// The same message with other MQTT attributes.
     pub fn with_mqtt_attributes(&self, attributes: MqttAttributes) -> Self {
         self.with_annotation(ATTRIBUTES, attributes.encode())
@@ -126,12 +173,17 @@ impl Message {
         std::str::from_utf8(self.annotations().get(SHARE)?.as_long_str()?).ok()
     }
 
-    /// A message that is published again must not pass for a duplicate of the original.
+    /// A message that is published again must not pass for a duplicate of the original. Its new key may not come from a
+    /// topic, which only an exact key with dots can show by itself.
     pub(super) fn without_mqtt_attributes(self) -> Self {
-        if self.annotations().get(ATTRIBUTES).is_none() {
+        let has_plain_key = self.annotations().get(EXACT_KEY) == Some(ValueRef::Void);
+        if self.annotations().get(ATTRIBUTES).is_none() && !has_plain_key {
             return self;
         }
         let mut annotations = self.annotations().to_table().unwrap_or_default();
+        if has_plain_key {
+            annotations.remove(EXACT_KEY);
+        }
         annotations.remove(ATTRIBUTES);
         annotations.remove(SHARE);
         self.with_annotations(&annotations)

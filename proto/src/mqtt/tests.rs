@@ -51,6 +51,28 @@ fn patterns_match_as_the_standard_says() {
 }
 
 #[test]
+fn an_exact_key_keeps_the_dots_within_levels() {
+    for (translation, topic, key) in [
+        (Translation::Plain, "a/1.5", "a.1/5"),
+        (Translation::Plain, "spBv1.0/g", "spBv1/0.g"),
+        (Translation::Sparkplug, "spBv1.0/g/10.0.0.1", "spBv1___0.g.10/0/0/1"),
+    ] {
+        assert_eq!((&*translation.exact_key(topic), &*translation.exact_topic(key)), (key, topic));
+        assert_eq!(key.replace('/', "."), translation.key(topic));
+    }
+}
+
+#[test]
+fn a_wildcard_of_a_stored_pattern_covers_a_whole_level() {
+    for pattern in ["a.+.+", "a.1.5.+", "a.+.x.y", "a.1.5.#", "+.+.+.#"] {
+        assert!(topic::may_match(pattern, b"a.1/5.x/y"), "{pattern}");
+    }
+    for pattern in ["a.+", "a.1.+.+", "a.+.x", "a.*.+", "a.+.+.+"] {
+        assert!(!topic::may_match(pattern, b"a.1/5.x/y"), "{pattern}");
+    }
+}
+
+#[test]
 fn keys_translate_to_valid_topics() {
     assert_eq!(Translation::Plain.topic("a.+.#.*"), "a/%2B/%23/*");
     assert_eq!(Translation::Sparkplug.key("spBv1.0/g/n"), "spBv1___0.g.n");

@@ -1,7 +1,10 @@
 //! Topic names and filters (section 4.7), and the routing keys that stand for them.
 //!
-//! A key separates levels with dots, so a dot in a topic separates levels too. A *pattern* is a filter in that
-//! notation. It differs from a binding key in keeping `+`, because `*` is an ordinary character in MQTT.
+//! A routing key separates its words with dots, so `a/1.5` and `a/1/5` both have the key `a.1.5`. A topic's *exact key*
+//! tells them apart: it has a slash for each dot within a level, as in `a.1/5`. Without such dots the two keys are equal.
+//!
+//! A *pattern* is a filter in either notation. It differs from a binding key in keeping `+`, because `*` is an ordinary
+//! character in MQTT.
 
 /// The prefix of a shared subscription (section 4.8.2).
 pub const SHARE: &str = "$share/";
@@ -22,14 +25,45 @@ pub fn is_filter(filter: &str) -> bool {
     !filter.is_empty() && filter.rsplit('/').enumerate().all(valid)
 }
 
-/// The number of level separators.
+/// The number of separators in its routing key.
 pub fn depth(topic: &str) -> usize {
     topic.bytes().filter(|byte| matches!(byte, b'/' | b'.')).count()
 }
 
-/// Whether a pattern matches a key. A leading wildcard does not match a leading `$`.
+/// Whether a pattern matches a key of the same notation. A leading wildcard does not match a leading `$`.
 pub fn matches(pattern: &str, key: &[u8]) -> bool {
-    !(key.starts_with(b"$") && pattern.starts_with(['+', '#'])) && matches_levels(pattern, key, |level| level == b"+")
+    !is_hidden(pattern, key) && matches_levels(pattern, key, |level| level == b"+")
+}
+
+/// Whether a pattern of routing keys stands for any filter that matches an exact key.
+pub fn may_match(pattern: &str, exact_key: &[u8]) -> bool {
+    !is_hidden(pattern, exact_key) && matches_words(pattern, exact_key, |word| word == b"+")
+}
+
+/// Whether a topic exchange routes an exact key by the binding of a pattern of routing keys. True whenever
+/// [`may_match`] is.
+pub fn routes_exact(pattern: &str, exact_key: &[u8]) -> bool {
+    matches_words(pattern, exact_key, |word| word == b"+" || word == b"*")
+}
+
+fn is_hidden(pattern: &str, key: &[u8]) -> bool {
+    key.starts_with(b"$") && pattern.starts_with(['+', '#'])
+}
+
+/// Each level of the key takes one wildcard of the pattern, or all its words literally.
+fn matches_words(pattern: &str, exact_key: &[u8], is_wildcard: impl Fn(&[u8]) -> bool) -> bool {
+    let mut words = pattern.as_bytes().split(|byte| *byte == b'.').peekable();
+    for level in exact_key.split(|byte| *byte == b'.') {
+        if words.next_if_eq(&&b"#"[..]).is_some() {
+            return true;
+        }
+        let is_covered = words.next_if(|word| is_wildcard(word)).is_some()
+            || level.split(|byte| *byte == b'/').all(|part| words.next() == Some(part));
+        if !is_covered {
+            return false;
+        }
+    }
+    words.next().is_none_or(|word| word == b"#")
 }
 
 /// Whether a topic exchange routes the key by the pattern's binding. True whenever [`matches()`] is.
@@ -53,7 +87,7 @@ fn matches_levels(pattern: &str, key: &[u8], is_wildcard: impl Fn(&[u8]) -> bool
 /// Translates between topics and routing keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Translation {
-    /// Slashes and dots change places.
+    /// Slashes become dots.
     #[default]
     Plain,
     /// The dot of a Sparkplug namespace such as `spBv1.0` survives as `___`.
@@ -69,7 +103,23 @@ impl Translation {
         }
     }
 
-    /// The topic of a key. Characters that a topic must not contain are percent-encoded.
+    /// The exact key of a topic, or the exact pattern of a filter.
+    pub fn exact_key(self, topic: &str) -> String {
+        match self.namespace(topic, ".", '/') {
+            Some((major, rest)) => format!("{major}___{}", swap_separators(rest)),
+            None => swap_separators(topic),
+        }
+    }
+
+    /// The topic of an exact key.
+    pub fn exact_topic(self, key: &str) -> String {
+        match self.namespace(key, "___", '.') {
+            Some((major, rest)) => format!("{major}.{}", swap_separators(rest)),
+            None => swap_separators(key),
+        }
+    }
+
+    /// The topic of a routing key. Characters that a topic must not contain are percent-encoded.
     pub fn topic(self, key: &str) -> String {
         let topic = match self.namespace(key, "___", '.') {
             Some((major, rest)) => format!("{major}.{}", rest.replace('.', "/")),
@@ -91,4 +141,13 @@ impl Translation {
         let is_number = |text: &str| text.parse::<u32>().is_ok();
         (is_number(major) && is_number(after.split_once(separator)?.0)).then_some((before, after))
     }
+}
+
+fn swap_separators(text: &str) -> String {
+    let swap = |character| match character {
+        '/' => '.',
+        '.' => '/',
+        other => other,
+    };
+    text.chars().map(swap).collect()
 }

@@ -55,14 +55,17 @@ fn short(name: &'static str, value: &[u8]) -> Result<ShortStr, InvalidHeader> {
     ShortStr::from_raw(Bytes::copy_from_slice(value)).map_err(|_| InvalidHeader { name, expected: "at most 255 bytes" })
 }
 
-/// Writes the properties of a MESSAGE, and those entries of its table that are strings or integers.
+/// Writes the properties of a MESSAGE, and the entries of its table as text.
 pub fn write_headers(properties: &PropertiesRef<'_>, frame: &mut FrameWriter<'_>) {
     let fields = properties.headers().into_iter().flat_map(|table| table.fields()).map_while(Result::ok);
     for (name, value) in fields.filter(|(name, _)| !is_reserved(name)) {
-        if let Some(text) = value.as_long_str() {
+        // A string stays as a STOMP publisher may have sent it, also if it is not UTF-8.
+        if let Some(text) = value.as_long_str().filter(|text| !text.contains(&0)) {
             frame.header(name, text);
         } else if let Some(number) = value.as_int() {
             frame.number(name, number);
+        } else {
+            frame.header(name, value.to_text().as_bytes());
         }
     }
     for (name, value) in TEXTS.iter().filter_map(|(name, property)| Some((name, properties.bytes(*property)?))) {

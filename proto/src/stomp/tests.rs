@@ -91,7 +91,7 @@ fn a_publishers_headers_cannot_forge_a_frame() {
     let mut writer = FrameWriter::new(&mut out, "MESSAGE");
     properties::write_headers(&PropertiesRef::parse(&block).unwrap(), &mut writer);
     writer.body(b"hi");
-    assert_eq!(out, "MESSAGE\nb:\\n\\n\ncontent-length:2\n\nhi\0");
+    assert_eq!(out, "MESSAGE\na:AA==\nb:\\n\\n\ncontent-length:2\n\nhi\0");
 }
 
 #[test]

@@ -61,7 +61,7 @@ pub async fn start_wills(world: &Rc<World>, topic: &str) {
                 other => other.map(|_| PublishResult::Confirmed),
             };
             world.sleep(500..600).await;
-            // A node that crashes loses its clients' wills, and a connection that breaks may lose its DISCONNECT.
+            // A connection that breaks may lose its DISCONNECT, and a node that fails may lose a will that it is sending.
             if let Some(outcome) = outcome.ok().filter(|_| world.was_calm(node, NEEDS, began)) {
                 ledger.resolve(id, outcome);
             }

@@ -14,6 +14,7 @@ import rstream
 from amqp10.raw import AMQP, SASL, Pair, Raw
 from harness.api import expect
 from harness.wait import eventually
+from mqtt import raw as mqtt
 from paho.mqtt import publish
 from proton import symbol
 from scenario import HOST, Scenario, collect, run
@@ -158,6 +159,11 @@ def expiry(s: Scenario, p: Provider) -> None:
     lasting, brief = p.token(scope=scope), p.token(scope=scope, exp=time.time() + 6)
     jobs(s, brief, {"action": "delete", "rate": 1})
     idle, idle10, renewed = login(s, brief), open_amqp10(s, brief), login(s, brief)
+    channel.queue_bind(channel.queue_declare("wills", durable=True).method.queue, "amq.topic", "gone")
+    device = mqtt.Raw(s.options.mqtt, 4)
+    fields = b"".join(map(mqtt.text, ["pump", "gone", "", "app", brief]))
+    device.send(mqtt.packet(0x10, mqtt.text("MQTT") + b"\4\xc6\0\0" + fields))
+    s.equal("a device with a will connects", device.connack(), 0)
     environment = client.Environment(f"amqp://127.0.0.1:{s.ports[0]}", oauth2_options=client.OAuth2Options(brief))
     renewed10 = environment.connection()
     renewed10.dial()
@@ -165,6 +171,8 @@ def expiry(s: Scenario, p: Provider) -> None:
     renewed.update_secret(lasting, "refresh")
     refused(s, "an idle connection after expiry", 320, idle.sleep, 30)
     s.equal("also over AMQP 1.0", idle10.condition("close"), "unauthorized-access")
+    device.closed()
+    s.check("the device's will is published", eventually(lambda: channel.basic_get("wills")[0], 30))
     s.check("a job ends with its token", eventually(lambda: "has expired" in str(jobs(s, lasting)), 30))
     renewed.channel().queue_declare("later", durable=True)
     s.equal("refreshed connections live on", renewed10.management().queue_info("later").name, "later")

@@ -133,13 +133,20 @@ def dead_letter_has_no_ttl(member: Member) -> bool:
 @member_rule("Headers across protocols")
 def further_header(member: Member) -> bool:
     is_header = member.is_at(r"(UserProperty|annotations|reply)\.(h|i|x-h|x-opt-h|x-correlation-id|x-message-id|x-reply-to-topic)")
-    is_death = member.is_at(r"UserProperty\.x-(first|last)-death-\w+")
-    return member.steps[-1].method.endswith(".receive") and (is_header or is_death) and member.rabbitmq == ABSENT
+    is_death = member.is_at(r"UserProperty\.x-(first|last)-death-\w+|(UserProperty|reply)\.(x-death|x-opt-deaths)")
+    is_kept = member.is_at(r"annotations\.x-basic-(headers|cluster-id)")
+    return member.steps[-1].method.endswith(".receive") and (is_header or is_death or is_kept) and member.rabbitmq == ABSENT
 
 
 @member_rule("Headers across protocols")
 def further_header_from_a_stream(member: Member) -> bool:
-    return member.is_at(r"consumer stream.*\.(x-opt-deaths|x-reply-to-topic)") and member.rabbitmq == ABSENT
+    return member.is_at(r"consumer stream.*\.(x-opt-deaths|x-reply-to-topic|headers\.[hi]|cluster_id)") and member.rabbitmq == ABSENT
+
+
+@member_rule("Headers across protocols")
+def byte_array_from_a_stream(member: Member) -> bool:
+    is_bytes = isinstance(member.warren, tuple) and member.warren[0] == "x"
+    return member.is_at(r"consumer stream.*\.headers\.[\w-]+") and is_bytes and member.rabbitmq == ("S", member.warren[1])
 
 
 @member_rule("Headers across protocols")

@@ -271,7 +271,8 @@ def sessions(node: Node, count: int, padding: str) -> Steps:
 
     def end() -> None:
         for client_id in made:
-            client = connect_mqtt(node, client_id)
+            # A clean start would publish the will, and retain it.
+            client = connect_mqtt(node, client_id, clean=False)
             client.disconnect()
         made.clear()
 

@@ -35,7 +35,7 @@ def test_amqp_0_9_1_answers_a_request(case: Case) -> None:
     case.channel.basic_publish("amq.topic", "re.+", "answer", reply)
     message = client.get()
     equal((message.topic, message.qos, message.properties.CorrelationData), ("re/%2B", 1, b"7"))
-    equal(message.properties.UserProperty, [("n", "5"), ("b", "true")])
+    equal(message.properties.UserProperty, [("n", "5"), ("b", "true"), ("list", "[1]")])
 
 
 def test_amqp_1_0_answers_a_request(case: Case) -> None:

@@ -83,3 +83,17 @@ def test_a_qos_0_subscriber_misses_no_update_while_its_replay_waits(case: Case) 
         publisher.expect(PUBACK)
     state = dict(iter(lambda: subscriber.message()[:2], ("t/end", b"new")))
     equal([topic for topic in topics if state[topic] != b"new"], [])
+
+
+def test_one_beyond_a_limit_is_refused_and_the_old_one_stays(case: Case) -> None:
+    publisher, live, large = case.raw(), case.raw(node=0), bytes(1_100_000)
+    failures = case.metric("warren_mqtt_retain_failures_total")
+    live.subscribe("t", options=0)
+    for packet_id, (payload, qos) in enumerate([(b"old", 1), (large, 1), (large, 0), (b"end", 0)], 1):
+        publisher.publish("t", payload, qos, packet_id, retain=payload != b"end")
+    equal([publisher.expect(PUBACK) for _ in range(2)], [b"\0\1", b"\0\2\x97"])
+    equal([len(live.message().payload) for _ in range(3)], [3, len(large), 3])
+    equal(case.metric("warren_mqtt_retain_failures_total") - failures, 2)
+
+    live.subscribe("t", options=0)
+    equal(live.message().payload, b"old")

@@ -47,6 +47,12 @@ def test_cancelling_a_delayed_will_takes_the_right_to_publish_it(case: Case) -> 
     case.raw("device", user=writer)
 
 
+def test_a_takeover_cannot_cancel_a_delayed_will_without_that_right(case: Case) -> None:
+    device = case.session("device", will={"WillDelayInterval": 600})
+    case.session("device", user=visitor(case, "silent"), reason=0x87)
+    device.ping()
+
+
 def confined(case: Case, name: str, topics: str) -> str:
     user = visitor(case, name, configure=".*", write=".*", read=".*")
     confine(case, name, topics)

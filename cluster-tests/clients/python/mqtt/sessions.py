@@ -1,5 +1,6 @@
 """Sessions, takeovers and wills."""
 
+import itertools
 import select
 
 from mqtt.case import Case, becomes, equal
@@ -146,11 +147,22 @@ def test_a_will_waits_for_its_delay_or_the_end_of_the_session(case: Case) -> Non
     equal((retained.topic, retained.retain), ("will/delay", True))
 
 
-def test_a_takeover_publishes_the_will_unless_the_successor_delays_its_own(case: Case) -> None:
-    observer = case.paho(node=0)
-    observer.subscribe("will/+", 0)
-    for client_id, clean, delay in [("a", True, 30), ("b", False, 30), ("c", True, 0), ("d", False, 0)]:
-        old = case.session(client_id, 0, will={"WillDelayInterval": 30})
-        case.raw(client_id, 2, clean=clean, will={"WillDelayInterval": delay})
+def test_a_takeover_publishes_the_will_unless_it_resumes_the_session_within_the_delay(case: Case) -> None:
+    observer, expected = case.raw(node=0), []
+    observer.subscribe("will/+", options=0)
+    for number, (delay, expiry, clean, own_delay) in enumerate(itertools.product([0, 30], [0, 600], [True, False], [0, 30])):
+        old = case.session(str(number), 0, expiry, will={"WillDelayInterval": delay})
+        case.raw(str(number), 2, clean=clean, will={"WillDelayInterval": own_delay}).disconnect()
         old.closed(0x8E)
-    equal(observer.payloads(3), ["a", "c", "d"])
+        expected += [f"will/{number}"] * (clean or not delay or not expiry)
+    observer.publish("will/end")
+    equal(list(iter(lambda: observer.message().topic, "will/end")), expected)
+
+
+def test_a_clean_start_publishes_a_will_that_waits_for_its_delay(case: Case) -> None:
+    observer, device = case.raw(node=0), case.session("device", will={"WillDelayInterval": 600})
+    observer.subscribe("will/+", options=0)
+    device.send(b"\xe0\1\4")
+    device.closed()
+    case.raw("device", 2).publish("will/device", b"online")
+    equal([observer.message().payload for _ in range(2)], [b"device", b"online"])

@@ -53,8 +53,7 @@ def test_limits_are_announced_and_enforced(case: Case) -> None:
 
 def test_messages_are_translated_annotated_and_retained_within_the_limit(case: Case) -> None:
     client = case.paho("c")
-    for topic in ["spBv1.0/a", "spBv1.0/b"]:
-        client.publish(topic, retain=True)
+    equal([client.publish(topic, retain=True) for topic in ["spBv1.0/a", "spBv1.0/b"]], [0x10, 0x97])
     equal(retained(client, "+/+"), ["spBv1.0/a"])
     client.publish("a/b")
     equal(client.get().properties.UserProperty, [("x-opt-mqtt-client-id", "c")])

@@ -104,7 +104,7 @@ def test_clean_clients_work_without_a_majority(case: Case) -> None:
     equal(case.session("persistent", 0).present, False)
 
 
-def test_a_crash_loses_only_the_wills_of_open_connections(case: Case) -> None:
+def test_a_crash_loses_no_wills(case: Case) -> None:
     """It kills a node, so it comes last."""
     observers = {qos: case.paho() for qos in [1, 2]}
     for qos, observer in observers.items():
@@ -123,6 +123,7 @@ def test_a_crash_loses_only_the_wills_of_open_connections(case: Case) -> None:
     while case.metric("warren_mqtt_sessions") > sessions:
         assert time.monotonic() < deadline, "the will is still stored"
         time.sleep(1)
+    equal(observers[2].payloads(1), ["connected"])
     case.paho().publish("will/end", "end")
-    assert list(iter(lambda: observers[1].get().payload, b"end")) in ([], [b"delayed"])
+    assert sorted(iter(lambda: observers[1].get().payload, b"end")) in ([b"connected"], [b"connected", b"delayed"])
     equal(observers[2].payloads(1), ["end"])

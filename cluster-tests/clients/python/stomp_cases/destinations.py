@@ -114,7 +114,7 @@ def test_headers_are_properties_in_both_directions(case: Case) -> None:
     client.subscribe("/queue/q")
     got = client.get().headers
     equal([got[name.replace("_", "-")] for name in sent], [str(value) for value in sent.values()])
-    equal((got["count"], "table" in got), ("7", False))
+    equal((got["count"], got["table"]), ("7", '{"a":1}'))
 
 
 def test_headers_are_the_arguments_of_a_queue(case: Case) -> None:

@@ -36,6 +36,8 @@ pub struct Principal {
     lag: Option<Arc<BackendLag>>,
     /// Set once it reads a queue to which its access depends on the queue's bindings.
     watches_bindings: AtomicBool,
+    /// Whether its rights outlast its token.
+    ignores_expiry: bool,
 }
 
 impl fmt::Debug for Principal {
@@ -58,6 +60,26 @@ impl Principal {
             verdicts: Verdicts::default(),
             rechecks: Mutex::default(),
             watches_bindings: AtomicBool::new(false),
+            ignores_expiry: false,
+        })
+    }
+
+    /// The same login with the rights that it had before its token expired. It is for an MQTT will, which the client
+    /// sent while the token was valid.
+    pub fn without_expiry(&self) -> Arc<Self> {
+        Arc::new(Principal {
+            name: Arc::clone(&self.name),
+            tags: self.tags.clone(),
+            lag: self.lag.clone(),
+            authority: self.authority.clone(),
+            has_record: self.has_record,
+            token: ArcSwapOption::new(self.token.load_full()),
+            refreshes: AtomicU64::new(0),
+            client: self.client.clone(),
+            verdicts: Verdicts::default(),
+            rechecks: Mutex::default(),
+            watches_bindings: AtomicBool::new(false),
+            ignores_expiry: true,
         })
     }
 
@@ -234,7 +256,7 @@ impl Principal {
 
     /// Asks the authority, without waiting. `internal` gives the metadata's decision.
     fn decide(&self, vhost: &str, question: Question<'_>, internal: impl FnOnce() -> bool) -> Decision {
-        if self.time_left() == Some(Duration::ZERO) {
+        if self.time_left() == Some(Duration::ZERO) && !self.ignores_expiry {
             return Decision::Known(false);
         }
         match &self.authority {

@@ -7,8 +7,9 @@ use warren_broker::clock::now_ms;
 use warren_proto::egress::{Egress, FrameSink, SHARE_BODY_ABOVE};
 use warren_proto::message::{Message, MqttAttributes};
 use warren_proto::mqtt::properties::{self, Value, id};
-use warren_proto::mqtt::{Properties, Publish, Qos, Version, topic, write};
+use warren_proto::mqtt::{Properties, Publish, Qos, Version, write};
 
+use crate::filter::Keys;
 use crate::settings::Settings;
 use crate::subscriptions::Subscription;
 
@@ -63,9 +64,8 @@ impl Template {
         version: Version,
         settings: &Settings,
     ) -> Result<Self, Unsendable> {
-        let key = message.routing_key_lossy();
         let attributes = message.mqtt_attributes();
-        let topic = settings.translation.topic(&key);
+        let topic = message.mqtt_topic(settings.translation);
         if topic.is_empty() || topic.len() > usize::from(u16::MAX) {
             return Err(Unsendable::Unfit);
         }
@@ -81,8 +81,8 @@ impl Template {
 
         let mut routing = routing.peekable();
         let mut granted = routing.peek().is_none().then_some(default_qos);
-        let matches = |pattern: &str| topic::matches(&settings.standard_pattern(pattern), message.routing_key());
-        for subscription in routing.filter(|subscription| matches(&subscription.pattern)) {
+        let keys = Keys::of(message);
+        for subscription in routing.filter(|subscription| subscription.filter.matches(keys, settings)) {
             granted = granted.max(Some(subscription.options.qos));
             retain |= attributes.retain && subscription.options.retain_as_published && version == Version::V5;
             subscription

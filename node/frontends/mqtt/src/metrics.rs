@@ -37,6 +37,16 @@ pub fn metrics(broker: &Broker) -> Vec<MetricFamily> {
             "Long-absent MQTT sessions ended for lack of room.",
             stats.evicted_sessions.load(Relaxed),
         ),
+        (
+            "warren_mqtt_retain_failures_total",
+            "MQTT publishes and wills that were not retained although they asked for it.",
+            stats.not_retained.load(Relaxed),
+        ),
+        (
+            "warren_mqtt_orphaned_wills_total",
+            "Wills published for the clients of a node that failed.",
+            stats.orphaned_wills.load(Relaxed),
+        ),
         ("warren_mqtt_sessions", "Stored MQTT sessions in the cluster.", sessions),
         ("warren_mqtt_shared_groups", "Shared subscriptions in the cluster.", shares),
         ("warren_mqtt_retained_messages", "Retained messages in the cluster.", messages),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::Either;
+use warren_broker::feature_flags::Release;
 use warren_broker::metadata::PerVhost;
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
@@ -18,7 +19,7 @@ use crate::settings::Settings;
 use crate::transport::{OPTIONS, endpoint};
 use crate::warnings::Warnings;
 use crate::writes::Writes;
-use crate::{connection, eviction, sweeper};
+use crate::{connection, eviction, orphaned_wills, sweeper};
 
 /// The MQTT frontend of a node.
 pub struct Mqtt {
@@ -34,7 +35,8 @@ pub struct Mqtt {
 }
 
 impl Mqtt {
-    /// Starts the tasks that end sessions and expire retained messages. They end when the frontend is dropped.
+    /// Starts the tasks that end sessions, publish wills and expire retained messages. They end when the frontend is
+    /// dropped.
     pub fn start(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
         let limits = [settings.max_connections, settings.websocket.max_connections];
         let [connections, websockets] = limits.map(Slots::new);
@@ -50,6 +52,7 @@ impl Mqtt {
             tasks: Default::default(),
         });
         mqtt.tasks.spawn("mqtt sweeper", Arc::downgrade(&mqtt), sweeper::run);
+        mqtt.tasks.spawn("mqtt wills", Arc::downgrade(&mqtt), orphaned_wills::run);
         if let Some(retention) = mqtt.settings.session_retention() {
             mqtt.tasks.spawn("mqtt eviction", Arc::downgrade(&mqtt), move |mqtt| eviction::run(mqtt, retention));
         }
@@ -92,6 +95,12 @@ impl Mqtt {
         if let Err(error) = serving.await {
             tracing::info!(%peer, %error, "Web MQTT HTTP/2 connection lost");
         }
+    }
+
+    /// Whether a dot in a new topic or filter is an ordinary character. A node of 0.9 would not find the retained message
+    /// of such a topic.
+    pub(crate) fn has_exact_topics(&self) -> bool {
+        self.broker.feature_flags().has(Release::V0_10)
     }
 
     fn slots(&self, framing: Framing) -> [Option<&Slots>; 2] {

@@ -31,6 +31,10 @@ pub struct MqttStats {
     pub dropped_redeliveries: AtomicU64,
     /// Long-absent sessions that this node has ended, because they exceeded their share.
     pub evicted_sessions: AtomicU64,
+    /// Publishes and wills with the retain flag that were not stored.
+    pub not_retained: AtomicU64,
+    /// Wills that this node has published for connections of a node that is gone or has restarted.
+    pub orphaned_wills: AtomicU64,
     violations: [AtomicU64; VIOLATIONS.len()],
 }
 

@@ -3,14 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use warren_metastore::records::{Binding, MqttShare};
+use warren_metastore::records::{Binding, MqttSession, MqttShare};
 use warren_proto::mqtt::topic::{self, Translation};
 use warren_proto::mqtt::{Qos, SubscriptionOptions, Version};
 use warren_proto::table::{FieldTable, FieldValue};
 
+use crate::filter::{Filter, Keys};
+
 const OPTIONS: &str = "x-mqtt-subscription-opts";
 /// The binding argument for a pattern with a literal `*`, which its binding key cannot tell from `+`.
 const PATTERN: &str = "x-mqtt-pattern";
+/// The binding argument for the exact pattern, unless that goes without saying.
+const EXACT_PATTERN: &str = "x-mqtt-exact-pattern";
 
 /// One of the two queues of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +28,7 @@ impl SessionQueue {
     pub const BOTH: [Self; 2] = [Self::Qos0, Self::Qos1];
 
     pub fn name(self, client_id: &str) -> String {
-        format!("mqtt-subscription-{client_id}qos{}", self as u8)
+        format!("{}{client_id}qos{}", MqttSession::QUEUE_PREFIX, self as u8)
     }
 
     pub fn consumer_tag(self) -> &'static str {
@@ -39,8 +43,7 @@ impl SessionQueue {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subscription {
-    /// The filter, with dots between its levels.
-    pub pattern: Arc<str>,
+    pub filter: Filter,
     pub options: SubscriptionOptions,
     pub id: Option<u32>,
 }
@@ -51,11 +54,12 @@ impl Subscription {
     }
 
     pub fn binding_key(&self) -> String {
-        self.pattern.replace('+', "*")
+        self.filter.pattern.replace('+', "*")
     }
 
-    /// The arguments of its binding, as RabbitMQ writes them.
-    pub fn arguments(&self) -> Arc<[u8]> {
+    /// The arguments of its binding. In a session that `has_exact_filters`, those of an ordinary filter are as RabbitMQ
+    /// writes them.
+    pub fn arguments(&self, has_exact_filters: bool) -> Arc<[u8]> {
         let mut options = FieldTable::new()
             .with("no-local", self.options.no_local)
             .with("qos", FieldValue::U8(self.options.qos as u8))
@@ -65,14 +69,17 @@ impl Subscription {
             options.push("id", FieldValue::U32(id));
         }
         let mut arguments = FieldTable::new().with("x-binding-key", self.binding_key()).with(OPTIONS, options.sorted());
-        if self.pattern.contains('*') {
-            arguments.push(PATTERN, &*self.pattern);
+        if self.filter.pattern.contains('*') {
+            arguments.push(PATTERN, &*self.filter.pattern);
+        }
+        if let Some(exact) = if has_exact_filters { self.filter.dotted() } else { self.filter.exact.as_deref() } {
+            arguments.push(EXACT_PATTERN, exact);
         }
         arguments.sorted().to_bytes()[..].into()
     }
 
     /// Reads a binding to a session's queue. One that was imported may lack the options.
-    pub fn of_binding(binding: &Binding, queue: SessionQueue) -> Self {
+    pub fn of_binding(binding: &Binding, queue: SessionQueue, has_exact_filters: bool) -> Self {
         let arguments = FieldTable::decode_bare(&binding.arguments).unwrap_or_default();
         let option = |name| arguments.get(OPTIONS)?.as_table()?.get(name);
         let flag = |name| option(name).and_then(FieldValue::as_bool) == Some(true);
@@ -84,17 +91,22 @@ impl Subscription {
             retain_as_published: flag("retain-as-published"),
             ..handling.unwrap_or_default()
         };
-        let pattern = match arguments.get(PATTERN).and_then(FieldValue::as_str) {
+        let pattern: Arc<str> = match arguments.get(PATTERN).and_then(FieldValue::as_str) {
             Some(pattern) => pattern.into(),
             None => String::from_utf8_lossy(&binding.key).replace('*', "+").into(),
         };
-        Subscription { pattern, options, id: number("id").filter(|id| (1..1 << 28).contains(id)).map(|id| id as u32) }
+        let exact = match arguments.get(EXACT_PATTERN).and_then(FieldValue::as_str) {
+            Some(exact) => Some(exact.into()),
+            None => (has_exact_filters && arguments.get(OPTIONS).is_some()).then(|| Arc::clone(&pattern)),
+        };
+        let id = number("id").filter(|id| (1..1 << 28).contains(id)).map(|id| id as u32);
+        Subscription { filter: Filter { pattern, exact }, options, id }
     }
 
     pub fn of_share(share: &MqttShare, translation: Translation) -> Self {
         let (_, filter) = share.queue.split_once('/').unwrap_or_default();
         let options = SubscriptionOptions::from_byte(share.options as u8, Version::V5).unwrap_or_default();
-        Subscription { pattern: translation.key(filter).into(), options, id: share.id }
+        Subscription { filter: Filter::new(filter, translation, share.is_exact), options, id: share.id }
     }
 }
 
@@ -110,8 +122,8 @@ type Bound = (Subscription, Arc<[u8]>);
 /// The unshared subscriptions of a session.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
-    /// Those without wildcards and those with, each by pattern.
-    lists: [BTreeMap<Arc<str>, Box<Bound>>; 2],
+    /// Those without wildcards and those with, each by pattern. Filters that differ only in dots and slashes share one.
+    lists: [BTreeMap<Arc<str>, Vec<Bound>>; 2],
 }
 
 fn list_of(pattern: &str) -> usize {
@@ -123,33 +135,86 @@ impl Subscriptions {
         self.lists.iter().all(BTreeMap::is_empty)
     }
 
-    pub fn get(&self, pattern: &str) -> Option<&Bound> {
-        self.lists[list_of(pattern)].get(pattern).map(Box::as_ref)
+    /// The subscription with this filter, or else one from an earlier release that may have had it.
+    pub fn get(&self, filter: &Filter) -> Option<&Bound> {
+        let alike = self.lists[list_of(&filter.pattern)].get(&filter.pattern)?;
+        let with = |exact: &Option<Arc<str>>| alike.iter().find(|(other, _)| other.filter.exact == *exact);
+        with(&filter.exact).or_else(|| with(&None))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Bound> {
-        self.lists.iter().flat_map(BTreeMap::values).map(Box::as_ref)
+        self.lists.iter().flat_map(BTreeMap::values).flatten()
     }
 
     pub fn insert(&mut self, subscription: Subscription, arguments: Arc<[u8]>) {
-        let pattern = Arc::clone(&subscription.pattern);
-        self.lists[list_of(&pattern)].insert(pattern, Box::new((subscription, arguments)));
+        self.remove(&subscription.filter);
+        let pattern = Arc::clone(&subscription.filter.pattern);
+        let alike = self.lists[list_of(&pattern)].entry(pattern).or_default();
+        alike.reserve_exact(1);
+        alike.push((subscription, arguments));
     }
 
-    pub fn remove(&mut self, pattern: &str) {
-        self.lists[list_of(pattern)].remove(pattern);
+    /// Removes the subscription with exactly this filter.
+    pub fn remove(&mut self, filter: &Filter) {
+        let list = &mut self.lists[list_of(&filter.pattern)];
+        let Some(alike) = list.get_mut(&filter.pattern) else { return };
+        alike.retain(|(other, _)| other.filter != *filter);
+        if alike.is_empty() {
+            list.remove(&filter.pattern);
+        }
     }
 
-    /// Those whose bindings route `key` to `queue`. Not all of them need to match it by the rules of MQTT.
-    pub fn routing(&self, key: &[u8], queue: SessionQueue) -> impl Iterator<Item = &Subscription> + Clone {
-        let [exact, wildcards] = &self.lists;
-        let exact = std::str::from_utf8(key).ok().and_then(|key| exact.get(key)).map(Box::as_ref);
-        let wildcards =
-            wildcards.values().map(Box::as_ref).filter(move |(other, _)| topic::routes(&other.pattern, key));
-        exact
+    /// Those whose bindings route a message to `queue`. Not all of them need to match it by the rules of MQTT.
+    pub fn routing(&self, keys: Keys<'_>, queue: SessionQueue) -> impl Iterator<Item = &Subscription> + Clone {
+        let [literal, wildcards] = &self.lists;
+        let literal = std::str::from_utf8(keys.routing).ok().and_then(|key| literal.get(key));
+        let wildcards = wildcards.values().flatten().filter(move |(other, _)| other.filter.routes(keys));
+        literal
             .into_iter()
+            .flatten()
             .chain(wildcards)
             .map(|(subscription, _)| subscription)
             .filter(move |other| other.queue() == queue)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_metastore::records::DestinationKind;
+
+    use super::*;
+
+    fn subscription(filter: &str, is_exact: bool) -> Subscription {
+        let filter = Filter::new(filter, Translation::Plain, is_exact);
+        Subscription { filter, options: SubscriptionOptions::default(), id: None }
+    }
+
+    #[test]
+    fn a_binding_keeps_what_is_known_of_its_filter() {
+        // Only a session without exact filters can have a subscription of an earlier release.
+        for (is_exact, has_exact_filters) in [(true, true), (true, false), (false, false)] {
+            for stored in ["a/1.5/+", "a/1/5/+", "a.b/*"].map(|filter| subscription(filter, is_exact)) {
+                let binding = Binding {
+                    vhost: "/".into(),
+                    source: "amq.topic".into(),
+                    destination_kind: DestinationKind::Queue,
+                    destination: "q".into(),
+                    key: stored.binding_key().into_bytes().into(),
+                    arguments: stored.arguments(has_exact_filters),
+                };
+                assert_eq!(Subscription::of_binding(&binding, SessionQueue::Qos0, has_exact_filters), stored);
+            }
+        }
+    }
+
+    #[test]
+    fn a_filter_finds_its_own_subscription_or_an_earlier_one_with_its_key() {
+        let [dotted, plain, earlier] = [("a/1.5", true), ("a/1/5", true), ("a/1.5", false)]
+            .map(|(filter, is_exact)| subscription(filter, is_exact));
+        let mut all = Subscriptions::default();
+        all.insert(plain.clone(), Arc::default());
+        assert_eq!(all.get(&dotted.filter), None);
+        all.insert(earlier.clone(), Arc::default());
+        assert_eq!([&dotted, &plain].map(|wanted| &all.get(&wanted.filter).unwrap().0), [&earlier, &plain]);
     }
 }

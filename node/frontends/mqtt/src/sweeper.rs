@@ -7,34 +7,26 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use tokio::time::Instant;
-use warren_broker::access::Principal;
 use warren_broker::clock::now_ms;
-use warren_broker::metadata::WriteError;
-use warren_broker::queue_rpc::registry::Sessions;
-use warren_broker::{BrokerError, PublishOptions, Publisher, Session};
 use warren_metastore::machine::Write;
-use warren_metastore::records::{Invalid, MqttAssignment, MqttSession, Stored};
+use warren_metastore::records::{MqttAssignment, MqttSession, Stored};
 use warren_metastore::tree::Tree;
-use warren_proto::message::Message;
-use warren_proto::mqtt::Reason;
+use warren_proto::ids::NodeId;
 
-use crate::connection::queued;
 use crate::expiry::Expiry;
-use crate::fault::{Fault, is_fenced};
+use crate::fault::Fault;
 use crate::service::Mqtt;
+use crate::stored_wills::StoredWill;
 use crate::writes::{Turn, Writes};
 use crate::{retained, sessions};
 
-const INTERVAL: Duration = Duration::from_secs(5);
+pub const INTERVAL: Duration = Duration::from_secs(5);
 /// Sweeps between two searches for expired retained messages. They are not delivered meanwhile.
 const RETAINED_SWEEPS: u64 = 12;
 /// Metadata writes in flight.
 const CONCURRENCY: usize = 64;
 /// How long a node has to publish a delayed will before another may.
 const WILL_LEASE_MS: u64 = 15_000;
-/// How long the sweeper waits for a will's queues to reply. The will is still sent to them after this timeout.
-const WILL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn run(mqtt: Weak<Mqtt>) {
     // Whether the last round spent the whole interval waiting for the majority to return. The next round then skips its
@@ -46,18 +38,15 @@ pub async fn run(mqtt: Weak<Mqtt>) {
         }
         let Some(mqtt) = mqtt.upgrade() else { return };
         let broker = &mqtt.broker;
-        let nodes = mqtt.broker.metadata().nodes();
         if mqtt.outage().is_some() {
             watched = tokio::time::timeout(INTERVAL, mqtt.majority_returns()).await.is_err();
             continue;
         }
 
-        let leads =
-            nodes.iter().map(|node| node.id).find(|node| broker.queue_transport().is_up(*node)) == Some(broker.me());
+        let leads = mqtt.leads_sweeps();
         mqtt.tidy(mqtt.sweep_takeovers(&broker.metadata().tree(), leads)).await;
 
         let expiry = Expiry::new(broker);
-        let is_lost = |node| !broker.metadata().has_node(node) || broker.queue_transport().is_evicted(node);
         // Skip sessions while their line is busy. They may be waiting in it already, and would be handled
         // twice.
         let needs_work =
@@ -69,12 +58,10 @@ pub async fn run(mqtt: Weak<Mqtt>) {
                 (None, owner) if owner.node == broker.me() => {
                     !lines.closing.is_busy() && !broker.sessions().contains(owner)
                 }
-                (None, owner) => leads && is_lost(owner.node),
+                (None, owner) => leads && mqtt.is_lost(owner.node),
             };
 
-        let vhosts: Vec<Arc<str>> =
-            broker.metadata().projections().peek().vhosts().map(|vhost| vhost.name.clone()).collect();
-        for vhost in vhosts.into_iter().filter(|vhost| !broker.metadata().is_standby_vhost(vhost)) {
+        for vhost in mqtt.served_vhosts() {
             let tree = broker.metadata().tree();
             let lines = mqtt.writes_of(&vhost);
             let mut writes = Vec::new();
@@ -111,13 +98,33 @@ async fn expire_retained(tree: &Tree, vhost: &str, writes: &mut Vec<Write>) {
     let now = now_ms();
     retained::search(tree, vhost, "#", |stored, message| {
         if message.expires_at_ms().is_some_and(|at| at <= now) {
-            writes.push(stored.expire(vhost, message.routing_key_str()));
+            writes.push(stored.expire(vhost, message.mqtt_key()));
         }
     })
     .await;
 }
 
 impl Mqtt {
+    /// Whether this is the node that sweeps for the cluster.
+    pub(crate) fn leads_sweeps(&self) -> bool {
+        let nodes = self.broker.metadata().nodes();
+        let first = nodes.iter().map(|node| node.id).find(|node| self.broker.queue_transport().is_up(*node));
+        first == Some(self.broker.me())
+    }
+
+    /// Whether the clients of a node own nothing any more.
+    pub(crate) fn is_lost(&self, node: NodeId) -> bool {
+        !self.broker.metadata().has_node(node) || self.broker.queue_transport().is_evicted(node)
+    }
+
+    /// The virtual hosts for which this cluster is not a standby.
+    pub(crate) fn served_vhosts(&self) -> Vec<Arc<str>> {
+        let metadata = self.broker.metadata();
+        let mut vhosts: Vec<_> = metadata.projections().peek().vhosts().map(|vhost| vhost.name.clone()).collect();
+        vhosts.retain(|vhost| !metadata.is_standby_vhost(vhost));
+        vhosts
+    }
+
     /// Sets a timer for a disconnected session's next deadline, unless a later sweep is in time for it.
     pub(crate) fn schedule(self: &Arc<Self>, record: &MqttSession) {
         let due_ms = Expiry::new(&self.broker).due_ms(record);
@@ -130,14 +137,21 @@ impl Mqtt {
             tokio::time::sleep(wait).await;
             let lines = mqtt.writes_of(&vhost);
             let turn = lines.expiring.turn_with_majority(&mqtt).await;
-            if let Err(fault) = Box::pin(mqtt.apply_deadlines(&vhost, &client_id, turn)).await {
+            if let Err(fault) = Box::pin(mqtt.apply_deadlines(&vhost, &client_id, false, turn)).await {
                 tracing::debug!(vhost, client_id, reason = fault.text, "MQTT session left to the next sweep");
             }
         });
     }
 
-    /// Publishes a session's will if that is due, and ends the session if it has expired.
-    pub(crate) async fn apply_deadlines(&self, vhost: &str, client_id: &str, mut turn: Turn<'_>) -> Result<(), Fault> {
+    /// Publishes a session's will if that is due, and ends the session if it has expired. The will is also due if the
+    /// caller `discards` the session (section 3.1.3.2.2).
+    pub(crate) async fn apply_deadlines(
+        &self,
+        vhost: &str,
+        client_id: &str,
+        discards: bool,
+        mut turn: Turn<'_>,
+    ) -> Result<(), Fault> {
         // Do nothing on a standby. The timer may have been set while this cluster was the primary.
         if self.broker.metadata().is_standby_vhost(vhost) {
             return Ok(());
@@ -145,7 +159,9 @@ impl Mqtt {
 
         let expiry = Expiry::new(&self.broker);
         let has_passed = |deadline: Option<u64>| deadline.is_some_and(|at| at <= now_ms());
-        let stored = self.record_of(vhost, client_id)?.filter(|record| has_passed(expiry.due_ms(record)));
+        let is_due =
+            |record: &MqttSession| has_passed(expiry.due_ms(record)) || (discards && record.will_due_ms.is_some());
+        let stored = self.record_of(vhost, client_id)?.filter(|record| is_due(record));
         let Some(Stored { mut record, mod_revision, create_revision, .. }) = stored else { return Ok(()) };
         let mut guard = record.require_unchanged(mod_revision);
         if record.will_due_ms.is_some() {
@@ -156,8 +172,12 @@ impl Mqtt {
             // Make the remaining writes conditional on this being the same session. If this node stalls now, the client
             // may reconnect before the will is retained.
             guard = record.require_created(create_revision);
-            let will = std::mem::take(&mut record.will);
-            match self.publish_stored_will(&record, will, &guard, turn.take()).await {
+            let message = std::mem::take(&mut record.will);
+            let internal_user = record.is_internal_user.then_some(record.user.as_str());
+            let will = StoredWill { vhost, client_id, internal_user, message };
+            let is_same_session =
+                || matches!(self.record_of(vhost, client_id), Ok(Some(now)) if now.create_revision == create_revision);
+            match self.publish_stored_will(will, &guard, is_same_session, turn.take()).await {
                 // This cluster has become a standby meanwhile, and its frozen queues accept no messages. The record has
                 // the only copy of the will, so it stays for the next primary.
                 Ok(false) if self.broker.metadata().is_standby_vhost(vhost) => return Ok(()),
@@ -174,68 +194,5 @@ impl Mqtt {
             writes.push(record.put());
         }
         self.write(vhost, writes).await
-    }
-
-    /// Publishes a stored will, and returns whether its queues have replied within [`WILL_TIMEOUT`].
-    async fn publish_stored_will(
-        &self,
-        record: &MqttSession,
-        stored: Vec<u8>,
-        guard: &Write,
-        turn: Turn<'_>,
-    ) -> Result<bool, Fault> {
-        let will = Message::parse(stored.into()).map_err(|_| Invalid { what: "MQTT will" })?;
-        let vhost: Arc<str> = record.vhost.as_str().into();
-        self.check_will(record, &vhost, &will)?;
-
-        // Retain the will before routing it, so that a new subscriber gets either the retained or the live message.
-        let will = will.with_received_at(now_ms());
-        self.retain_will(&vhost, &will, guard).await?;
-        self.broker.metadata().await_routes(&vhost).await;
-
-        // Other sessions need the turn, and must not wait for the queues of this will.
-        drop(turn);
-        let mut publisher = Publisher::new(Arc::clone(&self.broker), Principal::system("mqtt-will"), vhost);
-        let route = publisher.route(will.exchange(), &[will.routing_key()], Some(&will))?;
-        let mut session = Session::open(self.broker.router(), Sessions::channel(self.broker.entry_reader()).0);
-        session.submit(&route, queued(&will), PublishOptions { token: None, mandatory: false })?;
-        Ok(tokio::time::timeout(WILL_TIMEOUT, session.close()).await.is_ok())
-    }
-
-    /// Checks that the user who left a will still exists and may publish it. The rights that came from a token or a
-    /// server cannot be checked without the client, so the check at the time of its disconnect stands for those.
-    fn check_will(&self, record: &MqttSession, vhost: &Arc<str>, will: &Message) -> Result<(), Fault> {
-        if !record.is_internal_user {
-            return Ok(());
-        }
-        let Some(user) = self.broker.metadata().user(&record.user) else {
-            return Err(Fault::new(Reason::NOT_AUTHORIZED, format!("user '{}' is deleted", record.user)));
-        };
-        let user = Principal::internal_mqtt(&user.record, &record.client_id);
-        let mut publisher = Publisher::new(Arc::clone(&self.broker), user, Arc::clone(vhost));
-        match publisher.route(will.exchange(), &[will.routing_key()], Some(will)) {
-            Err(refused @ BrokerError::AccessRefused(_)) => Err(refused.into()),
-            _ => Ok(()),
-        }
-    }
-
-    /// Retains a will if it asks for that. Fails only if `guard` finds that the client is back.
-    pub(crate) async fn retain_will(&self, vhost: &Arc<str>, will: &Message, guard: &Write) -> Result<(), Fault> {
-        if will.mqtt_attributes().retain && self.settings.retain {
-            let update = [(will.routing_key_str().to_owned(), will.clone())];
-            let retained = tokio::select! {
-                biased;
-                result = self.retain(vhost, &update, guard.clone(), Instant::now()) => result,
-                () = self.outage_lasts(|| retained::STORE_TIMEOUT) => Err(WriteError::Timeout),
-            };
-            match retained {
-                Ok(()) => {}
-                Err(error) if is_fenced(&error) => return Err(error.into()),
-                Err(error) => {
-                    tracing::warn!(vhost = &**vhost, key = will.routing_key_str(), %error, "failed to retain will")
-                }
-            }
-        }
-        Ok(())
     }
 }

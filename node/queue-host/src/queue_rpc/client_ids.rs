@@ -51,7 +51,7 @@ pub(super) type Key = (Arc<str>, Arc<str>);
 /// Tells a connection that a newer one has its client identifier.
 #[derive(Debug, Clone, Copy)]
 pub struct Takeover {
-    /// The newer connection asks not to publish the will.
+    /// The newer connection resumes the session, which cancels a will that has a delay.
     pub cancel_will: bool,
 }
 

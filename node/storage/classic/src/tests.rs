@@ -257,7 +257,7 @@ fn transient_messages_reach_the_disk_only_beyond_the_cache_and_go_with_a_restart
     assert!(f.store.stats().memory_bytes <= 20_000 && f.store.reader(GroupId(1)).cached(0).is_none());
     f.check();
     let f = f.restart();
-    assert_eq!(f.positions(), []);
+    assert_eq!(f.positions(), [0_u64; 0]);
     f.wait_for_disk_below(1);
 }
 

@@ -5,7 +5,9 @@ use std::collections::HashSet;
 use bytes::BytesMut;
 use uuid::Uuid;
 
-use super::{ENCODED_BODY, TYPE_ANNOTATION};
+use super::{
+    BASIC_PREFIX, CLUSTER_ANNOTATION, ENCODED_BODY, EXCHANGE, HEADERS_ANNOTATION, ROUTING_KEY, TYPE_ANNOTATION,
+};
 use crate::amqp10::{
     Binary, Encode, Encoded, Header, MapWriter, Properties, Sections, Symbol, Value, address, descriptor, write_array,
     write_descriptor, write_map,
@@ -15,9 +17,6 @@ use crate::message::annotations::{DEATH_TIMES, RECEIVED_STAMP, is_public};
 use crate::message::stamps::RECEIVED_ANNOTATION;
 use crate::message::{CC_ANNOTATION, DeliveryCounts, KeysHeader, Message};
 use crate::table::{FieldTable, FieldValue};
-
-const EXCHANGE: &str = "x-exchange";
-const ROUTING_KEY: &str = "x-routing-key";
 
 impl Message {
     /// Writes what precedes [`body`](Self::body) in an AMQP 1.0 delivery. The bare message of an AMQP 1.0 publisher is
@@ -76,6 +75,14 @@ impl Message {
         if let Some(kind) = self.properties().lossy(Property::Type) {
             own.set(TYPE_ANNOTATION, &*kind);
         }
+        if let Some(cluster) = self.properties().lossy(Property::ClusterId) {
+            own.set(CLUSTER_ANNOTATION, &*cluster);
+        }
+        let kept = kept_headers(headers, &own);
+        if !kept.is_empty() {
+            own.set(HEADERS_ANNOTATION, FieldValue::ByteArray(kept.to_bytes()));
+        }
+
         let cc = headers.get(KeysHeader::Cc.name()).map(|keys| (CC_ANNOTATION, keys));
         let mut written = HashSet::new();
         if let Some(ms) = own.get(RECEIVED_STAMP).and_then(FieldValue::as_int) {
@@ -98,6 +105,39 @@ impl Message {
                 map.entry(Symbol(name), value);
             }
         }
+    }
+}
+
+/// The headers for [`HEADERS_ANNOTATION`], except those that one of the broker's annotations hides.
+fn kept_headers(headers: &FieldTable, annotations: &FieldTable) -> FieldTable {
+    let mut kept = FieldTable::new();
+    for (name, value) in headers.iter() {
+        let is_kept = match (name, value) {
+            // `CC` has an annotation of its own, and no consumer may see `BCC`.
+            ("CC" | "BCC", FieldValue::Array(_)) => false,
+            (EXCHANGE | ROUTING_KEY | CC_ANNOTATION, _) => true,
+            _ if name.starts_with(BASIC_PREFIX) => true,
+            _ if is_public(name) => changes_type(value) && annotations.get(name).is_none(),
+            _ => is_nested(value) || changes_type(value),
+        };
+        if is_kept {
+            kept.push(name, value.clone());
+        }
+    }
+    kept
+}
+
+fn is_nested(value: &FieldValue) -> bool {
+    matches!(value, FieldValue::Array(_) | FieldValue::Table(_))
+}
+
+/// Whether some part of a value comes back from AMQP 1.0 with another type.
+fn changes_type(value: &FieldValue) -> bool {
+    match value {
+        FieldValue::Decimal { .. } | FieldValue::ByteArray(_) => true,
+        FieldValue::Array(values) => values.iter().any(changes_type),
+        FieldValue::Table(table) => table.iter().any(|(_, value)| changes_type(value)),
+        _ => false,
     }
 }
 
@@ -177,9 +217,10 @@ fn write_properties(message: &Message, from: &PropertiesRef<'_>, out: &mut Bytes
 
 fn write_application_properties(headers: &FieldTable, out: &mut BytesMut) {
     let mut written = HashSet::new();
-    let is_simple = |value: &FieldValue| !matches!(value, FieldValue::Array(_) | FieldValue::Table(_));
-    let mut entries =
-        headers.iter().filter(|(name, value)| !is_public(name) && is_simple(value) && written.insert(*name)).peekable();
+    let mut entries = headers
+        .iter()
+        .filter(|(name, value)| !is_public(name) && !is_nested(value) && written.insert(*name))
+        .peekable();
     if entries.peek().is_some() {
         write_descriptor(out, descriptor::APPLICATION_PROPERTIES);
         write_map(out, |map| entries.for_each(|(name, value)| map.entry(name, value)));

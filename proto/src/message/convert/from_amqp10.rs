@@ -1,11 +1,15 @@
 //! Turns an AMQP 1.0 message into an AMQP 0-9-1 message.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::{ENCODED_BODY, TYPE_ANNOTATION};
+use super::{
+    BASIC_PREFIX, CLUSTER_ANNOTATION, ENCODED_BODY, EXCHANGE, HEADERS_ANNOTATION, ROUTING_KEY, TYPE_ANNOTATION,
+};
 use crate::amqp10::address::Address;
-use crate::amqp10::{Sections, Unrepresentable, Value};
+use crate::amqp10::{Sections, Value};
 use crate::amqp091::{Properties, ShortStr};
 use crate::message::stamps::{RECEIVED_ANNOTATION, RECEIVED_HEADER};
 use crate::message::{CC_ANNOTATION, Content, KeysHeader, Message};
@@ -74,7 +78,7 @@ fn properties(sections: &Sections<'_>) -> Properties {
         kind: sections.annotations.get(TYPE_ANNOTATION).and_then(text),
         user_id: from.user_id.filter(|user| !user.0.is_empty()).and_then(|user| text(Value::String(user.0))),
         app_id: text(from.group_id),
-        cluster_id: None,
+        cluster_id: sections.annotations.get(CLUSTER_ANNOTATION).and_then(text),
     }
 }
 
@@ -86,21 +90,30 @@ fn headers(sections: &Sections<'_>) -> FieldTable {
     let annotations = sections.annotations.named().filter_map(|(name, value)| match name {
         CC_ANNOTATION => Some((KeysHeader::Cc.name(), value)),
         RECEIVED_ANNOTATION if received.is_some() => None,
-        "x-exchange" | "x-routing-key" => None,
-        _ => (!name.starts_with("x-basic-")).then_some((name, value)),
+        EXCHANGE | ROUTING_KEY => None,
+        _ => (!name.starts_with(BASIC_PREFIX)).then_some((name, value)),
     });
     // Leave out `CC` and `BCC` lists. As headers, these would be routing keys when the message is dead-lettered,
     // without ever having been authorised.
     let routes = |name: &str, value| matches!((name, value), ("CC" | "BCC", Value::List(_) | Value::Array(_)));
     let application = sections.application_properties.named().filter(|(name, value)| !routes(name, *value));
-    let field = |value| match value {
-        Value::Uuid(id) => Some(FieldValue::text(urn(id))),
-        other => other.to_field(Unrepresentable::Skip),
-    };
-    let mut headers: FieldTable =
-        annotations.chain(application).filter_map(|(name, value)| Some((short(name)?, field(value)?))).collect();
+
+    // The kept headers replace their approximations.
+    let kept = kept_headers(sections);
+    let replaced: HashSet<&str> = kept.iter().map(|(name, _)| name.as_str()).collect();
+    let converted = annotations.chain(application).filter(|(name, _)| !replaced.contains(name));
+    let converted = converted.map(|(name, value)| (ShortStr::truncated(name), value.to_header()));
+    let mut headers: FieldTable = converted.chain(kept.iter().cloned()).collect();
     if let Some(ms) = received {
         headers.set(RECEIVED_HEADER, ms);
     }
     headers
+}
+
+/// The headers that an earlier conversion to AMQP 1.0 has kept. Any publisher can write that annotation, so it may not
+/// supply routing keys either.
+fn kept_headers(sections: &Sections<'_>) -> Vec<(ShortStr, FieldValue)> {
+    let Some(Value::Binary(encoded)) = sections.annotations.get(HEADERS_ANNOTATION) else { return Vec::new() };
+    let kept = FieldTable::decode_bare(encoded).unwrap_or_default().into_iter();
+    kept.filter(|(name, value)| !matches!((name.as_str(), value), ("CC" | "BCC", FieldValue::Array(_)))).collect()
 }

@@ -7,7 +7,7 @@ use crate::amqp10::address::Address;
 use crate::amqp091::Property;
 use crate::message::annotations::is_public;
 use crate::message::mqtt::{CORRELATION_ID, FULL_TOPIC, REPLY_TO_TOPIC};
-use crate::message::{Message, ROUTED_BY};
+use crate::message::{KeysHeader, Message, ROUTED_BY};
 use crate::mqtt::properties::{Value, id, put, text};
 use crate::mqtt::topic::Translation;
 use crate::table::ValueRef;
@@ -26,7 +26,7 @@ impl Message {
         let annotations = self.annotations().iter().map_while(Result::ok);
         annotations
             .filter(|(name, _)| is_public(name) && ![FULL_TOPIC, ROUTED_BY].contains(name))
-            .for_each(|header| put_user_property(out, header));
+            .for_each(|(name, value)| put_user_property(out, name, value));
     }
 
     fn convert_properties(&self, exchange: &str, translation: Translation, out: &mut Vec<u8>) {
@@ -47,31 +47,35 @@ impl Message {
         if let Some(topic) = response_topic.filter(|topic| (1..=usize::from(u16::MAX)).contains(&topic.len())) {
             put(out, id::RESPONSE_TOPIC, Value::Text(&topic));
         }
-        let headers = from.headers().into_iter().flat_map(|table| table.iter().map_while(Result::ok));
-        headers
-            .filter(|(name, _)| ![CORRELATION_ID, REPLY_TO_TOPIC].contains(name))
-            .for_each(|header| put_user_property(out, header));
-    }
-}
 
-fn put_user_property(out: &mut Vec<u8>, (name, value): (&str, ValueRef<'_>)) {
-    if let (Some(name), Some(value)) = (text(name.as_bytes()), scalar(value)) {
-        put(out, id::USER_PROPERTY, Value::Pair(name, &value));
-    }
-}
-
-fn scalar(value: ValueRef<'_>) -> Option<Cow<'_, str>> {
-    Some(match value {
-        ValueRef::LongStr(bytes) => text(bytes)?.into(),
-        ValueRef::Void => "".into(),
-        ValueRef::Bool(value) => value.to_string().into(),
-        ValueRef::Timestamp(seconds) => seconds.to_string().into(),
-        ValueRef::F32(_) | ValueRef::F64(_) => {
-            // As RabbitMQ prints them: 5.00000000000000000000e+00.
-            let scientific = format!("{:.20e}", value.as_float()?);
-            let (mantissa, exponent) = scientific.split_once('e')?;
-            format!("{mantissa}e{:+03}", exponent.parse::<i32>().ok()?).into()
+        for (name, value) in from.headers().into_iter().flat_map(|table| table.fields().map_while(Result::ok)) {
+            let name = String::from_utf8_lossy(name);
+            let is_hidden = name == KeysHeader::Bcc.name() && matches!(value, ValueRef::Array(_));
+            if !is_hidden && ![CORRELATION_ID, REPLY_TO_TOPIC].contains(&&*name) {
+                put_user_property(out, &name, value);
+            }
         }
-        other => other.as_int()?.to_string().into(),
-    })
+    }
+}
+
+/// A value that is too long for one property goes on in further ones of the same name.
+fn put_user_property(out: &mut Vec<u8>, name: &str, value: ValueRef<'_>) {
+    let name = if name.contains('\0') { Cow::from(name.replace('\0', "\u{fffd}")) } else { name.into() };
+    let value = value.as_float().and_then(scientific).map_or_else(|| value.to_text(), Cow::from);
+    let mut rest = &*value;
+    loop {
+        let part;
+        (part, rest) = rest.split_at(rest.floor_char_boundary(u16::MAX.into()));
+        put(out, id::USER_PROPERTY, Value::Pair(&name, part));
+        if rest.is_empty() {
+            return;
+        }
+    }
+}
+
+/// A finite number as RabbitMQ prints it: 5.00000000000000000000e+00.
+fn scientific(number: f64) -> Option<String> {
+    let text = format!("{number:.20e}");
+    let (mantissa, exponent) = text.split_once('e')?;
+    Some(format!("{mantissa}e{:+03}", exponent.parse::<i32>().ok()?))
 }

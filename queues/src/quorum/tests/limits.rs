@@ -92,11 +92,11 @@ fn publishers_are_told_to_stop_when_the_limit_is_passed_and_to_go_on_when_there_
     let s = session(1, 1);
     m.apply(Command::RegisterEnqueuer { session: s });
     m.apply(publish(Some((s, 1)), 4));
-    assert_eq!(told(&m), []);
+    assert_eq!(told(&m), [false; 0]);
     m.apply(publish(Some((s, 2)), 4));
     assert_eq!(told(&m), [true]);
     get_settled(&mut m);
-    assert_eq!(told(&m), []);
+    assert_eq!(told(&m), [false; 0]);
     get_settled(&mut m);
     assert_eq!(told(&m), [false]);
 }
@@ -151,7 +151,7 @@ fn dead_messages_that_are_kept_count() {
     (1..=3).for_each(|seq| drop(m.apply(publish(Some((session(1, 1), seq)), 4))));
     let key = m.attach(&consumer(1, "c"), 3);
     m.apply(Command::Discard { consumer: key.into(), ids: MsgIds::from_iter(0..3) });
-    assert_eq!(told(&m), []);
+    assert_eq!(told(&m), [false; 0]);
     m.apply(Command::Remove { consumer: key.into() });
     m.apply(publish(Some((session(1, 1), 4)), 4));
     assert_eq!(told(&m), [true]);

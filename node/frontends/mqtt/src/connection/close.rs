@@ -4,20 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use warren_broker::PublishOptions;
 use warren_broker::clock::now_ms;
 use warren_broker::queue_rpc::client_ids::ClientIdGuard;
 use warren_connection::{Transport, log_client};
 use warren_metastore::machine::Write;
 use warren_proto::egress::FrameSink;
-use warren_proto::message::Message;
 use warren_proto::mqtt::{Properties, Reason, Version, write};
 
+use super::Connection;
 use super::waiting::unless_taken_over;
-use super::{Connection, Will, queued};
-use crate::fault::{End, Fault};
-use crate::held_wills;
-use crate::retained::STORE_TIMEOUT;
+use crate::fault::End;
 use crate::service::Mqtt;
 use crate::sessions;
 use crate::stats::MqttStats;
@@ -82,89 +78,28 @@ impl Connection {
         fault.reason
     }
 
-    /// Publishes the will, or leaves it in the session's record until its delay is over.
-    async fn publish_will(&mut self, Will { message, delay }: Will, stopping: bool) -> Result<(), Fault> {
-        self.route_waiting(&message).await?;
-        if let (delay @ 1.., Some(stored)) = (delay.min(self.expiry), &mut self.record) {
-            stored.record.will = [&message.head()[..], message.body()].concat();
-            stored.record.will_due_ms = Some(now_ms() + u64::from(delay) * 1000);
-            return Ok(());
-        }
-        // The will waits for current routes like any publish, but the other members of a group need not.
-        self.gate.arm();
-        if self.gate.is_behind() {
-            self.release_shares(false);
-        }
-
-        let mqtt = Arc::clone(&self.mqtt);
-        let lines = Arc::clone(&self.writes);
-        let retained = message.mqtt_attributes().retain;
-        if retained && lines.closing.is_busy() {
-            self.cancel_consumers();
-        }
-        let turn = if retained { take_turn(&mqtt, &lines, &mut self.claim).await } else { None };
-        let message = message.with_received_at(now_ms());
-        Box::pin(self.confirm_will(&message, stopping)).await?;
-        drop(turn);
-        if !stopping {
-            mqtt.broker.metadata().await_routes(&self.caller.vhost).await;
-        }
-        let mut route = self.route_waiting(&message).await?;
-        held_wills::hold(&mqtt.broker, &self.caller.vhost, &mut route, &message);
-        Ok(self.session.submit(&route, queued(&message), PublishOptions { token: None, mandatory: false })?)
-    }
-
-    /// Retains the will if it asks for that, and fails if the client has connected elsewhere without this node knowing.
-    /// Without a majority that cannot be checked, and the will is published all the same.
-    async fn confirm_will(&mut self, will: &Message, stopping: bool) -> Result<(), Fault> {
-        let mqtt = Arc::clone(&self.mqtt);
-        let _writing = self.claim.writing();
-
-        // Catch up with the metadata to learn of a takeover, and wait briefly even without a majority. A node that
-        // resumes after a stall needs a moment to find its peers, and its clients are the likeliest to have connected
-        // elsewhere.
-        let fence = mqtt.broker.metadata().fence(STORE_TIMEOUT);
-        let current = tokio::select! {
-            biased;
-            () = mqtt.outage_lasts(|| STORE_TIMEOUT) => false,
-            () = awaited_in_vain(&mqtt, &mut self.claim, stopping) => false,
-            fenced = fence => fenced.is_ok(),
-        };
-        if self.is_replaced() {
-            return Err(Fault::replaced());
-        }
-        let guard = self.epoch_guard();
-        let retaining = mqtt.retain_will(&self.caller.vhost, will, &guard);
-        let result = if current { Some(retaining.await) } else { mqtt.with_majority(retaining).await };
-        if result.is_none() && will.mqtt_attributes().retain && mqtt.warnings.retain_failed.is_due() {
-            tracing::warn!(client_id = &*self.client_id, "failed to retain will: no majority");
-        }
-        result.unwrap_or(Ok(()))
-    }
-
-    /// Stops deliveries, so that shared subscriptions go to their other members. The session stays open for the will.
-    fn cancel_consumers(&mut self) {
-        let tags: Vec<Vec<u8>> = self.session.consumed().map(|(tag, _)| tag.to_vec()).collect();
-        for tag in tags {
-            self.session.cancel(&tag);
-        }
-        self.session.flush();
-    }
-
     /// Saves or deletes the session, and only then lets go of the client identifier.
     pub(super) async fn release(self: Box<Self>) -> Transport {
         self.release_while(std::future::ready).await
     }
 
     async fn release_while<F: Future>(mut self: Box<Self>, meanwhile: impl FnOnce(Transport) -> F) -> F::Output {
-        let writes = self.last_writes();
+        let mut writes = self.last_writes();
+        writes.extend(self.delete_will());
+        let is_will_in_flight = self.is_will_in_flight;
         let lines = Arc::clone(&self.writes);
         let vhost = Arc::clone(&self.caller.vhost);
         let Connection { mqtt, session, transport, record, client_id, mut claim, registration, assignments, .. } =
             *self;
-        let closed = session.close();
+        let mut closed = session.close();
 
         let releasing = async move {
+            // The stored will is the only safe copy until its queues have it, so its deletion waits for them.
+            let mut teardown = None;
+            if is_will_in_flight {
+                teardown = Some(timeout(TEARDOWN_TIMEOUT, &mut closed).await.is_ok());
+            }
+
             // For a session without a record, skip the writes while there is no majority. The periodic sweeps delete
             // what it leaves behind.
             let saves = record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority());
@@ -184,7 +119,11 @@ impl Connection {
                     }
                 }
                 drop((turn, writing));
-                if let (Ok(_), Some(assignments)) = (timeout(TEARDOWN_TIMEOUT, closed).await, assignments) {
+                let has_ended = match teardown {
+                    Some(has_ended) => has_ended,
+                    None => timeout(TEARDOWN_TIMEOUT, closed).await.is_ok(),
+                };
+                if let (true, Some(assignments)) = (has_ended, assignments) {
                     mqtt.mark_settled(&vhost, assignments.into_settled());
                 }
             });
@@ -221,13 +160,13 @@ impl Connection {
 }
 
 /// Resolves once the majority is lost, if a successor or the node's stop waits for this connection.
-async fn awaited_in_vain(mqtt: &Mqtt, claim: &mut ClientIdGuard, stopping: bool) {
+pub(super) async fn awaited_in_vain(mqtt: &Mqtt, claim: &mut ClientIdGuard, stopping: bool) {
     if !stopping && !claim.takeover.is_terminated() {
         let _ = (&mut claim.takeover).await;
     }
     mqtt.majority_lost().await;
 }
 
-async fn take_turn<'a>(mqtt: &Mqtt, lines: &'a Writes, claim: &mut ClientIdGuard) -> Turn<'a> {
+pub(super) async fn take_turn<'a>(mqtt: &Mqtt, lines: &'a Writes, claim: &mut ClientIdGuard) -> Turn<'a> {
     unless_taken_over(claim, lines.closing.turn_with_majority(mqtt)).await
 }

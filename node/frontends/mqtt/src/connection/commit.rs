@@ -1,5 +1,6 @@
 //! Writes a batch's changes to the metadata before the client or a queue sees their effects.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::time::Instant;
@@ -12,7 +13,7 @@ use warren_proto::mqtt::Reason;
 
 use super::Connection;
 use crate::fault::{Fault, is_fenced};
-use crate::retained::{Updates, WRITES_PER_COMMAND};
+use crate::retained::{Update, Updates, WRITES_PER_COMMAND};
 
 /// Copies of staged publishes, one for each queue, at which the batch ends.
 const MAX_STAGED_COPIES: usize = 8192;
@@ -23,8 +24,6 @@ const MAX_FINAL_COPIES: usize = 1 << 20;
 #[derive(Default)]
 pub struct Staged {
     retained: Updates,
-    /// The publishes that fail if `retained` cannot be stored.
-    retaining: Vec<Token>,
     publishes: Vec<(Route, QueuedMessage, PublishOptions)>,
     /// The sum of their routes' queues.
     copies: usize,
@@ -43,8 +42,7 @@ impl Staged {
     }
 
     pub fn retain(&mut self, message: Message, token: Option<Token>) {
-        self.retained.insert(message.routing_key_str().to_owned(), message);
-        self.retaining.extend(token);
+        self.retained.entry(message.mqtt_key().to_owned()).or_default().push(Update { message, token });
     }
 }
 
@@ -103,27 +101,17 @@ impl Connection {
         }
 
         let retains = !staged.retained.is_empty();
-        let retained = self.retain(staged.retained).await;
+        let failed = self.retain(staged.retained).await;
         // Drop the batch if a newer connection has replaced this one during the write, whether or not the write
         // succeeded. That connection may have published newer values.
         if retains && self.is_replaced() {
             return Err(Fault::replaced());
         }
-        if let Err(error) = retained {
-            if is_fenced(&error) {
-                return Err(error.into());
-            }
-            if self.mqtt.warnings.retain_failed.is_due() {
-                tracing::warn!(client_id = &*self.client_id, %error, "failed to retain messages");
-            }
-            // Fail the publishes that could not be retained, without enqueuing them. The client will send them again.
-            let failed = |token: Token| staged.retaining.binary_search(&token).is_ok();
-            staged.publishes.retain(|(.., options)| !options.token.is_some_and(failed));
-            staged
-                .retaining
-                .into_iter()
-                .for_each(|token| self.acks.resolve(token, Reason::IMPLEMENTATION_SPECIFIC_ERROR));
-        }
+        // Fail the publishes that could not be retained, without enqueuing them. Those with QoS 0 cannot be told, and are
+        // routed all the same.
+        let failed = failed?;
+        staged.publishes.retain(|(.., options)| options.token.is_none_or(|token| !failed.contains_key(&token)));
+        failed.into_iter().for_each(|(token, reason)| self.acks.resolve(token, reason));
 
         for (route, message, options) in staged.publishes {
             let route = self.refresh(route, &message).await;
@@ -136,25 +124,42 @@ impl Connection {
         Ok(())
     }
 
-    /// Stores retained messages. It does not wait for a lost majority to return, because the connection delivers
-    /// nothing meanwhile.
-    async fn retain(&mut self, updates: Updates) -> Result<(), WriteError> {
-        if updates.is_empty() {
-            return Ok(());
+    /// Stores retained messages, and returns the publishes that fail. It does not wait for a lost majority to return,
+    /// because the connection delivers nothing meanwhile.
+    async fn retain(&mut self, updates: Updates) -> Result<BTreeMap<Token, Reason>, Fault> {
+        let updates = Vec::from_iter(updates);
+        let mut failed = BTreeMap::new();
+        for (number, chunk) in updates.chunks(WRITES_PER_COMMAND).enumerate() {
+            match self.retain_chunk(chunk).await {
+                Ok(refused) => failed.extend(refused.into_iter().map(|token| (token, Reason::QUOTA_EXCEEDED))),
+                Err(error) if is_fenced(&error) => return Err(error.into()),
+                Err(error) => {
+                    if self.mqtt.warnings.retain_failed.is_due() {
+                        tracing::warn!(client_id = &*self.client_id, %error, "failed to retain messages");
+                    }
+                    let rest = updates[number * WRITES_PER_COMMAND..].iter().flat_map(|(_, updates)| updates);
+                    self.mqtt.count_not_retained(rest.clone().count());
+                    failed
+                        .extend(rest.filter_map(|update| Some((update.token?, Reason::IMPLEMENTATION_SPECIFIC_ERROR))));
+                    break;
+                }
+            }
         }
+        Ok(failed)
+    }
+
+    async fn retain_chunk(&mut self, chunk: &[(String, Vec<Update>)]) -> Result<Vec<Token>, WriteError> {
         let mqtt = Arc::clone(&self.mqtt);
         let vhost = Arc::clone(&self.caller.vhost);
         let writes = Arc::clone(&self.writes);
 
-        for chunk in Vec::from_iter(updates).chunks(WRITES_PER_COMMAND) {
-            // Only the connections that have a turn watch the majority. If it is lost, the whole line fails at once.
-            let since = Instant::now();
-            let _turn = self.await_turn(&writes.retaining, since).await?;
-            let storing = mqtt.with_majority(mqtt.retain(&vhost, chunk, self.fence(), since));
-            self.await_write(Box::pin(storing), since).await.unwrap_or(Err(WriteError::NoQuorum))?;
-            self.fenced();
-        }
-        Ok(())
+        // Only the connections that have a turn watch the majority. If it is lost, the whole line fails at once.
+        let since = Instant::now();
+        let _turn = self.await_turn(&writes.retaining, since).await?;
+        let storing = mqtt.with_majority(mqtt.retain(&vhost, chunk, self.fence(), since));
+        let refused = self.await_write(Box::pin(storing), since).await.unwrap_or(Err(WriteError::NoQuorum))?;
+        self.fenced();
+        Ok(refused)
     }
 
     /// Whoever subscribed just before a message was retained must get it live. A route that was drawn or narrowed

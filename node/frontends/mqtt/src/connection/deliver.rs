@@ -12,12 +12,13 @@ use warren_broker::stats::Metric;
 use warren_broker::{Delivered, Settlement};
 use warren_proto::egress::FrameSink;
 use warren_proto::message::{Content, Message};
-use warren_proto::mqtt::{Ack, Publish, Qos, Reason, Violation, topic, write};
+use warren_proto::mqtt::{Ack, Publish, Qos, Reason, Violation, write};
 use warren_queues::quorum::DeadReason;
 
 use super::Connection;
 use super::assignments::shared_fingerprint;
 use crate::encoder::{Template, Unsendable};
+use crate::filter::Keys;
 use crate::flows::Identity;
 use crate::stats::MqttStats;
 use crate::subscriptions::{SessionQueue, Subscription};
@@ -102,7 +103,7 @@ impl Connection {
             .iter()
             .find(|share| shared_fingerprint(&share.queue, message.mqtt_attributes()) == fingerprint);
         let share = share.map(|share| Subscription::of_share(share, self.mqtt.settings.translation));
-        let own = self.subscriptions.routing(message.routing_key(), SessionQueue::Qos1);
+        let own = self.subscriptions.routing(Keys::of(&message), SessionQueue::Qos1);
         let routing = own.filter(|_| share.is_none()).chain(&share);
 
         let template =
@@ -284,7 +285,7 @@ impl Connection {
         let settings = &self.mqtt.settings;
         let of_share = |share| {
             let share = Subscription::of_share(share, settings.translation);
-            let routes = topic::routes(&share.pattern, message.routing_key());
+            let routes = share.filter.routes(Keys::of(&message));
             Template::new(&message, routes.then_some(&share).into_iter(), share.options.qos, self.version, settings)
         };
         let (template, share) = match (source, message.mqtt_share()) {
@@ -294,7 +295,7 @@ impl Connection {
                 None => (Template::new(&message, std::iter::empty(), Qos::Two, self.version, settings)?, Some(queue)),
             },
             (Source::Own(queue), None) => {
-                let routing = self.subscriptions.routing(message.routing_key(), queue);
+                let routing = self.subscriptions.routing(Keys::of(&message), queue);
                 (Template::new(&message, routing, queue.default_qos(), self.version, settings)?, None)
             }
         };

@@ -24,6 +24,7 @@ mod shares;
 mod subscribe;
 mod timer;
 mod waiting;
+mod will;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +37,6 @@ use warren_broker::{Delivered, EventReceiver, Publisher, Session};
 use warren_connection::{Framing, Gate, OpenConnection, Transport};
 use warren_metastore::machine::Write;
 use warren_metastore::records::{MqttSession, Stored};
-use warren_proto::message::Message;
 use warren_proto::mqtt::Version;
 
 pub use publish::queued;
@@ -67,7 +67,9 @@ struct Connection {
     keep_alive: u16,
     /// Time to the next tick; zero if something has happened since the last.
     pause: Duration,
-    will: Option<Box<Will>>,
+    will: Option<Box<will::Will>>,
+    /// Whether a stored will was sent to queues, which have yet to reply.
+    is_will_in_flight: bool,
 
     /// The session expiry interval, in seconds.
     expiry: u32,
@@ -112,12 +114,6 @@ struct Connection {
     topic_check: Option<Box<revocation::TopicCheck>>,
     replay: Option<Box<replay::Replay>>,
     queued_replays: Option<Box<QueuedReplays>>,
-}
-
-struct Will {
-    message: Message,
-    /// In seconds.
-    delay: u32,
 }
 
 /// The shared registration, and the connection's part in the MQTT metrics.

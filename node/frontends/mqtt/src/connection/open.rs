@@ -6,9 +6,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::time::{Instant, sleep, timeout_at};
-use warren_broker::clock::now_ms;
+use warren_broker::feature_flags::Release;
 use warren_broker::operations::Context;
 use warren_broker::queue_rpc::client_ids::{ClientIdGuard, Takeover};
 use warren_broker::{ConnectionInfo, Publisher, Session};
@@ -16,7 +16,6 @@ use warren_connection::{Framing, Gate, Transport};
 use warren_metastore::records::MqttTakeover;
 use warren_proto::amqp091::ShortStr;
 use warren_proto::egress::FrameSink;
-use warren_proto::message::{Message, MqttAttributes};
 use warren_proto::mqtt::properties::{self, Value, id};
 use warren_proto::mqtt::{
     Ack, Connect, ConnectError, Frame, MAX_REMAINING_LENGTH, Properties, Qos, Reason, Version, kind, write,
@@ -25,10 +24,9 @@ use warren_proto::table::{FieldTable, FieldValue};
 
 use super::publish::check_limits;
 use super::waiting::LONG_WAIT;
-use super::{Connection, Registration, Will, admission};
+use super::{Connection, Registration, admission};
 use crate::encoder::Encoder;
 use crate::fault::Fault;
-use crate::flows::Identity;
 use crate::login::{Login, protocol};
 use crate::service::Mqtt;
 use crate::settings::Settings;
@@ -106,7 +104,7 @@ async fn accept(mqtt: Arc<Mqtt>, mut transport: Transport, connect: &Connect<'_>
                 Ok(present) => {
                     // Build the properties again, since a resumed session may have kept its earlier expiry interval.
                     let properties = connection.connack_properties(connect).unwrap_or(properties);
-                    connection.greet(connect, present, Properties(&properties));
+                    connection.greet(present, Properties(&properties));
                     return Some(connection);
                 }
                 Err(fault) if [Reason::NOT_AUTHORIZED, Reason::QUOTA_EXCEEDED].contains(&fault.reason) => {
@@ -187,7 +185,9 @@ async fn claim(
     if let Some(will) = &connect.will {
         check_limits(&mqtt.settings, connect.version, will.topic, will.qos, will.retain)?;
     }
-    let order = Takeover { cancel_will: !connect.clean_start && will_delay(connect) > 0 };
+    // A node of 0.9 cancels the old will whatever its delay, so it is told only where it has always been.
+    let is_understood = broker.feature_flags().has(Release::V0_10) || will_delay(connect) > 0;
+    let order = Takeover { cancel_will: !connect.clean_start && is_understood };
     let checking = mqtt.check_takeover(&login.user, &login.vhost, &login.client_id, connect.clean_start);
     admission::keep_turn(&mut turn, ready(()), checking).await?;
 
@@ -294,6 +294,7 @@ impl Connection {
             keep_alive,
             pause: Duration::ZERO,
             will: None,
+            is_will_in_flight: false,
             expiry: session_expiry(connect, settings),
             record: None,
             deferred: None,
@@ -325,18 +326,9 @@ impl Connection {
     }
 
     /// Sends CONNACK, from which on the will counts.
-    fn greet(&mut self, connect: &Connect<'_>, session_present: bool, properties: Properties<'_>) {
+    fn greet(&mut self, session_present: bool, properties: Properties<'_>) {
         let ConnectionInfo { peer, user, vhost, .. } = &self.registration.shared.connection().info;
         tracing::info!(%peer, user, vhost, client_id = &*self.client_id, "MQTT connection opened");
-        self.will = connect.will.map(|will| {
-            let origin = if will.qos == Qos::Two { Identity::random().origin } else { 0 };
-            let attributes = MqttAttributes { qos: will.qos, retain: will.retain, origin, ..MqttAttributes::default() };
-            let envelope = self.envelope(will.topic, attributes, will.properties);
-            Box::new(Will {
-                message: Message::from_mqtt(&envelope, Bytes::copy_from_slice(will.payload), now_ms),
-                delay: will_delay(connect),
-            })
-        });
         let out = self.transport.output.buffer();
         write::connack(out, self.version, session_present, Reason::SUCCESS, properties);
         self.flows

@@ -12,6 +12,7 @@ use warren_proto::mqtt::{Properties, Publish, Qos, Reason, Version, Violation, t
 
 use super::{Connection, delayed};
 use crate::fault::Fault;
+use crate::filter::Keys;
 use crate::flows::Arrival;
 use crate::settings::Settings;
 use crate::subscriptions::SessionQueue;
@@ -249,6 +250,7 @@ impl Connection {
             attributes,
             properties,
             client_id,
+            is_exact: self.mqtt.has_exact_topics(),
         }
     }
 
@@ -277,10 +279,9 @@ impl Connection {
         let mut route = self.publisher.route(message.exchange(), &[key], Some(message))?;
         for (which, own) in SessionQueue::BOTH.into_iter().zip(&self.queues) {
             let Some(own) = own.as_ref().filter(|_| self.version == Version::V5) else { continue };
-            let matching = self
-                .subscriptions
-                .routing(key, which)
-                .filter(|other| topic::matches(&self.mqtt.settings.standard_pattern(&other.pattern), key));
+            let keys = Keys::of(message);
+            let matching =
+                self.subscriptions.routing(keys, which).filter(|other| other.filter.matches(keys, &self.mqtt.settings));
             if matching.map(|subscription| subscription.options.no_local).min() == Some(true) {
                 route.queues.retain(|queue| queue.group != own.group);
                 route.narrowed = true;

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use warren_broker::clock::now_ms;
 use warren_metastore::records::MqttRetained;
 use warren_proto::message::{Message, MqttAttributes};
-use warren_proto::mqtt::{Publish, Qos, topic};
+use warren_proto::mqtt::{Publish, Qos};
 
 use super::{Connection, queued};
 use crate::encoder::Template;
+use crate::filter::{Filter, Keys};
 use crate::flows::Identity;
 use crate::retained;
 use crate::subscriptions::Subscription;
@@ -20,26 +21,26 @@ use crate::subscriptions::Subscription;
 /// Filters are looked up one at a time, so a client that does not read holds one list of references.
 #[derive(Default)]
 pub struct Replay {
-    patterns: VecDeque<Arc<str>>,
+    filters: VecDeque<Filter>,
     /// The same as a set.
-    requested: BTreeSet<Arc<str>>,
-    /// The pattern that `messages` were found for.
-    current: Arc<str>,
+    requested: BTreeSet<Filter>,
+    /// The filter that `messages` were found for.
+    current: Filter,
     messages: VecDeque<Arc<[u8]>>,
     /// Each replay of a QoS 2 message is a new message.
     last_identity: Option<Identity>,
 }
 
 impl Replay {
-    pub fn request(&mut self, pattern: Arc<str>) {
-        if self.requested.insert(Arc::clone(&pattern)) {
-            self.patterns.push_back(pattern);
+    pub fn request(&mut self, filter: Filter) {
+        if self.requested.insert(filter.clone()) {
+            self.filters.push_back(filter);
         }
     }
 }
 
 impl Connection {
-    /// Sends what was found. Leaves `replay` set if that has to wait, or another pattern is to be searched.
+    /// Sends what was found. Leaves `replay` set if that has to wait, or another filter is to be searched.
     pub(super) fn replay_retained(&mut self) {
         let Some(mut replay) = self.replay.take() else { return };
         if let Some(mailbox) = &self.mailbox {
@@ -56,32 +57,43 @@ impl Connection {
             replay.messages.pop_front();
         }
         replay.messages = VecDeque::new();
-        self.replay = Some(replay).filter(|replay| !replay.patterns.is_empty());
+        self.replay = Some(replay).filter(|replay| !replay.filters.is_empty());
     }
 
     /// Whether the replay goes on after [`search_retained`](Self::search_retained).
     pub(super) fn needs_search(&self) -> bool {
-        self.replay.as_ref().is_some_and(|replay| replay.messages.is_empty() && !replay.patterns.is_empty())
+        self.replay.as_ref().is_some_and(|replay| replay.messages.is_empty() && !replay.filters.is_empty())
     }
 
-    /// Finds the messages of the next pattern.
+    /// Finds the messages of the next filter.
     pub(super) async fn search_retained(&mut self) {
-        let Some(Replay { patterns, requested, current, messages, .. }) = self.replay.as_deref_mut() else { return };
-        let Some(pattern) = patterns.pop_front() else { return };
-        requested.remove(&pattern);
-        *current = pattern;
+        let Some(Replay { filters, requested, current, messages, .. }) = self.replay.as_deref_mut() else { return };
+        let Some(filter) = filters.pop_front() else { return };
+        requested.remove(&filter);
+        *current = filter;
 
-        let pattern = self.mqtt.settings.standard_pattern(current);
-        retained::search(&self.mqtt.broker.metadata().tree(), &self.caller.vhost, &pattern, |stored, message| {
-            messages.extend(topic::matches(&pattern, message.routing_key()).then_some(stored.container));
-        })
-        .await;
+        // A message is under its exact key, or under its routing key if an earlier release stored it. A filter with dots
+        // has a pattern for each, and each search takes only its own kind, so that no message is found twice.
+        let searches = match current.dotted() {
+            Some(exact) => vec![(exact, Some(true)), (&*current.pattern, Some(false))],
+            None => vec![(&*current.pattern, None)],
+        };
+        let settings = &self.mqtt.settings;
+        let tree = self.mqtt.broker.metadata().tree();
+        for (pattern, wants_exact) in searches {
+            retained::search(&tree, &self.caller.vhost, &settings.standard_pattern(pattern), |stored, message| {
+                let is_wanted = wants_exact.is_none_or(|is_exact| is_exact == message.exact_mqtt_key().is_some());
+                messages
+                    .extend((is_wanted && current.matches(Keys::of(&message), settings)).then_some(stored.container));
+            })
+            .await;
+        }
     }
 
     /// Whether the client gets a newer value than this retained message from its queue.
     pub(super) fn is_replay_outdated(&mut self, publish: &Publish<'_>) -> bool {
         let is_current = || {
-            let key = self.mqtt.settings.translation.key(publish.topic);
+            let key = self.mqtt.settings.translation.exact_key(publish.topic);
             let stored = MqttRetained::get(&self.mqtt.broker.metadata().tree(), &self.caller.vhost, &key);
             stored
                 .and_then(|stored| retained::parse(&stored.container))

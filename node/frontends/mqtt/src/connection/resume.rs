@@ -22,6 +22,7 @@ use crate::subscriptions::{SessionQueue, Subscription};
 impl Connection {
     /// Returns whether a session was resumed.
     pub(super) async fn open_session(&mut self, connect: &Connect<'_>) -> Result<bool, Fault> {
+        Box::pin(self.accept_will(connect)).await;
         match self.try_open_session(connect).await {
             // Retry once: the record was changed by the session's expiry or delayed will, not by another connection.
             Err(fault) if fault.reason == Reason::SESSION_TAKEN_OVER && self.is_session_unowned() => {
@@ -65,13 +66,14 @@ impl Connection {
             // Record the takeover now if a node has missed it and this client has a will. The client's earlier
             // connection on that node may have a will too, which must not be published after this CONNECT.
             let fences = connect.will.is_some() && !self.claim.missed_by.is_empty();
-            if (fences || !writes.is_empty())
-                && mqtt.with_majority(self.write(writes.clone())).await.transpose()?.is_none()
-            {
+            let all: Vec<Write> = writes.iter().cloned().chain(self.store_will()).collect();
+            if (fences || !all.is_empty()) && mqtt.with_majority(self.write(all)).await.transpose()?.is_none() {
                 // Without a majority, defer the writes. Require the same session instead of an unchanged record,
                 // because a sweep may change the record before they are retried.
                 self.deferred =
                     Some(same_session.iter().chain(&writes[same_session.iter().len()..]).cloned().collect());
+            } else {
+                self.will_stored();
             }
             return Ok(false);
         }
@@ -83,6 +85,8 @@ impl Connection {
         }
 
         let mut record = MqttSession { queues: queues.iter().flatten().count() as u32, ..self.new_record() };
+        // Bindings that were imported, or are from an earlier release, stay until their client subscribes again.
+        record.has_exact_filters &= record.queues == 0 || previous.as_ref().is_some_and(|it| it.has_exact_filters);
         writes.extend(self.admit_session(connect, &record, same_session.is_none() && !survived)?);
         let intact = previous.as_ref().is_none_or(|previous| self.inherit(previous, &mut record, &mut writes));
         self.flows = Flows::decode(&record.flows).ok_or(Invalid { what: MqttSession::WHAT })?;
@@ -102,7 +106,9 @@ impl Connection {
             }
         }
         writes.extend(sessions::change_expiry(&queues, self.expiry));
+        writes.extend(self.store_will());
         self.acquire(writes, record).await?;
+        self.will_stored();
         self.queues = queues;
         self.load_subscriptions()?;
         for queue in &consumed {
@@ -136,6 +142,10 @@ impl Connection {
             Err(fault) if fault.reason == Reason::SESSION_TAKEN_OVER && !self.is_replaced() => {}
             result => result?,
         }
+        if let Some(write) = self.store_will() {
+            self.write(vec![write]).await?;
+            self.will_stored();
+        }
         self.deferred = None;
         Ok(())
     }
@@ -152,11 +162,11 @@ impl Connection {
         let client_id = &self.client_id;
         let metadata = mqtt.broker.metadata();
         let apply_deadlines = async {
-            if mqtt.apply_deadlines(vhost, client_id, None).await.is_ok() {
+            if mqtt.apply_deadlines(vhost, client_id, clean_start, None).await.is_ok() {
                 return Ok(());
             }
             // Retry once: the write may have conflicted with a timer that applied the same deadlines.
-            mqtt.apply_deadlines(vhost, client_id, None).await
+            mqtt.apply_deadlines(vhost, client_id, clean_start, None).await
         };
         if !clean_start || self.expiry > 0 {
             metadata.fence(mqtt.broker.config().metadata.limits.timeout).await?;
@@ -199,6 +209,7 @@ impl Connection {
             flows: Flows::default().encode(),
             user: user.map(|user| user.name.to_string()).unwrap_or_default(),
             is_internal_user: user.is_some_and(|user| user.is_internal()),
+            has_exact_filters: self.mqtt.has_exact_topics(),
             ..MqttSession::default()
         }
     }
@@ -206,6 +217,7 @@ impl Connection {
     fn load_subscriptions(&mut self) -> Result<(), Invalid> {
         let tree = self.mqtt.broker.metadata().tree();
         let exchange = &self.mqtt.settings.exchange;
+        let has_exact_filters = self.record.as_ref().is_some_and(|record| record.has_exact_filters);
         for queue in SessionQueue::BOTH {
             for binding in Binding::list_between(
                 &tree,
@@ -214,7 +226,8 @@ impl Connection {
                 DestinationKind::Queue,
                 &queue.name(&self.client_id),
             )? {
-                self.subscriptions.insert(Subscription::of_binding(&binding, queue), binding.arguments);
+                self.subscriptions
+                    .insert(Subscription::of_binding(&binding, queue, has_exact_filters), binding.arguments);
             }
         }
         Ok(())

@@ -10,12 +10,12 @@ use warren_broker::BrokerError;
 use warren_connection::log_client;
 use warren_metastore::records::{Binding, DestinationKind};
 use warren_proto::message::{KeysHeader, Message};
-use warren_proto::mqtt::topic;
 
 use super::Connection;
 use super::subscribe::{Changes, FILTERS_PER_COMMAND};
 use crate::encoder::Unsendable;
 use crate::fault::Fault;
+use crate::filter::Keys;
 use crate::subscriptions::{SessionQueue, Subscription};
 
 /// A question to the HTTP or LDAP backend, for which the first delivery of the backlog waits.
@@ -49,7 +49,7 @@ impl Connection {
         self.finish_earlier_packets().await?;
         let mut writes = Vec::new();
         for (subscription, arguments) in forbidden {
-            self.forget_subscription(&subscription.pattern);
+            self.forget_subscription(&subscription.filter);
             let binding = Binding {
                 vhost: Arc::clone(&self.caller.vhost),
                 source: self.mqtt.settings.exchange.as_str().into(),
@@ -95,15 +95,15 @@ impl Connection {
 
     /// Whether a current subscription accounts for a message in one of the session's own queues.
     pub(super) fn is_subscribed(&self, message: &Message, queue: SessionQueue) -> bool {
-        let is_routed = |key: &[u8]| self.subscriptions.routing(key, queue).next().is_some();
+        let keys = Keys::of(message);
+        let is_routed = |keys: Keys<'_>| self.subscriptions.routing(keys, queue).next().is_some();
         let is_shared = |queue: &str| self.shares().iter().any(|share| share.queue == queue);
         // A subscription that has moved to the other queue with a new QoS still covers its earlier messages.
-        let is_covered =
-            || self.subscriptions.iter().any(|(other, _)| topic::routes(&other.pattern, message.routing_key()));
+        let is_covered = || self.subscriptions.iter().any(|(other, _)| other.filter.routes(keys));
 
-        is_routed(message.routing_key())
+        is_routed(keys)
             || message.mqtt_share().is_some_and(is_shared)
-            || message.keys_in(KeysHeader::Cc).is_ok_and(|mut keys| keys.any(is_routed))
+            || message.keys_in(KeysHeader::Cc).is_ok_and(|copies| copies.map(Keys::routing_only).any(is_routed))
             || is_covered()
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_broker::access::{Permission, Principal, Resource};
 use warren_broker::{BrokerError, Publisher};
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{Binding, DestinationKind, MqttSession, MqttShare};
+use warren_metastore::records::{Binding, DestinationKind, MqttSession, MqttShare, MqttWill};
 use warren_proto::message::Message;
 use warren_proto::mqtt::Reason;
 
@@ -47,16 +47,24 @@ impl Mqtt {
             self.check_subscriptions(user, vhost, client_id, &record.shares).await?;
         }
 
-        // Any new connection cancels a delayed will. So the user must be allowed either to publish that will or, as in
-        // RabbitMQ, to delete the queue `mqtt-will-CLIENT_ID`.
-        if record.will_due_ms.is_some()
+        // A new connection cancels a delayed will, or cuts its delay short. So the user must be allowed either to publish
+        // that will or, as in RabbitMQ, to delete the queue `mqtt-will-CLIENT_ID`.
+        let delayed = match record.will_due_ms {
+            Some(_) => Some(record.record.will),
+            None if record.expiry == 0 || record.user == *user.name => None,
+            None => {
+                let open = MqttWill::get(&self.broker.metadata().tree(), vhost, client_id)?;
+                open.filter(|will| will.delay > 0).map(|will| will.record.message)
+            }
+        };
+        if let Some(delayed) = delayed
             && self
                 .broker
                 .access()
                 .check(user, vhost, Permission::Configure, Resource::Queue(&format!("mqtt-will-{client_id}")))
                 .await
                 .is_err()
-            && let Ok(will) = Message::parse(record.record.will.into())
+            && let Ok(will) = Message::parse(delayed.into())
         {
             let mut publisher = Publisher::new(Arc::clone(&self.broker), Arc::clone(user), Arc::clone(vhost));
             let routed = publisher

@@ -251,8 +251,14 @@ impl Connection {
                 return fault.into();
             }
         }
-        self.will.take_if(|_| order.is_some_and(|order| order.cancel_will));
-        self.will.iter_mut().for_each(|will| will.delay = 0);
+
+        // If the session is resumed, a will with a delay goes into the session's record, where the new connection cancels
+        // it. A clean start ends the session, and with it the delay (section 3.1.3.2.2).
+        if self.is_replaced() {
+            self.will = None;
+        } else if !order.is_some_and(|order| order.cancel_will) {
+            self.will.iter_mut().for_each(|will| will.delay = 0);
+        }
         Fault::new(Reason::SESSION_TAKEN_OVER, "another connection has the same client identifier").into()
     }
 

@@ -60,14 +60,14 @@ impl Connection {
         }
         let Some(queue) = shared_queue(filter) else { return Ok(Reason::TOPIC_FILTER_INVALID) };
         let options = SubscriptionOptions { qos: options.qos.min(self.mqtt.settings.max_qos), ..options };
-        let share = MqttShare { queue, options: options.to_byte().into(), id };
+        let share = MqttShare { queue, options: options.to_byte().into(), id, is_exact: self.mqtt.has_exact_topics() };
         let joined = self.shares().iter().position(|joined| joined.queue == share.queue);
         if joined.is_none() && self.shares().len() >= MAX_SHARES {
             return Ok(Reason::QUOTA_EXCEEDED);
         }
 
         let writes = self.declare_group(&share).await?;
-        let pattern = Subscription::of_share(&share, self.mqtt.settings.translation).pattern;
+        let pattern = Subscription::of_share(&share, self.mqtt.settings.translation).filter.pattern;
         self.mqtt.warn_of_literal_star(&self.client_id, filter, &pattern);
         if options.qos == Qos::Two && self.expiry > 0 {
             // The session needs its own queue, to which other members hand over the messages that are assigned to it.

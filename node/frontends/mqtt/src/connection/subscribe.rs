@@ -12,6 +12,7 @@ use warren_proto::table::FieldTable;
 
 use super::Connection;
 use crate::fault::Fault;
+use crate::filter::Filter;
 use crate::retained::STORE_TIMEOUT;
 use crate::subscriptions::{SessionQueue, Subscription, shared_queue};
 use crate::transport::write_or_mute;
@@ -131,27 +132,37 @@ impl Connection {
         }
 
         let options = SubscriptionOptions { qos: options.qos.min(self.mqtt.settings.max_qos), ..options };
-        let new = Subscription { pattern: self.mqtt.settings.translation.key(filter).into(), options, id };
-        let binding = self.binding(&new, new.queue().name(&self.client_id), new.arguments()).await?;
-        self.mqtt.warn_of_literal_star(&self.client_id, filter, &new.pattern);
+        let new = Subscription { filter: self.parse_filter(filter), options, id };
+        // A session without a record is never read back from its bindings.
+        let has_exact_filters = self.record.as_ref().is_none_or(|record| record.has_exact_filters);
+        let binding = self.binding(&new, new.queue().name(&self.client_id), new.arguments(has_exact_filters)).await?;
+        self.mqtt.warn_of_literal_star(&self.client_id, filter, &new.filter.pattern);
 
-        let is_new = self.subscriptions.get(&new.pattern).is_none_or(|(old, _)| *old != new);
-        if is_new || !binding.exists(&self.mqtt.broker.metadata().tree())? {
+        let old = self.subscriptions.get(&new.filter).map(|(old, _)| old.clone());
+        let is_new = old.as_ref().is_none_or(|old| (old.options, old.id) != (options, id));
+        if old.as_ref() != Some(&new) || !binding.exists(&self.mqtt.broker.metadata().tree())? {
             let room = self.mqtt.broker.topology().check_room_for(&binding);
             room.map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error))?;
-            let replaced = self.stored_binding(&new.pattern).await?.filter(|old| *old != binding);
+            let replaced = self.stored_binding(&new.filter).await?.filter(|old| *old != binding);
             self.require_session_queue(new.queue(), changes).await?;
             changes.writes.push(binding.put());
             changes.writes.extend(replaced.map(|old| old.delete()));
+            if let Some(old) = old {
+                self.subscriptions.remove(&old.filter);
+            }
             self.subscriptions.insert(new.clone(), binding.arguments);
         }
 
         if self.mqtt.settings.retain
             && matches!((options.retain_handling, is_new), (RetainHandling::Always, _) | (RetainHandling::IfNew, true))
         {
-            self.replay.get_or_insert_default().request(new.pattern);
+            self.replay.get_or_insert_default().request(new.filter);
         }
         Ok(Reason(options.qos as u8))
+    }
+
+    fn parse_filter(&self, filter: &str) -> Filter {
+        Filter::new(filter, self.mqtt.settings.translation, self.mqtt.has_exact_topics())
     }
 
     pub(super) async fn require_session_queue(
@@ -195,15 +206,16 @@ impl Connection {
         if let Some(queue) = shared_queue(filter) {
             return self.leave_share(&queue).await;
         }
-        let pattern = self.mqtt.settings.translation.key(filter);
-        let binding = self.stored_binding(&pattern).await?;
-        self.forget_subscription(&pattern);
+        let wanted = self.parse_filter(filter);
+        let filter = self.subscriptions.get(&wanted).map_or(wanted, |(old, _)| old.filter.clone());
+        let binding = self.stored_binding(&filter).await?;
+        self.forget_subscription(&filter);
         Ok(binding.map(|binding| binding.delete()))
     }
 
     /// The caller deletes the binding.
-    pub(super) fn forget_subscription(&mut self, pattern: &str) {
-        self.subscriptions.remove(pattern);
+    pub(super) fn forget_subscription(&mut self, filter: &Filter) {
+        self.subscriptions.remove(filter);
         if self.expiry > 0 {
             self.queued_replays.get_or_insert_default().has_gaps = true;
         }
@@ -225,8 +237,8 @@ impl Connection {
         self.attach_shares().await
     }
 
-    async fn stored_binding(&mut self, pattern: &str) -> Result<Option<Binding>, Fault> {
-        let stored = self.subscriptions.get(pattern).map(|(old, arguments)| (old.clone(), Arc::clone(arguments)));
+    async fn stored_binding(&mut self, filter: &Filter) -> Result<Option<Binding>, Fault> {
+        let stored = self.subscriptions.get(filter).map(|(old, arguments)| (old.clone(), Arc::clone(arguments)));
         let Some((old, arguments)) = stored else { return Ok(None) };
         self.binding(&old, old.queue().name(&self.client_id), arguments).await.map(Some)
     }

@@ -174,7 +174,7 @@ impl Node {
         }
         for Retained { vhost, content } in page.retained {
             let message = Message::parse(content.clone()).map_err(NodeError::internal)?;
-            let key = message.routing_key_str();
+            let key = message.mqtt_key();
             if is_wanted(&vhost) && MqttRetained::get(&tree, &vhost, key).is_none() {
                 writes.push((MqttRetained::put(&vhost, key, content[..].into()), content.len()));
             }

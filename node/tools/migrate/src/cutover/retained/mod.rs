@@ -28,7 +28,8 @@ fn dollar_levels(api: &Api, vhost: &str) -> Result<BTreeSet<String>> {
     let mut names = Vec::new();
     while let Some(page) = api.find(&format!("{}&name=%24&offset={}", directory(vhost), names.len()))? {
         let children = page["children"].as_array().into_iter().flatten();
-        names.extend(children.map(|child| text(child, "name").trim_end_matches('.').to_owned()));
+        // The tree has a slash for each dot within a level.
+        names.extend(children.map(|child| text(child, "name").trim_end_matches('.').replace('/', ".")));
         if page["has_more"] != true {
             break;
         }
@@ -194,7 +195,7 @@ impl Cutover<'_, '_> {
         }
 
         mqtt::retain(uri, &writes, &wanted).await?;
-        // Read the topics back, because the target also acknowledges a message that exceeds its limits. A value that is
+        // Read the topics back, because a message with QoS 0 that exceeds the limits gets no refusal. A value that is
         // neither the old one nor the copy was just set by a client, and counts as success.
         let after = target.read(&topics).await?;
         let (written, refused): (Vec<_>, Vec<_>) = writes.into_iter().partition(|topic| {

@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use warren_client::Uri;
 use warren_client::mqtt::{Client, VERSION};
 use warren_proto::mqtt::properties::{self, Properties, id};
-use warren_proto::mqtt::topic::{self, RETAIN_ONLY};
+use warren_proto::mqtt::topic::{self, RETAIN_ONLY, Translation};
 use warren_proto::mqtt::{Ack, Frame, Packet, Publish, Qos, Reason, SubscriptionOptions, kind, write};
 
 use super::copies::Digest;
@@ -38,7 +38,12 @@ impl Retained {
     /// Whether the topic may have a retained message that was missed: none was read for it, and the broker refused a
     /// subscription whose filter matches it.
     pub fn may_hide(&self, name: &str) -> bool {
-        let covers = |filter: &String| topic::matches(&filter.replace('/', "."), name.replace('/', ".").as_bytes());
+        let covers = |filter: &String| {
+            let matches = |key: fn(Translation, &str) -> String| {
+                topic::matches(&key(Translation::Plain, filter), key(Translation::Plain, name).as_bytes())
+            };
+            matches(Translation::key) || matches(Translation::exact_key)
+        };
         !self.packets.contains_key(name) && self.refused.iter().any(covers)
     }
 
