@@ -9,6 +9,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
+pub mod absent_sessions;
 pub mod access;
 mod announce;
 pub mod browse;

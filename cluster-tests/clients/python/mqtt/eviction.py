@@ -16,12 +16,16 @@ def test_those_away_longest_give_up_their_part_of_the_queue_limit(case: Case) ->
     case.ctl("set_vhost_limits", "-p", case.vhost, '{"max-queues": 6}')
     connected = case.session("connected", version=4)
     connected.subscribe("t")
-    for client_id in "abcde":
+    for client_id in "abc":
+        leave(case, client_id)
+    becomes(lambda: "take 100 % of their share of max-queues" in case.ctl("cluster_status"), True)
+    for client_id in "de":
         leave(case, client_id)
     case.paho().publish("t", "kept")
 
     becomes(lambda: sorted(case.queues()), [f"mqtt-subscription-{name}qos1" for name in ["connected", "c", "d", "e"]])
     becomes(lambda: case.metric(EVICTED) - before, 2)
+    assert "has evicted long-absent MQTT sessions" in case.ctl("cluster_status")
     returned = case.session("c", version=4)
     equal((returned.present, returned.message().payload, case.session("a", version=4).present), (True, b"kept", False))
 

@@ -11,6 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use warren_broker::absent_sessions::AbsentSessions;
 use warren_broker::queue_rpc::protocol::QueueStats;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{MqttSession, Stored};
@@ -80,14 +81,8 @@ pub async fn run(mqtt: Weak<Mqtt>, retention: u32) {
         }
 
         let absent = mqtt.long_absent(u64::from(retention) * 1000).await;
-        if !absent.is_empty() {
-            let excess = mqtt.beyond_shares(absent).await;
-            futures_util::stream::iter(excess)
-                .map(|excess| mqtt.evict(excess))
-                .buffer_unordered(CONCURRENCY)
-                .count()
-                .await;
-        }
+        let excess = mqtt.beyond_shares(absent).await;
+        futures_util::stream::iter(excess).map(|excess| mqtt.evict(excess)).buffer_unordered(CONCURRENCY).count().await;
     }
 }
 
@@ -107,10 +102,9 @@ impl Mqtt {
     async fn long_absent(&self, retention_ms: u64) -> Vec<Absent> {
         let metadata = self.broker.metadata();
         let expiry = Expiry::new(&self.broker);
-        let vhosts: Vec<Arc<str>> = metadata.projections().peek().vhosts().map(|vhost| vhost.name.clone()).collect();
 
         let mut absent = Vec::new();
-        for vhost in vhosts.into_iter().filter(|vhost| !metadata.is_standby_vhost(vhost)) {
+        for vhost in self.served_vhosts() {
             let tree = metadata.tree();
             let mut records = Vec::new();
             let mut attended_shares = BTreeSet::new();
@@ -136,7 +130,7 @@ impl Mqtt {
         absent
     }
 
-    /// The sessions that do not fit into one of the shares.
+    /// The sessions that do not fit into one of the shares. Also reports the fullest share.
     async fn beyond_shares(&self, mut absent: Vec<Absent>) -> Vec<Excess> {
         let groups: BTreeSet<GroupId> = absent.iter().flat_map(|session| session.queues.iter().copied()).collect();
         let usage = self.local_usage(&Vec::from_iter(groups)).await;
@@ -145,7 +139,10 @@ impl Mqtt {
         };
 
         let mut excess = Vec::new();
+        let mut fullest = (0, "");
         let mut apply = |resource: &'static str, share: u64, cost: &dyn Fn(&Absent) -> u64| {
+            let percent = absent.iter().map(cost).sum::<u64>().saturating_mul(100) / share.max(1);
+            fullest = fullest.max((percent, resource));
             excess
                 .extend(take_excess(&mut absent, share, cost).into_iter().map(|session| Excess { session, resource }));
         };
@@ -171,6 +168,8 @@ impl Mqtt {
         if let Some(limit) = self.broker.config().limits.queues {
             apply("cluster_queue_limit", limit as u64 / QUEUES_DIVISOR, &|session| session.queues.len() as u64);
         }
+        let (percent, resource) = fullest;
+        self.broker.service::<AbsentSessions>().measured(resource, percent);
         excess
     }
 
@@ -201,6 +200,7 @@ impl Mqtt {
         match self.write(vhost, writes).await {
             Ok(()) => {
                 self.broker.stats().totals::<MqttStats>().evicted_sessions.fetch_add(1, Relaxed);
+                self.broker.service::<AbsentSessions>().evicted(resource);
                 let away_seconds = away_ms / 1000;
                 tracing::warn!(vhost, client_id, away_seconds, resource, "evicted a long-absent MQTT session");
             }

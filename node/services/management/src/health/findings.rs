@@ -81,6 +81,8 @@ pub enum Problem {
     StrandedUpstreamQueue,
     /// A virtual host is at its quota of bytes.
     QuotaReached,
+    /// Long-absent MQTT sessions nearly fill their share of a node, or some were evicted.
+    AbsentSessions,
     /// A warm standby does not keep up with its primary, or its promotion is stuck.
     StandbyBehind,
     /// The last scheduled backup failed, or may lack messages.
@@ -125,7 +127,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 44] = [
+    pub const ALL: [Problem; 45] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -150,6 +152,7 @@ impl Problem {
         Problem::UndecryptableUri,
         Problem::StrandedUpstreamQueue,
         Problem::QuotaReached,
+        Problem::AbsentSessions,
         Problem::StandbyBehind,
         Problem::BackupFailed,
         Problem::BackupOverdue,
@@ -199,6 +202,7 @@ impl Problem {
             Problem::UndecryptableUri => "undecryptable_uri",
             Problem::StrandedUpstreamQueue => "stranded_upstream_queue",
             Problem::QuotaReached => "quota_reached",
+            Problem::AbsentSessions => "absent_sessions",
             Problem::StandbyBehind => "standby_behind",
             Problem::BackupFailed => "backup_failed",
             Problem::BackupOverdue => "backup_overdue",

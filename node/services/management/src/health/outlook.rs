@@ -1,10 +1,12 @@
-//! Findings about what works now, and will not after a restart or in some days. None fails a check.
+//! Findings about what works now, and will not after a restart or in some days. Only the one about
+//! absent sessions fails a check, because it announces a loss.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
+use warren_broker::absent_sessions::{AbsentSessions, ShareUsage};
 
 use super::{Finding, Health, MAX_NAMED, Problem};
 use crate::Process;
@@ -37,6 +39,8 @@ pub(crate) struct Outlook {
     pub needs_previous_secret: bool,
     /// The files with a certificate that expires soon, each with the earliest end in RFC 3339 form.
     pub expiring: BTreeMap<String, String>,
+    /// The share of long-absent MQTT sessions that is nearly full.
+    pub absent_sessions: Option<ShareUsage>,
 }
 
 impl Outlook {
@@ -49,6 +53,7 @@ impl Outlook {
             accepts_previous_secret: broker.config().accepted_previous_secret().is_some(),
             needs_previous_secret: broker.parameters().uri_cipher().uses_previous(),
             expiring: certificates.into_iter().map(|certificate| (certificate.file, certificate.expires_on)).collect(),
+            absent_sessions: broker.service::<AbsentSessions>().warning(),
         }
     }
 }
@@ -60,6 +65,7 @@ impl Health {
 
         let mut found = differences(&nodes);
         found.extend(previous_secret(&nodes));
+        found.extend(absent_sessions(&nodes));
         for (name, outlook) in nodes {
             found.extend(files(name, &outlook.config));
             for (file, end) in &outlook.expiring {
@@ -110,6 +116,27 @@ fn differences(nodes: &[(&str, &Outlook)]) -> Vec<Finding> {
         finding(Problem::ConfigDiffers, &names, reason, remedy, ROLLING_RESTART.to_owned())
     });
     differing.collect()
+}
+
+/// One finding for all nodes, since they often fill together. It describes the worst of them.
+fn absent_sessions(nodes: &[(&str, &Outlook)]) -> Option<Finding> {
+    let shares = || nodes.iter().filter_map(|(name, outlook)| Some((*name, outlook.absent_sessions.as_ref()?)));
+    let (name, ShareUsage { resource, percent, has_evicted }) =
+        shares().max_by_key(|(_, share)| (share.has_evicted, share.percent))?;
+
+    let reason = if *has_evicted {
+        format!(
+            "Node {name} has evicted long-absent MQTT sessions within the last hour, because they exceeded their share of {resource}."
+        )
+    } else {
+        format!(
+            "Long-absent MQTT sessions take {percent} % of their share of {resource} on node {name}. Beyond it, those that have been away longest are evicted with their messages."
+        )
+    };
+    let remedy = "Make room, or set mqtt.max_session_expiry_interval_seconds if clients abandon their sessions. Their queues have no consumers:";
+    let command = "warren ctl list_queues -p VHOST name messages consumers".to_owned();
+    let names: Vec<&str> = shares().map(|(name, _)| name).collect();
+    Some(finding(Problem::AbsentSessions, &names, reason, remedy, command))
 }
 
 fn previous_secret(nodes: &[(&str, &Outlook)]) -> Option<Finding> {
