@@ -26,6 +26,7 @@ pub fn effective(configuration: &Configuration) -> Value {
         MemoryLimit::Absolute(bytes) => ("vm_memory_high_watermark.absolute", json!(bytes)),
     };
     let disk = match settings.alarms.disk {
+        DiskLimit::OfVolume => ("disk_free_limit.absolute", json!(null)),
         DiskLimit::OfMemory(times) => ("disk_free_limit.relative", json!(times)),
         DiskLimit::Absolute(bytes) => ("disk_free_limit.absolute", json!(bytes)),
     };

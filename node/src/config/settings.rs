@@ -552,7 +552,7 @@ impl Default for Settings {
                 memory_interval: Default::default(),
                 total_memory: None,
                 budget: None,
-                disk: DiskLimit::Absolute(50_000_000),
+                disk: DiskLimit::OfVolume,
             },
             passwords: Default::default(),
             prevent_startup_if_reset: false,

@@ -160,7 +160,7 @@ fn what_rabbitmq_accepts_keeps_no_node_from_starting() {
 #[test]
 fn alarms_are_read_and_absolute_limits_come_first() {
     let found = load_text("", &[]).unwrap().settings.alarms;
-    assert_eq!((found.memory, found.disk), (MemoryLimit::Relative(0.6), DiskLimit::Absolute(50_000_000)));
+    assert_eq!((found.memory, found.disk), (MemoryLimit::Relative(0.6), DiskLimit::OfVolume));
     let text = "
         vm_memory_high_watermark.relative = 0.4
         total_memory_available_override_value = 8GB

@@ -3,6 +3,7 @@
 //! An alarm stops every handover, except that a node which is being decommissioned may pass its limits to move its
 //! queues away: it may be leaving because it is too small. It still gives up before it runs out.
 
+use warren_cluster::alarms::Work;
 use warren_metastore::records::Queue;
 
 use super::{Mirroring, StepError};
@@ -31,6 +32,6 @@ impl Mirroring {
             let lacks_room = !is_empty && self.room_to_leave() == 0;
             return if lacks_room || self.lacks_memory() { Err(StepError::Exhausted) } else { Ok(()) };
         }
-        if self.alarms.own().is_empty() { Ok(()) } else { Err(StepError::Alarm) }
+        if self.alarms.pressure(Work::LocalCopy).is_none() { Ok(()) } else { Err(StepError::Alarm) }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use warren_cluster::alarms::Work;
 use warren_env::time::Instant;
 use warren_metastore::projections::Routed;
 use warren_metastore::records::{Binding, DestinationKind, Exchange, Stored};
@@ -58,7 +59,7 @@ impl Topology {
             let skips_blocked = binding.destination_kind == DestinationKind::Exchange
                 && blocked_since.is_some_and(|since| since.elapsed() >= MAX_STALL);
             // Alarms do not block binds, but a replay fills memory and disk as publishes do, so it pauses during one.
-            let is_alarmed = !self.alarms.now().is_empty();
+            let is_alarmed = self.alarms.pressure(Work::Publish).is_some();
             let may_publish = |session: &Session| !is_alarmed && (skips_blocked || !session.is_blocked());
 
             for _ in 0..BATCH {

@@ -21,11 +21,12 @@ const MAX_BYTES_PER_MS: u64 = 250_000;
 
 /// The free bytes of the fullest file system that holds one of the directories.
 pub fn free(directories: &[PathBuf]) -> io::Result<u64> {
-    let mut least = u64::MAX;
-    for directory in directories {
-        least = least.min(warren_files::free_space(directory)?);
-    }
-    Ok(least)
+    directories.iter().try_fold(u64::MAX, |least, directory| Ok(least.min(warren_files::free_space(directory)?)))
+}
+
+/// The size of the smallest file system that holds one of the directories.
+pub fn size(directories: &[PathBuf]) -> io::Result<u64> {
+    directories.iter().try_fold(u64::MAX, |least, directory| Ok(least.min(warren_files::total_space(directory)?)))
 }
 
 /// Returns what all of a node's stores hold and have yet to write. May block.
@@ -40,6 +41,7 @@ pub(super) struct Disks {
 
 /// The result of one check.
 pub(super) struct Reading {
+    pub size: u64,
     pub free: u64,
     /// The bytes that stay free once the node has flushed its pending writes and filled its reserve.
     pub spare: u64,
@@ -61,7 +63,7 @@ impl Disks {
         let lacking = self.reserve.adjust(demand);
         let free = free(&self.directories)?;
         let spare = free.saturating_sub(demand.unwritten + lacking);
-        Ok(Reading { free, spare, has_reserve: self.reserve.is_kept() })
+        Ok(Reading { size: size(&self.directories)?, free, spare, has_reserve: self.reserve.is_kept() })
     }
 }
 

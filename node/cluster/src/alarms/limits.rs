@@ -24,6 +24,8 @@ impl MemoryLimit {
 /// The free space below which a node raises its disk alarm.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum DiskLimit {
+    /// A tenth of the volume, and at most 1 GB. That leaves room for repairs, and most of a small volume for messages.
+    OfVolume,
     /// A multiple of the available memory.
     OfMemory(f64),
     /// A number of bytes.
@@ -31,10 +33,12 @@ pub enum DiskLimit {
 }
 
 impl DiskLimit {
-    /// The limit in bytes for a node with `memory` bytes of memory.
-    pub fn bytes(self, memory: u64) -> u64 {
+    /// The limit in bytes for a node with that much `memory` and a `volume` of that size. Finding the available memory
+    /// reads several files, so it is done only if it is needed.
+    pub fn bytes(self, memory: impl FnOnce() -> u64, volume: u64) -> u64 {
         match self {
-            DiskLimit::OfMemory(times) => share_of(memory, times),
+            DiskLimit::OfVolume => (volume / 10).min(1_000_000_000),
+            DiskLimit::OfMemory(times) => share_of(memory(), times),
             DiskLimit::Absolute(bytes) => bytes,
         }
     }
@@ -81,8 +85,14 @@ mod tests {
         assert_eq!(MemoryLimit::Relative(0.6).bytes(1000), 600);
         assert_eq!(MemoryLimit::Relative(0.0).bytes(1000), 0);
         assert_eq!(MemoryLimit::Absolute(7).bytes(1000), 7);
-        assert_eq!(DiskLimit::OfMemory(1.5).bytes(1000), 1500);
-        assert_eq!(DiskLimit::OfMemory(f64::MAX).bytes(u64::MAX), u64::MAX);
-        assert_eq!(DiskLimit::Absolute(7).bytes(1000), 7);
+        assert_eq!(DiskLimit::OfMemory(1.5).bytes(|| 1000, 0), 1500);
+        assert_eq!(DiskLimit::OfMemory(f64::MAX).bytes(|| u64::MAX, 0), u64::MAX);
+        assert_eq!(DiskLimit::Absolute(7).bytes(|| 1000, 0), 7);
+    }
+
+    #[test]
+    fn the_default_disk_limit_leaves_most_of_a_small_volume() {
+        assert_eq!(DiskLimit::OfVolume.bytes(|| 0, 200_000_000), 20_000_000);
+        assert_eq!(DiskLimit::OfVolume.bytes(|| 0, 500_000_000_000), 1_000_000_000);
     }
 }

@@ -5,13 +5,14 @@
 //! do not count.
 //!
 //! A frontend calls [`Alarms::now`] before it accepts a publish, and waits on [`Alarms::changes`] for an alarm to
-//! clear. How it stops and informs the client depends on its protocol.
+//! clear. How it stops and informs the client depends on its protocol. All other work asks [`Alarms::pressure`].
 
 pub mod disk;
 mod exhaustion;
 mod limits;
 mod memory;
 mod monitor;
+mod pressure;
 pub mod reserve;
 mod resource;
 mod state;
@@ -30,6 +31,7 @@ use warren_raft::transport::Transport;
 pub use exhaustion::Exhaustion;
 pub use limits::{AlarmSettings, DiskLimit, MemoryLimit};
 pub use monitor::start;
+pub use pressure::Work;
 pub use resource::{Resource, Resources};
 use state::{Change, State};
 
@@ -85,7 +87,7 @@ impl Alarms {
             memory_setting: settings.memory,
             memory_limit: settings.memory.bytes(available),
             disk_setting: settings.disk,
-            disk_limit: settings.disk.bytes(available),
+            disk_limit: settings.disk.bytes(|| available, disk::size(&directories).unwrap_or(u64::MAX)),
             memory_used: None,
             disk_free: None,
             disk_reserved: 0,
@@ -187,11 +189,8 @@ impl Alarms {
 
         {
             let (stats, short) = &mut *self.own.lock();
-            stats.disk_limit = match stats.disk_setting {
-                DiskLimit::Absolute(bytes) => bytes,
-                // Finding the available memory reads several files, which costs more than the check itself.
-                relative @ DiskLimit::OfMemory(_) => relative.bytes(memory::available(self.settings.total_memory)),
-            };
+            let memory = || memory::available(self.settings.total_memory);
+            stats.disk_limit = stats.disk_setting.bytes(memory, reading.as_ref().map_or(u64::MAX, |disk| disk.size));
             match &reading {
                 Ok(reading) => *short = short.with(Resource::Disk, reading.spare < stats.disk_limit),
                 Err(error) if stats.disk_free.is_some() => {

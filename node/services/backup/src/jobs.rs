@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use warren_broker::access::Account;
-use warren_broker::alarms::Resource;
+use warren_broker::alarms::Work;
 use warren_management::{Code, Error as NodeError};
 
 use crate::error::at;
@@ -116,7 +116,7 @@ impl Link for Local {
 
         let reply = self.runtime.block_on(self.node.clone().serve(request))?;
         match &self.fills {
-            Some(path) if !reply.page.is_empty() && self.node.broker.alarms().now().contains(Resource::Disk) => {
+            Some(path) if !reply.page.is_empty() && self.node.broker.alarms().pressure(Work::Disk).is_some() => {
                 Err(Error::DiskFull { path: path.clone() }.into())
             }
             _ => Ok(reply),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use warren_broker::Broker;
+use warren_broker::alarms::Work;
 use warren_broker::defect::Defect;
 use warren_broker::moves::{Moved, Mover, Put, Room};
 use warren_broker::operations::admin::check_unprotected;
@@ -145,8 +146,9 @@ impl Worker {
             }
             self.claim.as_ref().map_or(Ok(()), JobOwnership::check)?;
             self.owner.check(&self.broker, &self.queue, self.spec.action).await?;
-            let is_blocked =
-                self.spec.action != Action::Delete && !self.spec.dry_run && !self.broker.alarms().now().is_empty();
+            let is_blocked = self.spec.action != Action::Delete
+                && !self.spec.dry_run
+                && self.broker.alarms().pressure(Work::Publish).is_some();
             self.running.update(|job| job.blocked = is_blocked);
             if is_blocked {
                 tokio::time::sleep(POLL_INTERVAL).await;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
-use warren_broker::alarms::Resource;
+use warren_broker::alarms::{Resource, Work};
 use warren_broker::events::Attributed;
 use warren_broker::{Broker, clock};
 use warren_metastore::records::{Claim, QueueBehind, Standby};
@@ -118,11 +118,10 @@ impl Follower<'_> {
     async fn round(&mut self) -> Result {
         // Stop copying during an alarm. The primary's publishers know nothing of this cluster's alarms, and would fill
         // its disks or its memory.
-        if self.broker.alarms().now().contains(Resource::Disk) {
-            return Err(Error::DiskAlarm);
-        }
-        if self.broker.alarms().now().contains(Resource::Memory) {
-            return Err(Error::MemoryAlarm);
+        match self.broker.alarms().pressure(Work::Publish) {
+            Some(Resource::Disk) => return Err(Error::DiskAlarm),
+            Some(Resource::Memory) => return Err(Error::MemoryAlarm),
+            None => {}
         }
 
         let standby = state::read(self.broker)?;

@@ -131,7 +131,7 @@ pub(super) const ALARMS: &[Key] = &[
     .shown(|s| json!(s.cpu_cores)),
     key("disk_free_limit.absolute", "", "free space to keep; overrides the next key if both are set")
         .parsed(|d, _, v| set(&mut d.disk_absolute, value::bytes(v).map(Some)))
-        .unset("`50MB`"),
+        .unset("a tenth of the volume, at most `1GB`"),
     key("disk_free_limit.relative", "", "the same as a multiple of the memory")
         .parsed(|d, _, v| set(&mut d.disk_relative, value::number(v, f64::MAX).map(Some))),
 ];

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use warren_broker::alarms::Work;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::Context;
 use warren_broker::{Broker, Publisher};
@@ -65,7 +66,7 @@ impl Node {
         self.authorise(&request.operation).await?;
         self.check_not_standby(&request.operation)?;
         self.check_quota(&request)?;
-        if !request.page.is_empty() && !self.broker.alarms().now().is_empty() {
+        if !request.page.is_empty() && self.broker.alarms().pressure(Work::Publish).is_some() {
             return Ok(Reply::new(Alarm { blocked: true }));
         }
         let _charge = self.broker.sessions().budget().forwarding.charge(request.page.len());
