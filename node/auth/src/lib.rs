@@ -28,7 +28,7 @@ mod turns;
 mod value;
 
 pub use chain::{Authority, Chain, Login, TagLookup, UserDatabase};
-pub use deadline::{HandshakeTimeout, handshake_until};
+pub use deadline::{HandshakeTimeout, handshake_until, unless_departed};
 pub use decision::{Decision, Inquiry, InquiryId};
 pub use error::{AuthError, SettingError};
 pub use http::HttpSession;

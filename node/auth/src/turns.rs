@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use warren_env::time::Instant;
 
 use crate::AuthError;
+use crate::deadline::Pause;
 
 /// The limit on concurrent logins. The HTTP backend and the OAuth 2 backend each have this many.
 pub const CONCURRENT_LOGINS: usize = 32;
@@ -45,6 +46,7 @@ impl Turns {
             return Ok(turn);
         }
 
+        let _pause = Pause::begin();
         let arrived_at = Instant::now();
         let head = self.head_of(vhost);
         let mut turn = pin!(async {
@@ -73,6 +75,7 @@ impl Turns {
         vhost: &str,
         request: impl FnOnce() -> Result<T, AuthError> + Send + 'static,
     ) -> Result<T, AuthError> {
+        let _pause = Pause::begin();
         let turn = self.take(vhost).await?;
         let turns = Arc::clone(self);
         // The thread holds the turn, because the request keeps running even if the client disconnects.
