@@ -41,6 +41,7 @@ pub mod outbox;
 pub mod quorum;
 pub mod stream;
 
+mod annotations;
 mod backlog;
 mod checked_out;
 mod consumer;

@@ -68,8 +68,8 @@ pub use warren_queue_host::route::Route;
 pub use warren_queue_host::session::registry::{CloseReason, EventReceiver, EventSender, SessionEvent};
 pub use warren_queue_host::session::{ConsumerSpec, Delivered, Output, PublishOptions, Session};
 pub use warren_queue_host::{
-    budget, dead_letter, direct_reply, error, intake, outbox, queue, queue_rpc, reservations, session, stats, stream,
-    symptoms,
+    budget, dead_letter, direct_reply, error, intake, key_budget, outbox, queue, queue_rpc, reservations, session,
+    stats, stream, symptoms,
 };
 pub use warren_queues::quorum::{Config as QuorumConfig, OLDEST_SERVED, PriorityMode, SUPPORTED as MACHINE_VERSIONS};
 pub use warren_raft::{defect, failpoint, meter};

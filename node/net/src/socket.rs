@@ -105,11 +105,6 @@ impl Socket {
         self.tls_info()?.peer_certificate
     }
 
-    /// The bytes of output that the kernel has taken, and that the peer has not acknowledged.
-    pub fn queued_output(&self) -> io::Result<usize> {
-        crate::tcp::queued_output(&self.tcp)
-    }
-
     /// Waits until a read may make progress. Cancel safe.
     pub async fn readable(&self) -> io::Result<()> {
         match &self.tls {

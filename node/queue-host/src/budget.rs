@@ -151,6 +151,8 @@ pub struct Budget {
     total: usize,
     /// What [`Part::Publishes`] uses.
     pub publishes: Meter,
+    /// The publishes that this node's sessions are sending to queues with a replica here. It has no limit of its own.
+    pub local_publishes: Meter,
     /// What [`Part::Deliveries`] uses.
     pub deliveries: Meter,
     /// What connections hold, and large messages until their queues have replied.
@@ -160,8 +162,10 @@ pub struct Budget {
     /// Publishes that wait for an absent node after their channel has closed. Like open transactions, they go to disk
     /// once they have no room.
     pub closed_channels: Arc<Intake>,
-    /// Direct replies that wait for their requesters on this node.
+    /// Direct replies that the connections of their requesters have yet to write.
     pub direct_replies: Meter,
+    /// Direct replies for which their requester's connection has no room. They go to disk once this has none either.
+    pub reply_backlogs: Arc<Intake>,
     /// The results of atomic commits that are under way.
     pub commits: Meter,
     /// Dead letters on their way to their targets.
@@ -198,11 +202,13 @@ impl Budget {
         Budget {
             total,
             publishes: meter(Part::Publishes),
+            local_publishes: Meter::new(usize::MAX),
             deliveries: meter(Part::Deliveries),
             intake: Intake::new(total),
             held_publishes: Meter::new(total),
             closed_channels: Intake::new(total),
             direct_replies: Meter::new(total),
+            reply_backlogs: Intake::new(total),
             commits: Meter::new(total),
             dead_letters: Pools::new(total),
             classic_outboxes: Meter::new(total),
@@ -227,7 +233,8 @@ impl Budget {
             intake: Intake::new(eighth),
             held_publishes: Meter::new(eighth),
             closed_channels: Intake::new(eighth),
-            direct_replies: Meter::new(eighth.saturating_mul(2)),
+            direct_replies: Meter::new(eighth),
+            reply_backlogs: Intake::new(eighth),
             commits: Meter::new(eighth),
             dead_letters: Pools::new(eighth),
             classic_outboxes: Meter::new(eighth),
@@ -251,6 +258,7 @@ impl Budget {
             ("held_publishes", self.held_publishes.used(), self.held_publishes.limit()),
             ("closed_channels", self.closed_channels.used(), self.closed_channels.limit()),
             ("direct_replies", self.direct_replies.used(), self.direct_replies.limit()),
+            ("reply_backlogs", self.reply_backlogs.used(), self.reply_backlogs.limit()),
             ("commits", self.commits.used(), self.commits.limit()),
             ("dead_letters", self.dead_letters.used(), self.dead_letters.limit()),
             ("classic_outboxes", self.classic_outboxes.used(), self.classic_outboxes.limit()),

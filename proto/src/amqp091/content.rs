@@ -117,6 +117,14 @@ impl<M> Assembly<M> {
         }
     }
 
+    /// The method of a content whose header is due.
+    pub fn awaiting_header(&self) -> Option<&M> {
+        match &self.state {
+            State::Header(method) => Some(method),
+            State::Method | State::Body { .. } => None,
+        }
+    }
+
     /// The method and the property block of a content whose body is incomplete.
     pub fn awaiting_body(&self) -> Option<(&M, &[u8])> {
         match &self.state {

@@ -4,6 +4,7 @@ use super::consumer::Kind;
 use super::entry::Entry;
 use super::event::{Event, Events};
 use super::state::Machine;
+use crate::consumer::ConsumerKey;
 use crate::msg_ids::MsgIds;
 use crate::quorum::DeadReason;
 
@@ -48,6 +49,13 @@ impl Machine {
         while let Some(entry) = self.messages.pop_if(&expired) {
             self.drops.count_expiry();
             self.departures.dead_letter(&self.config, DeadReason::Expired, entry, fx);
+        }
+    }
+
+    /// Gives a consumer `by_ms` more for each message that it holds, but no more than a whole timeout from now.
+    pub fn postpone(&mut self, now_ms: u64, key: ConsumerKey, by_ms: u64) {
+        for held in self.consumers.get_mut(key).into_iter().flat_map(|consumer| consumer.held.values_mut()) {
+            held.since_ms = held.since_ms.saturating_add(by_ms).min(now_ms.max(held.since_ms));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use bytes::{BufMut, Bytes};
+use bytes::BufMut;
 use warren_proto::ids::GroupId;
 
 use super::letter::{Address, Letter, SourceName};
@@ -123,12 +123,7 @@ pub(super) fn put_letter(out: &mut Vec<u8>, letter: &Letter) {
     put_varint(out, letter.delivery_count.into());
     put_varint(out, letter.expires_at_ms.map_or(0, NonZeroU64::get));
     out.put_u8(letter.reason as u8 | if letter.awaits_route { AWAITS_ROUTE } else { 0 });
-
-    put_varint(out, letter.annotations.as_ref().map_or(0, |annotations| annotations.len() as u64));
-    for (name, value) in letter.annotations.iter().flat_map(|annotations| annotations.iter()) {
-        put_bytes(out, name);
-        put_bytes(out, value);
-    }
+    Annotations::encode(letter.annotations.as_ref(), out);
 }
 
 pub(super) fn letter(r: &mut Reader<'_>, bytes: &[u8]) -> Result<Letter, DecodeError> {
@@ -139,13 +134,7 @@ pub(super) fn letter(r: &mut Reader<'_>, bytes: &[u8]) -> Result<Letter, DecodeE
     let flagged = r.u8()?;
     let awaits_route = flagged & AWAITS_ROUTE != 0;
     let reason = *REASONS.get(usize::from(flagged & !AWAITS_ROUTE)).ok_or(DecodeError::Value("reason of death"))?;
-
-    // Copied, because a slice would keep the whole snapshot in memory.
-    let mut annotations = BTreeMap::new();
-    for _ in 0..r.count(2)? {
-        annotations.insert(Bytes::copy_from_slice(&bytes[r.bytes()?]), Bytes::copy_from_slice(&bytes[r.bytes()?]));
-    }
-    let annotations = (!annotations.is_empty()).then(|| Annotations::new(annotations));
+    let annotations = Annotations::decode(r, bytes)?;
     Ok(Letter { position, size, delivery_count, expires_at_ms, reason, annotations, awaits_route })
 }
 

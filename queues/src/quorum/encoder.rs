@@ -5,7 +5,7 @@ use warren_proto::ids::{GroupId, MachineVersion};
 
 use super::codec::{
     MAX_ANNOTATIONS, PUT, Source, put_cancel_scheduled, put_claim, put_defer, put_delete, put_enqueue, put_features,
-    put_handling, put_mirroring, put_options, put_pause, put_publish, put_schedule,
+    put_handling, put_mirroring, put_options, put_pause, put_postpone, put_publish, put_schedule,
 };
 use super::command::{Attributes, Command, Modify, Request};
 use super::commit::Commit;
@@ -14,7 +14,7 @@ use super::deferral::Claim;
 use super::handling::{Handling, Operation};
 use super::options::{Scheduled, Via};
 use super::outbox::codec::{STEPS, is_too_long, put_close, put_stamp, put_steps};
-use super::version::{MV1, MV2, MV4, MV5, MV6, MV7, MV8, MV9};
+use super::version::{MV1, MV2, MV4, MV5, MV6, MV7, MV8, MV9, MV10};
 use crate::enqueuer::Origin;
 use crate::msg_ids::MsgIds;
 use crate::outbox::{Stamp, Step};
@@ -129,6 +129,10 @@ impl Encoder {
             Operation::Delete(selection) => {
                 self.check_version(MV4, out)?;
                 Ok(out.push(MV4, |bytes| put_delete(bytes, selection))?)
+            }
+            Operation::Postpone { key, by_ms } => {
+                self.check_version(MV10, out)?;
+                Ok(out.push(MV10, |bytes| put_postpone(bytes, *key, *by_ms))?)
             }
             Operation::Pause(epoch) => {
                 self.check_version(MV4, out)?;

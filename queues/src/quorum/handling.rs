@@ -1,4 +1,4 @@
-//! The operations that versions 4 to 9 add to the log. They are separate from [`Command`], because users of this crate
+//! The operations that versions 4 to 10 add to the log. They are separate from [`Command`], because users of this crate
 //! match its variants and fields exhaustively.
 
 use bytes::BufMut;
@@ -62,6 +62,14 @@ pub enum Operation {
     /// Gives a consumer the messages that are deferred under some tokens, as its credit allows. Returns `Ok`, also for
     /// unknown tokens, or `NotFound` unless the consumer is attached. From version 9.
     Claim(Box<super::Claim>),
+    /// Gives a consumer more time for each message that it holds, but no more than a whole timeout from now. Returns
+    /// `Ok`, also for an unknown consumer. From version 10.
+    Postpone {
+        /// The consumer.
+        key: crate::ConsumerKey,
+        /// The additional time.
+        by_ms: u64,
+    },
 }
 
 /// The digest of a deduplication key.

@@ -1,35 +1,56 @@
 //! Which log entries and commands the state still needs.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::RangeInclusive;
 
 use warren_proto::ids::Reference;
 
-use super::messages::PackedFifo;
+use super::messages::{Message, PackedFifo};
 use super::state::Queue;
 
 impl Queue {
-    /// The log indexes whose entries hold a message that is still in the queue: ascending, disjoint, not adjacent.
+    /// The log indexes whose entries hold a message that is still in the queue, or its annotations: ascending, disjoint, not adjacent.
     pub fn live(&self) -> Vec<RangeInclusive<u64>> {
         live_entries(self.outside_fifos(), self.messages.bands().iter().map(|(_, band)| band))
     }
 
-    /// The reference and body size of each message that is still in the queue, in the order of the log.
+    /// The reference and body size of each message that is still in the queue, in the order of the log. A command with
+    /// annotations of such messages is listed like a message.
     pub fn live_messages(&self) -> impl Iterator<Item = (Reference, u32)> + '_ {
         live_messages(self.outside_fifos(), self.messages.bands().iter().map(|(_, band)| band))
     }
 
-    /// The reference and body size of each message that is in no band's FIFO.
+    /// The part of [`live_messages`](Self::live_messages) that is in no band's FIFO.
     pub(super) fn outside_fifos(&self) -> impl Iterator<Item = (Reference, u32)> + '_ {
+        let gated = self.messages.gates().into_iter().flat_map(|gates| gates.messages());
+        let unpacked = self.whole_messages().map(|m| (m.reference, m.size));
+        let messages = unpacked.chain(gated.map(|pending| (pending.reference, pending.size)));
+        messages.chain(self.outbox_messages()).chain(self.annotation_commands())
+    }
+
+    /// The messages that are neither in a FIFO, nor behind a gate, nor in an outbox.
+    fn whole_messages(&self) -> impl Iterator<Item = &Message> {
         let returned = self.messages.returns().iter().chain(self.messages.delayed().values());
         let dead = self.dlx.iter().map(|(_, m)| m);
         let held = self.consumers.iter().flat_map(|consumer| consumer.held.iter()).map(|(_, m)| m);
         let admitted = self.messages.bands().admitted().map(|(.., m)| m);
-        let gated = self.messages.gates().into_iter().flat_map(|gates| gates.messages());
-        let others = returned.chain(dead).chain(held).chain(admitted).map(|m| (m.reference, m.size));
-        others.chain(gated.map(|pending| (pending.reference, pending.size))).chain(self.outbox_messages())
+        returned.chain(dead).chain(held).chain(admitted)
+    }
+
+    /// The commands that hold values of annotations, with the bytes of those. One command can serve many messages.
+    pub(super) fn annotation_commands(&self) -> BTreeMap<Reference, u32> {
+        let blocked = self.messages.gates().into_iter().flat_map(|gates| gates.groups.requeued.values());
+        let of_messages = self.whole_messages().chain(blocked).filter_map(Message::annotations);
+        let of_letters = self.outbox.stored().filter_map(|letter| letter.annotations.as_ref());
+        let mut commands = BTreeMap::<Reference, u32>::new();
+        for (command, size) in of_messages.chain(of_letters).flat_map(|annotations| annotations.commands()) {
+            // The result must not depend on the order of the messages, because a standby compares it.
+            let largest = commands.entry(command).or_default();
+            *largest = size.max(*largest);
+        }
+        commands
     }
 }
 

@@ -15,7 +15,7 @@
 //! | [`MV7`] | A fair queue that exceeds its limit in bytes drops from the group with the most bytes. A [retried](crate::Put::Retried) publish that is refused is not dead-lettered. |
 //! | [`MV8`] | After a change of leader, a mirrored queue does not mark its backlog as redelivered for a consumer with the [`EXACT_MARKS_ARGUMENT`]. A [`Commit`] settles deliveries and accepts their results in one entry. The [results](Queue::results) wait in a second outbox, which prevents expiry, and stops deliveries when it is full. |
 //! | [`MV9`] | A new [`Config::consumer_timeout_ms`] reaches the consumers that have no timeout of their own, and the messages that they hold. Consumers that attached at an earlier version keep their timeout. A message can be [deferred](Operation::Defer) under a token, and a [`Claim`] delivers it before its time. |
-//! | [`MV10`] | A ready message expires wherever it stands. A queue can [keep poison messages](Config::keeps_poison). A message whose consumers keep ending is delivered alone. The outbox takes any number of dead letters, and only its worker drops some. After a change of leader, a mirrored queue marks only the messages that a consumer has held. |
+//! | [`MV10`] | A ready message expires wherever it stands. A queue can [keep poison messages](Config::keeps_poison). A message whose consumers keep ending is delivered alone. The outbox takes any number of dead letters, and only its worker drops some. After a change of leader, a mirrored queue marks only the messages that a consumer has held. The annotations of a requeued message stay in the log. A consumer's timeout can be [postponed](Operation::Postpone). |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 
@@ -61,7 +61,7 @@ mod time;
 mod version;
 mod withhold;
 
-pub use codec::{Decoder, stored_due_time, stored_message};
+pub use codec::{Decoder, stored_annotations, stored_due_time, stored_message};
 pub use command::{Attach, Attributes, Command, Enqueue, Mode, Modify, Request, Traits};
 pub use commit::{Commit, MAX_WAITING_RESULT_BYTES, MAX_WAITING_RESULTS, Stage};
 pub use config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};

@@ -89,9 +89,12 @@ impl MovedMessages {
         self.0.front().map(|(at_ms, _)| *at_ms)
     }
 
-    /// Where each is in the log.
+    /// Where each is in the log, and where its annotations are.
     pub fn references(&self) -> impl Iterator<Item = Reference> {
-        self.0.iter().map(|(_, moved)| moved.message.reference)
+        self.0.iter().flat_map(|(_, moved)| {
+            let annotations = moved.message.annotations().into_iter().flat_map(|annotations| annotations.commands());
+            std::iter::once(moved.message.reference).chain(annotations.map(|(command, _)| command))
+        })
     }
 
     /// The form for a snapshot.

@@ -1,16 +1,23 @@
 //! The outcomes that consumers give: acknowledged, requeued, rejected for good, modified.
 
+use warren_proto::ids::Reference;
+
 use super::Reply;
 use super::command::Modify;
 use super::effects::{DeadReason, Effects};
 use super::handling::Key;
 use super::messages::{Message, Messages, ReturnRule};
 use super::state::{Meta, Queue};
-use super::version::MV2;
+use super::version::{MV2, MV10};
 use crate::consumer::{ConsumerKey, ConsumerRef};
 use crate::consumers::Schedulable;
 use crate::defect::{Defect, broken};
 use crate::msg_ids::MsgIds;
+
+/// The command in which the values of annotations stay, if the machine version leaves them in the log.
+fn logged_at(meta: &Meta) -> Option<Reference> {
+    (meta.version >= MV10).then_some(meta.reference)
+}
 
 impl Queue {
     pub(super) fn settle(&mut self, meta: &Meta, consumer: &ConsumerRef, ids: &MsgIds, fx: &mut Effects) -> Reply {
@@ -34,7 +41,7 @@ impl Queue {
             messages.uncount_held(&message);
             message.deadline = Default::default();
             message.count(failed);
-            message.annotate(annotations);
+            message.annotate(annotations, logged_at(meta));
             Some(message)
         })
     }
@@ -64,7 +71,7 @@ impl Queue {
         fx: &mut Effects,
     ) -> Reply {
         self.settle_with(meta, consumer, ids, DeadReason::DeliveryLimit, fx, |messages, mut message| {
-            message.annotate(annotations);
+            message.annotate(annotations, logged_at(meta));
             messages.requeue(message, rule)
         })
     }

@@ -70,7 +70,7 @@ use crate::drops::Drops;
 use crate::enqueuer::Enqueuer;
 use crate::purges::RecentPurges;
 use crate::sessions::{Session, Sessions};
-use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_session, put_varint, put_zigzag};
+use crate::wire::{DecodeError, Reader, option, put_option, put_session, put_varint, put_zigzag};
 use crate::withholding::Withholding;
 
 const FORMAT: u8 = 2;
@@ -452,14 +452,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, last: &mut u64, message: &Message) 
     }
     put_option(out, message.expiry.get());
     put_option(out, message.deadline.get());
-
-    let none = Annotations::default();
-    let annotations = message.annotations().unwrap_or(&none);
-    put_varint(out, annotations.len() as u64);
-    for (name, value) in annotations.iter() {
-        put_bytes(out, name);
-        put_bytes(out, value);
-    }
+    Annotations::encode(message.annotations(), out);
 }
 
 pub(super) fn message(r: &mut Reader<'_>, bytes: &Bytes, last: &mut u64) -> Result<Message, DecodeError> {
@@ -471,16 +464,14 @@ pub(super) fn message(r: &mut Reader<'_>, bytes: &Bytes, last: &mut u64) -> Resu
     let carried = r.u32("carried delivery count")?;
     let expiry = When::from(option(r)?.map(|at| r.rebase(at)));
     let deadline = When::from(option(r)?);
-
-    let mut notes = Vec::new();
-    for _ in 0..r.count(2)? {
-        notes.push((bytes.slice(r.bytes()?), bytes.slice(r.bytes()?)));
-    }
+    let annotations = Annotations::decode(r, bytes)?;
 
     let mut message = Message::fresh(Reference(*last), size as u32, carried, expiry).with_priority(priority);
     (message.acquired_count, message.delivery_count, message.deadline) = (acquired_count, delivery_count, deadline);
     message.set_crashes(crashes);
-    message.annotate(&notes);
+    if let Some(annotations) = annotations {
+        message.extra.get_or_insert_default().annotations = annotations;
+    }
     Ok(message)
 }
 

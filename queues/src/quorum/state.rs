@@ -18,7 +18,7 @@ use super::mirror::Mirror;
 use super::moved::Moves;
 use super::options::Options;
 use super::put::Puts;
-use super::version::{MV1, MV2, MV3, MV4, MV5, MV6, MV8, MV9};
+use super::version::{MV1, MV2, MV3, MV4, MV5, MV6, MV8, MV9, MV10};
 use crate::consumer::ConsumerKey;
 use crate::consumers::Consumers;
 use crate::drops::Drops;
@@ -363,6 +363,11 @@ impl Queue {
             Operation::Claim(claim) => self.apply_mv4(meta, fx, |queue, _| {
                 queue.messages.reclaimed(OUTCOME_BYTES + size_of_val(&claim.tokens[..]) as u64);
                 queue.claim(meta, &claim)
+            }),
+            Operation::Postpone { .. } if meta.version < MV10 => Reply::Unsupported,
+            Operation::Postpone { key, by_ms } => self.apply_mv4(meta, fx, |queue, _| {
+                queue.messages.reclaimed(OTHER_BYTES);
+                queue.postpone(meta, key, by_ms)
             }),
         }
     }

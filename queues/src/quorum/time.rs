@@ -140,6 +140,17 @@ impl Queue {
         self.arm_deadline(When::from(self.next_deadline()), fx);
     }
 
+    /// Applies an [`Operation::Postpone`](super::Operation::Postpone). The timer may then go off early, and is set again.
+    pub(super) fn postpone(&mut self, meta: &Meta, key: ConsumerKey, by_ms: u64) -> Reply {
+        let Some(consumer) = self.consumers.get_mut(key) else { return Reply::Ok };
+        let latest_ms = meta.ts_ms.saturating_add(consumer.timeout_ms.unwrap_or(0));
+        for message in consumer.held.values_mut() {
+            let postponed = |due_ms: u64| due_ms.saturating_add(by_ms).min(latest_ms.max(due_ms));
+            message.deadline = When::from(message.deadline.get().map(postponed));
+        }
+        Reply::Ok
+    }
+
     /// When the first delivery times out, or the first consumer's isolation ends.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         let held = self.consumers.iter().flat_map(|c| c.held.iter()).filter_map(|(_, message)| message.deadline.get());

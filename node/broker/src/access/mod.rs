@@ -13,7 +13,7 @@ mod verdicts;
 mod watch;
 
 use std::sync::Arc;
-pub use warren_auth::{Client, PasswordHash, Resource, handshake_until};
+pub use warren_auth::{Client, PasswordHash, Resource, handshake_until, unless_departed};
 
 use warren_auth::{Decision, Passwords, Question, permission_name};
 pub use warren_metastore::projections::Access as Permission;

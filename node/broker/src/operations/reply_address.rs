@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use warren_cluster::metadata::Metadata;
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_proto::ids::SessionRef;
 use warren_queue_host::direct_reply::{IssuedAddress, ReplyAddress};
@@ -18,6 +19,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks the addresses of direct replies.
 pub struct ReplyAddresses {
+    pub(crate) metadata: Metadata,
     pub(crate) transport: Transport,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) router: Arc<QueueRouter>,
@@ -29,9 +31,12 @@ impl ReplyAddresses {
         IssuedAddress::new(&self.sessions, session, vhost)
     }
 
-    /// Decodes a direct reply-to address. `None` if the name is no address, or belongs to another virtual host.
+    /// Decodes a direct reply-to address. `None` if the name is no address, belongs to another virtual host, or names
+    /// a node that is not in the cluster.
     pub fn reply_address(&self, vhost: &str, name: &[u8]) -> Option<ReplyAddress> {
-        ReplyAddress::decode(name).filter(|address| address.is_in(vhost))
+        // The metadata here may not have heard yet of a peer that has just joined.
+        let is_member = |node| self.transport.is_up(node) || self.metadata.has_node(node);
+        ReplyAddress::decode(name).filter(|address| address.is_in(vhost) && is_member(address.session.node))
     }
 
     /// Whether the consumer of an address exists. Assumes so if its node does not reply and is not gone.

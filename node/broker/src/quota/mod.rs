@@ -16,9 +16,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
+use warren_cluster::alarms::{Alarms, Resource, Work};
 use warren_cluster::metadata::Observer;
 use warren_metastore::records::{Delta, Parameter, Queue};
 use warren_metastore::tree::Tree;
+use warren_queue_host::session::Pressure;
 
 use gate::Flag;
 pub use gate::{Blockers, PublishGate};
@@ -79,6 +81,17 @@ impl Quotas {
     /// Whether the virtual host's publishers are blocked by its quota.
     pub fn is_reached(&self, vhost: &str) -> bool {
         self.usage(vhost).is_some_and(Usage::is_reached)
+    }
+
+    /// What holds back the backlogs of closed channels: the same alarms and quotas as their publishers.
+    pub(crate) fn backlog_pressure(self: &Arc<Self>, alarms: &Arc<Alarms>) -> Pressure {
+        let quotas = Arc::clone(self);
+        let alarms = Arc::downgrade(alarms);
+        Box::new(move |vhost| match alarms.upgrade()?.pressure(Work::Backlog) {
+            Some(Resource::Disk) => Some("a disk alarm"),
+            Some(Resource::Memory) => Some("a memory alarm"),
+            None => quotas.is_reached(vhost).then_some("the virtual host's max-bytes"),
+        })
     }
 
     fn flag(&self, vhost: &Arc<str>) -> Arc<Flag> {

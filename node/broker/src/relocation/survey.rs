@@ -30,7 +30,7 @@ pub(super) struct Report {
     pub room_to_leave: u64,
     /// Its memory is nearly exhausted.
     pub lacks_memory: bool,
-    /// The number of the node's client connections, plus the backlogs of closed channels that it is sending. The node's
+    /// The number of the node's client connections, plus the backlogs of closed channels that it holds. The node's
     /// removal waits for both.
     pub connections: usize,
     /// Its running replicas and classic queues, by group.
@@ -152,7 +152,7 @@ impl Relocations {
             room,
             room_to_leave: self.mirroring.room_to_leave(),
             lacks_memory: self.mirroring.lacks_memory(),
-            connections: self.router.sessions().connection_count() + self.router.backlogs_being_sent(),
+            connections: self.router.sessions().connection_count() + self.router.undelivered().len(),
             replicas,
         }
     }

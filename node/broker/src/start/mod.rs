@@ -173,7 +173,7 @@ impl Broker {
         self.router.announce_stop().await;
         // The other half is left for the queues, which have messages to pass on and to store.
         self.close_connections(CLOSE_TIMEOUT.max(timeout / 2)).await;
-        let _ = tokio::time::timeout(timeout / 4, self.router.await_backlogs()).await;
+        let _ = tokio::time::timeout(timeout / 4, self.router.await_backlogs(Duration::ZERO)).await;
         if let backlogs @ 1.. = self.router.closed_channels.backlog_count() {
             tracing::warn!(backlogs, "stopping with publishes of closed channels that their queues have not taken");
         }

@@ -126,8 +126,9 @@ pub(super) fn disk_demand(stores: &[Arc<dyn LogStore>; 2], hosts: &Arc<QueueHost
     Box::new(move || {
         let Some(hosts) = hosts.upgrade() else { return DiskDemand::default() };
         let budget = hosts.groups.sessions.budget();
-        // Each publish is written to the write-ahead log, and again by a flush.
-        let publishes = 2 * budget.publishes.used().max(budget.intake.used()) as u64;
+        // Each publish is written to the write-ahead log, and again by a flush. Publishes for other nodes, and what
+        // waits for such nodes or for a commit, take no room in this node's stores.
+        let publishes = 2 * (budget.local_publishes.used() + budget.intake.uncommitted()) as u64;
         // Compaction copies from one segment at a time, which is less than half live.
         let classic = hosts.classic.store_stats();
         let dead = classic.disk_bytes.saturating_sub(classic.live_bytes);

@@ -36,6 +36,7 @@ use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
 use crate::placement::Placer;
 use crate::queue_supervisor::QueueSupervisor;
+use crate::quota::Quotas;
 use crate::relocation::Relocations;
 use crate::repair::Repairs;
 use crate::replicas::Replicas;
@@ -142,7 +143,9 @@ impl Shared {
         let relocations = Arc::new(Relocations::new(hosts, transport, router, alarms, &placer, &replicas, &mirroring));
         let topology = self.topology(&access, &accounts, &placer);
         let spools = self.spools();
-        router.closed_channels.set_directory(Arc::clone(&spools));
+        self.sessions.set_spools(Arc::clone(&spools));
+        let quotas = Arc::<Quotas>::default();
+        router.closed_channels.set_pressure(quotas.backlog_pressure(alarms));
 
         Broker {
             parameters: self.parameters(),
@@ -163,7 +166,7 @@ impl Shared {
 
             plugins: tokio::sync::watch::Sender::new(self.config.plugins),
             started: Instant::now(),
-            quotas: Arc::default(),
+            quotas,
             services: parking_lot::Mutex::default(),
             polls: crate::moves::Polls::default(),
             waiting_definitions: parking_lot::Mutex::default(),
@@ -298,6 +301,7 @@ impl Shared {
 
     fn reply_addresses(&self) -> Arc<ReplyAddresses> {
         Arc::new(ReplyAddresses {
+            metadata: self.metadata.clone(),
             transport: self.transport.clone(),
             sessions: Arc::clone(&self.sessions),
             router: Arc::clone(&self.router),

@@ -10,20 +10,10 @@ use warren_broker::stats::MetricFamily;
 pub(crate) struct Totals {
     /// SASL exchanges that failed.
     pub login_failures: AtomicU64,
-    /// Direct replies that requesters had no credit or window for.
-    pub replies_dropped: AtomicU64,
 }
 
 /// The counters of this node's connections.
 pub fn metrics(broker: &Broker) -> Vec<MetricFamily> {
     let failures = broker.stats().totals::<Totals>().login_failures.load(Relaxed);
-    let dropped = broker.stats().totals::<Totals>().replies_dropped.load(Relaxed);
-    vec![
-        MetricFamily::single("warren_amqp10_login_failures_total", "AMQP 1.0 logins that failed.", failures),
-        MetricFamily::single(
-            "warren_amqp10_replies_dropped_total",
-            "Direct replies without credit or window.",
-            dropped,
-        ),
-    ]
+    vec![MetricFamily::single("warren_amqp10_login_failures_total", "AMQP 1.0 logins that failed.", failures)]
 }

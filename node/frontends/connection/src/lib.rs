@@ -9,7 +9,7 @@
 //! | log in | [`LoginAttempt`] | finds the credentials, and has the broker check them |
 //! | admit | [`admit`], [`Slots`] | reports a [`Refusal`] |
 //! | register | [`Admitted::register`] | describes the client |
-//! | publish | [`Gate::check`], [`Gate::changed`] | states its [`Demand`], and holds publishes back |
+//! | publish | [`Gate::check`], [`Gate::admit`], [`Gate::changed`] | states its [`Demand`], and holds publishes back |
 //! | watch permissions | [`Registration::check_access`] | cancels what is no longer permitted |
 //! | drain | [`close_text`], [`Registration::unlist`], [`Registration::release_drain`] | ends its sessions, and tells the client |
 //! | close | [`Transport::close`], dropping the [`Registration`] | |
@@ -38,4 +38,4 @@ pub use log::ClientNames;
 pub use login::{LoginAttempt, PlainResponse};
 pub use registration::{Registration, close_text};
 pub use transport::{Framing, Linger, Peer, Transport, TransportOptions};
-pub use warren_broker::access::handshake_until;
+pub use warren_broker::access::{handshake_until, unless_departed};

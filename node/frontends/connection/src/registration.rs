@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use warren_broker::access::{Revoked, Watch};
 use warren_broker::operations::Context;
-use warren_broker::session::registry::Sessions;
+use warren_broker::session::registry::{InputHolds, Sessions};
 use warren_broker::{Broker, CloseReason, Connection, ConnectionInfo, EventReceiver, EventSender};
 use warren_env::time::Instant;
 
@@ -15,6 +15,7 @@ pub struct Registration {
     broker: Arc<Broker>,
     connection: Arc<Connection>,
     access: Watch,
+    pub(crate) input_holds: Arc<InputHolds>,
     _slots: HeldSlots,
 }
 
@@ -28,8 +29,13 @@ impl Admitted {
         drop(self.admission);
         let (sender, events) = Sessions::channel(broker.entry_reader());
         broker.sessions().connect(connection.id, sender.clone());
-        let registration =
-            Registration { broker: Arc::clone(broker), connection, access: Watch::default(), _slots: self.slots };
+        let registration = Registration {
+            broker: Arc::clone(broker),
+            connection,
+            access: Watch::default(),
+            input_holds: Arc::clone(sender.input_holds()),
+            _slots: self.slots,
+        };
         (registration, sender, events)
     }
 }

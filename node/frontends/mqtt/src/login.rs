@@ -14,6 +14,7 @@ use warren_proto::mqtt::properties::id;
 use warren_proto::mqtt::{Connect, Reason, Version};
 
 use crate::fault::Fault;
+use crate::read_ahead::has_publish;
 use crate::service::Mqtt;
 
 /// Bytes of a client identifier, at most. It is repeated in the metadata for every subscription.
@@ -44,7 +45,7 @@ pub fn protocol(version: Version) -> Protocol {
 
 impl Mqtt {
     /// A client whose credentials fail is kept waiting, and is not told why, unless they work only on loopback.
-    pub(crate) async fn login(&self, connect: &Connect<'_>, transport: &Transport) -> Result<Login, Fault> {
+    pub(crate) async fn login(&self, connect: &Connect<'_>, transport: &mut Transport) -> Result<Login, Fault> {
         if connect.properties.get(id::AUTHENTICATION_METHOD).is_some() {
             return Err(Fault::new(Reason::BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported"));
         }
@@ -56,7 +57,9 @@ impl Mqtt {
         if self.broker.is_vhost_full(&vhost).await {
             return Err(Fault::new(Reason::QUOTA_EXCEEDED, "vhost connection limit is reached"));
         }
-        let login = self.authenticate(vhost, (name, connect.password), client_id, peer).await;
+        let checking = self.authenticate(vhost, (name, connect.password), client_id, peer);
+        let login = transport.unless_abandoned_with(has_publish, checking).await;
+        let login = login.map_err(|error| Fault::new(Reason::SERVER_UNAVAILABLE, error))?;
         if let Err(Refused { fault, .. }) = &login {
             tracing::error!(peer = %peer.address, client_id = connect.client_id, reason = fault.text, "MQTT login failed");
         }

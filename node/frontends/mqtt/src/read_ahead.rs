@@ -10,6 +10,14 @@ pub fn packet_len(input: &[u8]) -> Option<usize> {
     Some(1 + digits + remaining).filter(|len| *len <= input.len())
 }
 
+/// Whether any of the packets in `input` is a PUBLISH.
+pub fn has_publish(mut input: &[u8]) -> bool {
+    while let Some(len) = packet_len(input).filter(|_| !(kind::PUBLISH..kind::PUBACK).contains(&input[0])) {
+        input = &input[len..];
+    }
+    matches!(input.first(), Some(kind::PUBLISH..kind::PUBACK))
+}
+
 /// Removes the replies to pings from whole packets of `output`, and returns them.
 pub fn take_ping_replies(output: &mut BytesMut) -> BytesMut {
     ReadAhead::default().take(output, &[kind::PINGRESP])

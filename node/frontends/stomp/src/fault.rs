@@ -15,6 +15,8 @@ use warren_proto::stomp::{DestinationError, FrameError, InvalidHeader, Version};
 pub enum Fault {
     #[error(transparent)]
     Frame(#[from] FrameError),
+    #[error("The client left while it waited for a permission")]
+    Left,
     #[error("You must log in using CONNECT first")]
     NotConnected,
     #[error("The connection has logged in already")]
@@ -124,7 +126,7 @@ impl Fault {
             Fault::Rejected { .. } => "Message rejected",
             Fault::QueueTimeout => "internal_error",
             Fault::Stalled(_) => "resource_error",
-            Fault::Forced(_) | Fault::Expired => "connection_forced",
+            Fault::Forced(_) | Fault::Expired | Fault::Left => "connection_forced",
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
+use tokio::sync::watch;
 use tokio::time::Sleep;
 use warren_broker::CloseReason;
 use warren_broker::intake::{Held, LARGE};
@@ -15,6 +16,7 @@ use warren_env::time::Instant;
 use warren_proto::egress::FrameSink;
 use warren_proto::stomp::{Decoder, Frame, FrameError, FrameWriter, Version};
 
+use crate::connection::GRACE;
 use crate::fault::{End, Fault};
 use crate::service::Stomp;
 
@@ -58,6 +60,8 @@ pub enum Reading {
 pub struct FramedSocket {
     pub transport: Transport,
     pub heartbeats: Heartbeats,
+    /// The size of a frame that has left the input, and waits to be admitted.
+    pub held_bytes: usize,
     stomp: Arc<Stomp>,
     decoder: Decoder,
     timer: Pin<Box<Sleep>>,
@@ -70,6 +74,8 @@ pub struct FramedSocket {
     left_at: Option<Instant>,
     /// Why there will be no more input.
     ended: Option<io::Error>,
+    /// Whether the input has ended without a further frame that publishes or settles.
+    is_abandoned: watch::Sender<bool>,
 }
 
 impl FramedSocket {
@@ -78,6 +84,7 @@ impl FramedSocket {
             last_ping: transport.last_read,
             transport,
             heartbeats: Heartbeats::default(),
+            held_bytes: 0,
             stomp,
             decoder: Decoder::default(),
             timer: Box::pin(tokio::time::sleep(IDLE)),
@@ -85,6 +92,7 @@ impl FramedSocket {
             paused: true,
             left_at: None,
             ended: None,
+            is_abandoned: watch::Sender::new(false),
         }
     }
 
@@ -106,6 +114,15 @@ impl FramedSocket {
 
     pub fn left_at(&self) -> Option<Instant> {
         self.left_at
+    }
+
+    /// Completes a moment after the client has left, unless it has sent frames that must still take effect.
+    pub fn abandoned(&self) -> impl Future<Output = ()> + use<> {
+        let mut is_abandoned = self.is_abandoned.subscribe();
+        async move {
+            let _ = is_abandoned.wait_for(|is_abandoned| *is_abandoned).await;
+            tokio::time::sleep(GRACE).await;
+        }
     }
 
     /// Whether the client left at least this long ago.
@@ -184,6 +201,8 @@ impl FramedSocket {
     fn end_input(&mut self, error: io::Error) {
         self.note_departure();
         self.ended.get_or_insert(error);
+        let has = |command: &str| self.transport.input.windows(command.len()).any(|word| word == command.as_bytes());
+        self.is_abandoned.send_replace(!["SEND", "ACK", "COMMIT"].into_iter().any(has));
     }
 
     fn give_up(&mut self, error: io::Error) {
@@ -202,7 +221,7 @@ impl FramedSocket {
         // Count a large input as an incomplete frame even while frames are held. It must be a SEND that was held before
         // it was complete, since read-ahead is never that large.
         let parsing = reading == Reading::Frames || self.transport.input.len() > LARGE;
-        let admitted = self.transport.admit_input(Held::default(), parsing);
+        let admitted = self.transport.admit_input(Held { buffers: self.held_bytes, incomplete: 0 }, parsing);
         Ok(self.transport.check_progress(admitted && reading == Reading::Frames)?)
     }
 

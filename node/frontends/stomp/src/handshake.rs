@@ -102,7 +102,8 @@ impl Stomp {
         let (user, mechanism) = self.log_in(&headers, vhost, transport).await?;
         names.user = Some(user.name.to_string());
         let slots = Some(if framing == Framing::WebSocket { &self.websockets } else { &self.native });
-        let admission = warren_connection::admit(&self.broker, &user, vhost, settings.max_connections, slots).await;
+        let admission = warren_connection::admit(&self.broker, &user, vhost, settings.max_connections, slots);
+        let admission = transport.unless_abandoned(admission).await.map_err(End::Lost)?;
         let admission = admission.map_err(|refusal| match refusal {
             Refusal::VhostAccess(_) => Fault::VhostRefused { vhost: vhost.to_owned() },
             limit => Fault::NotAdmitted(limit),
@@ -144,7 +145,7 @@ impl Stomp {
         headers: &Headers<'_>,
         vhost: &str,
         transport: &mut Transport,
-    ) -> Result<(Arc<Principal>, &'static str), Fault> {
+    ) -> Result<(Arc<Principal>, &'static str), End> {
         let settings = &self.settings;
         let access = self.broker.access();
         let peer = transport.peer();
@@ -159,16 +160,18 @@ impl Stomp {
         let by_certificate = login.is_none() && transport.framing() == Framing::Stream;
         let (claimed, mechanism, user) = match peer.certificate().zip(settings.certificate_login) {
             Some((certificate, from)) if by_certificate => {
-                let user = access.authenticate_certificate(certificate, from, client).await;
+                let user = transport.unless_abandoned(access.authenticate_certificate(certificate, from, client)).await;
                 (certificate.login_name(from).unwrap_or_default(), "EXTERNAL", user)
             }
             _ => {
                 let name = login.unwrap_or(&settings.default_user);
                 let password = passcode.or((name == settings.default_user).then_some(settings.default_pass.as_bytes()));
-                (name.to_owned(), "PLAIN", access.authenticate(name, password.unwrap_or_default(), client).await)
+                let user = access.authenticate(name, password.unwrap_or_default(), client);
+                (name.to_owned(), "PLAIN", transport.unless_abandoned(user).await)
             }
         };
 
+        let user = user.map_err(End::Lost)?;
         if let Err(error) = &user {
             tracing::warn!(peer = %peer.address, reason = error.to_string(), "STOMP login failed");
         }
@@ -177,8 +180,8 @@ impl Stomp {
             LoginAttempt { protocol: Protocol::Stomp, claimed: &claimed, user: user.as_deref().ok(), failure_delay };
         attempt.finish(&self.broker, transport).await;
         user.map(|user| (user, mechanism)).map_err(|error| match error.loopback_rule() {
-            Some(rule) => Fault::LoopbackOnly(rule.clone()),
-            None => Fault::LoginRefused { user: claimed },
+            Some(rule) => Fault::LoopbackOnly(rule.clone()).into(),
+            None => Fault::LoginRefused { user: claimed }.into(),
         })
     }
 

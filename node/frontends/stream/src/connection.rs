@@ -240,7 +240,7 @@ impl Connection {
                 self.subscriptions.by_id.remove(&id).map(drop).ok_or(Code::SubscriptionIdDoesNotExist)
             }
             Call::SaslAuthenticate { mechanism, response } => {
-                end = reauthenticate(&self.cx, &self.wire.transport, &mechanism, &response).await.err();
+                end = reauthenticate(&self.cx, &mut self.wire.transport, &mechanism, &response).await.err();
                 if let Some(End::Refused(code, _)) = &end { Err(*code) } else { Ok(()) }
             }
             Call::Close => {

@@ -81,7 +81,8 @@ impl Handshake<'_> {
                     .code(Code::Ok)
                     .array(self.settings.mechanisms.iter().map(Mechanism::name), FrameWriter::string),
                 Call::SaslAuthenticate { mechanism, response } => {
-                    let login = Login { broker: self.broker, settings: self.settings, transport: &self.wire.transport };
+                    let login =
+                        Login { broker: self.broker, settings: self.settings, transport: &mut self.wire.transport };
                     let user = login.attempt(&mechanism, &response).await;
                     let code = if let Err(End::Refused(code, _)) = &user { *code } else { Code::Ok };
                     self.wire.send(reply.code(code));
@@ -126,9 +127,10 @@ impl Handshake<'_> {
         }
     }
 
-    async fn admit(&self, user: &Principal, vhost: &str) -> Result<Admitted, End> {
+    async fn admit(&mut self, user: &Principal, vhost: &str) -> Result<Admitted, End> {
         let refused = |text| End::Refused(Code::VirtualHostAccessFailure, text);
-        admit(self.broker, user, vhost, None, Some(self.slots)).await.map_err(|refusal| match refusal {
+        let admitting = admit(self.broker, user, vhost, None, Some(self.slots));
+        self.wire.transport.unless_abandoned(admitting).await?.map_err(|refusal| match refusal {
             Refusal::NoSlot => refused("stream.max_connections is reached".to_owned()),
             other => refused(other.to_string()),
         })

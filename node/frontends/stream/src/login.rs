@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_broker::Broker;
 use warren_broker::access::Principal;
 use warren_broker::stats::Protocol;
-use warren_connection::{LoginAttempt, PlainResponse, Transport};
+use warren_connection::{LoginAttempt, Peer, PlainResponse, Transport};
 use warren_proto::stream::Code;
 
 use crate::context::Context;
@@ -16,13 +16,14 @@ use crate::{Mechanism, Settings};
 pub struct Login<'a> {
     pub broker: &'a Broker,
     pub settings: &'a Settings,
-    pub transport: &'a Transport,
+    pub transport: &'a mut Transport,
 }
 
 impl Login<'_> {
     /// Checks a SASL response and counts the attempt. A failure returns only after `auth_failure_delay`.
-    pub async fn attempt(&self, mechanism: &str, response: &[u8]) -> Result<Arc<Principal>, End> {
-        let user = self.authenticate(mechanism, response).await;
+    pub async fn attempt(self, mechanism: &str, response: &[u8]) -> Result<Arc<Principal>, End> {
+        let checking = authenticate(self.broker, self.settings, self.transport.peer(), mechanism, response);
+        let user = self.transport.unless_abandoned(checking).await?;
         let attempt = LoginAttempt {
             protocol: Protocol::Stream,
             claimed: PlainResponse::parse(response).map_or("", |plain| plain.user),
@@ -32,31 +33,41 @@ impl Login<'_> {
         attempt.finish(self.broker, self.transport).await;
         user
     }
+}
 
-    async fn authenticate(&self, mechanism: &str, response: &[u8]) -> Result<Arc<Principal>, End> {
-        let peer = self.transport.peer();
-        let user = match self.settings.mechanisms.iter().find(|offered| offered.name() == mechanism) {
-            None => return Err(refused(Code::SaslMechanismNotSupported, "the mechanism is not offered")),
-            Some(Mechanism::Plain) => {
-                let PlainResponse { user, password, .. } = PlainResponse::parse(response)
-                    .ok_or_else(|| refused(Code::SaslError, "malformed SASL response"))?;
-                self.broker.access().authenticate(user, password, peer.client()).await
-            }
-            Some(Mechanism::Anonymous { user, password }) => {
-                self.broker.access().authenticate(user, password.as_bytes(), peer.client()).await
-            }
-            Some(Mechanism::External(from)) => {
-                let certificate =
-                    peer.certificate().ok_or_else(|| refused(Code::AuthenticationFailure, "no client certificate"))?;
-                self.broker.access().authenticate_certificate(certificate, *from, peer.client()).await
-            }
-        };
-        user.map_err(|error| End::Refused(Code::AuthenticationFailure, error.to_string()))
-    }
+async fn authenticate(
+    broker: &Broker,
+    settings: &Settings,
+    peer: Peer,
+    mechanism: &str,
+    response: &[u8],
+) -> Result<Arc<Principal>, End> {
+    let user = match settings.mechanisms.iter().find(|offered| offered.name() == mechanism) {
+        None => return Err(refused(Code::SaslMechanismNotSupported, "the mechanism is not offered")),
+        Some(Mechanism::Plain) => {
+            let PlainResponse { user, password, .. } =
+                PlainResponse::parse(response).ok_or_else(|| refused(Code::SaslError, "malformed SASL response"))?;
+            broker.access().authenticate(user, password, peer.client()).await
+        }
+        Some(Mechanism::Anonymous { user, password }) => {
+            broker.access().authenticate(user, password.as_bytes(), peer.client()).await
+        }
+        Some(Mechanism::External(from)) => {
+            let certificate =
+                peer.certificate().ok_or_else(|| refused(Code::AuthenticationFailure, "no client certificate"))?;
+            broker.access().authenticate_certificate(certificate, *from, peer.client()).await
+        }
+    };
+    user.map_err(|error| End::Refused(Code::AuthenticationFailure, error.to_string()))
 }
 
 /// Takes a new token on an open connection, or checks other credentials as at the first login.
-pub async fn reauthenticate(cx: &Context, transport: &Transport, mechanism: &str, response: &[u8]) -> Result<(), End> {
+pub async fn reauthenticate(
+    cx: &Context,
+    transport: &mut Transport,
+    mechanism: &str,
+    response: &[u8],
+) -> Result<(), End> {
     if mechanism != cx.connection.info.auth_mechanism {
         return Err(refused(Code::SaslCannotChangeMechanism, "a second login cannot change the mechanism"));
     }

@@ -95,14 +95,6 @@ pub fn attach(detached: Detached) -> io::Result<TcpStream> {
     }))
 }
 
-/// See [`os::queued_output`]. A simulated socket has no buffer beyond its window.
-pub(crate) fn queued_output(stream: &TcpStream) -> io::Result<usize> {
-    match &stream.0 {
-        Either::Os(stream) => os::queued_output(stream),
-        Either::Simulated(_) => Ok(0),
-    }
-}
-
 /// Applies a listener's options to a connection that it accepted.
 pub(crate) fn configure(stream: &TcpStream, options: &TcpOptions) -> io::Result<()> {
     match &stream.0 {

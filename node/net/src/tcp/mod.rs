@@ -17,8 +17,8 @@ use either as selected;
 #[cfg(not(feature = "simulation"))]
 use os as selected;
 
+pub(crate) use selected::configure;
 pub use selected::{Detached, TcpListener, TcpStream, attach, connect, detach, listen, listen_dual_stack, resolve};
-pub(crate) use selected::{configure, queued_output};
 
 /// Where to connect: a socket address, `host:port`, or a host and a port.
 pub trait Address: tokio::net::ToSocketAddrs {

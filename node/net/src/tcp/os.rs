@@ -5,7 +5,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
 
 use socket2::{Domain, Protocol, SockRef, Type};
 pub use tokio::net::{TcpListener, TcpStream};
@@ -56,17 +55,6 @@ pub fn detach(stream: TcpStream) -> io::Result<Detached> {
 /// Gives a connection to the current runtime.
 pub fn attach(detached: Detached) -> io::Result<TcpStream> {
     TcpStream::from_std(detached.0)
-}
-
-/// The bytes of output that the kernel has taken, and that the peer has not acknowledged.
-#[allow(unsafe_code, reason = "no library in use wraps this request")]
-pub(crate) fn queued_output(stream: &TcpStream) -> io::Result<usize> {
-    let mut bytes: libc::c_int = 0;
-    // SAFETY: the descriptor stays open during the borrow, and the request writes one `int`.
-    if unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    usize::try_from(bytes).map_err(io::Error::other)
 }
 
 /// Applies a listener's options to a connection that it accepted.

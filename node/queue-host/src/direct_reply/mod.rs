@@ -1,16 +1,16 @@
-//! Direct reply-to: replies that go straight to a session, without passing through a queue.
+//! Direct reply-to: replies that go straight to a session, without a declared queue.
 //!
 //! An address holds a session's identity and a secret. A publish to it, on any node, becomes an event for that session;
-//! the secret proves that the current reply consumer issued the address. Nothing is stored: a late reply is dropped.
+//! the secret proves that the current reply consumer issued the address. A late reply is dropped.
 //!
 //! The secret ends in a digest of the session's virtual host, so the publisher's node can recognise an address from
 //! another virtual host. If a publisher replaces the digest, the secret no longer matches.
 //!
-//! No queue holds a copy of a reply, so replies have an account of their own on the requester's node. `requester`
-//! divides that account among the connections, and `flow` slows the servers of a requester that has used its share.
+//! An address behaves like an exclusive, transient queue: `flow` brings replies to the requester's node, and `queue`
+//! keeps those that the requester has not read.
 
 pub(crate) mod flow;
-pub(crate) mod requester;
+mod queue;
 
 use std::sync::Arc;
 
@@ -18,11 +18,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{BufMut, Bytes, BytesMut};
 use sha2::{Digest, Sha256};
-use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
+use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
-pub use self::requester::STOPPED_AFTER;
+use self::queue::ReplyQueue;
 use crate::error::{BrokerError, Failure};
-use crate::queue_rpc::protocol::{Body, Delivery, NO_TERM, QueueEvent, QueuedMessage, ToSession};
+use crate::queue_rpc::protocol::QueuedMessage;
 use crate::queue_rpc::registry::Sessions;
 use crate::queue_rpc::router::QueueRouter;
 
@@ -83,7 +83,7 @@ impl ReplyAddress {
 
     /// Whether a consumer on this node takes the replies to this address.
     pub fn has_consumer(&self, sessions: &Sessions) -> bool {
-        sessions.contains(self.session) && sessions.reply_secrets.lock().get(&self.session.id) == Some(&self.secret)
+        sessions.contains(self.session) && sessions.reply_flow.queue(self.session.id, &self.secret).is_some()
     }
 
     /// Whether the consumer may still exist: certain for this node, a guess for others.
@@ -97,22 +97,15 @@ impl ReplyAddress {
     /// Sends a reply. If the requester's node is suspected, the transport keeps the reply until that node is back or
     /// gone.
     pub fn send(&self, message: &QueuedMessage, router: &QueueRouter) {
-        let body = Body::Here([&message.head[..], &message.body].concat().into());
-        let messages = vec![Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body }];
-        let event = QueueEvent::Deliver { tag: self.secret.clone(), key: Reference::default(), messages, again: false };
-        router.queue_transport().send_reply(ToSession {
-            session: self.session,
-            group: NO_QUEUE,
-            leader: router.me(),
-            term: NO_TERM,
-            event,
-        });
+        let reply = [&message.head[..], &message.body].concat().into();
+        router.queue_transport().send_reply(self.session, &self.secret, reply);
     }
 }
 
 /// The address of a session's one consumer of direct replies. The address ceases to exist when this is dropped.
 pub struct IssuedAddress {
     address: ReplyAddress,
+    queue: Arc<ReplyQueue>,
     sessions: Arc<Sessions>,
 }
 
@@ -120,9 +113,21 @@ impl IssuedAddress {
     /// Issues a [new address](ReplyAddress::generate) for a session of this node.
     pub fn new(sessions: &Arc<Sessions>, session: SessionRef, vhost: &str) -> Result<Self, BrokerError> {
         let address = ReplyAddress::generate(session, vhost)?;
-        let replaced = sessions.reply_secrets.lock().insert(session.id, address.secret.clone());
+        let events = sessions.sender_of(session.id).expect("a session is registered while its owner has it");
+        let queue = ReplyQueue::new(sessions, session, events, vhost, address.secret.clone());
+        let replaced = sessions.reply_flow.queues.lock().insert(session.id, Arc::clone(&queue));
         debug_assert!(replaced.is_none(), "a session has two consumers of direct replies");
-        Ok(IssuedAddress { address, sessions: Arc::clone(sessions) })
+        Ok(IssuedAddress { address, queue, sessions: Arc::clone(sessions) })
+    }
+
+    /// Makes replies wait for credit: the session gets at most `limit` replies, counted from its first one.
+    pub fn set_limit(&self, limit: u64) {
+        self.queue.set_limit(limit);
+    }
+
+    /// Takes back the remaining credit if the session has `delivered` every reply so far. Returns whether it did.
+    pub fn drain(&self, delivered: u64) -> bool {
+        self.queue.drain(delivered)
     }
 }
 
@@ -142,7 +147,8 @@ impl std::fmt::Debug for IssuedAddress {
 
 impl Drop for IssuedAddress {
     fn drop(&mut self) {
-        self.sessions.reply_secrets.lock().remove(&self.address.session.id);
+        self.sessions.reply_flow.queues.lock().remove(&self.address.session.id);
+        self.queue.close();
     }
 }
 

@@ -33,6 +33,7 @@ pub use account::Account;
 use account::{Kind, Usage};
 pub(crate) use account::{MessageCharge, UnsentCharge};
 pub use inflow::{Held, Inflow, Stalled};
+pub(crate) use spool::SpoolQueue;
 pub use spool::{Spool, SpoolDirectory, SpoolOwner};
 use turns::IntakeScheduler;
 
@@ -89,6 +90,11 @@ impl Intake {
     /// Bytes in use.
     pub fn used(&self) -> usize {
         self.usage.sum()
+    }
+
+    /// The bytes of open transactions in memory.
+    pub fn uncommitted(&self) -> usize {
+        self.usage.get(Kind::Uncommitted) + self.usage.get(Kind::Unwritten)
     }
 
     /// The bytes that spools have moved to disk because they did not fit in memory.

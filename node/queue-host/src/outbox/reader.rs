@@ -100,8 +100,11 @@ fn from_cache(cx: &Context, letters: &[Letter]) -> Vec<Body> {
             // they are read, and is bounded only by the size of an entry.
             bytes += if entry.is_none() { CHUNK_BYTES / 2 } else { 0 };
         }
-        if let Some((entry, reference)) = entry.as_ref().zip(reference) {
-            body.load_from(detached_command(entry, reference.position()));
+        if body.has_annotations_in_log() {
+            bytes +=
+                letter.annotations.iter().flat_map(|all| all.commands()).map(|(_, size)| size as usize).sum::<usize>();
+        } else if let Some(entry) = &entry {
+            body.load_from(|reference| detached_command(entry, reference.position()));
         }
 
         bytes += body.len();

@@ -1,5 +1,6 @@
 //! The content of a delivery, which stays on disk until its receiver has room for it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -44,7 +45,7 @@ pub(crate) fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn E
         return source.load(bodies);
     }
 
-    let references: Vec<Reference> = bodies.iter().filter_map(|body| body.in_log()).collect();
+    let references: Vec<Reference> = bodies.iter().flat_map(|body| body.commands()).collect();
     if references.is_empty() {
         return;
     }
@@ -62,26 +63,39 @@ pub(crate) fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn E
     };
 
     for body in bodies.iter_mut().filter(|body| body.in_log().is_some()) {
-        body.load_from(commands.next().flatten());
+        body.load_from(|_| commands.next().flatten());
     }
 }
 
+fn annotated(container: Bytes, annotations: &BTreeMap<Bytes, Bytes>) -> Bytes {
+    let Ok(message) = Message::parse(container.clone()) else { return container };
+    let message = message.modified(annotations.iter().map(|(name, value)| (&name[..], &value[..])));
+    [&message.head()[..], message.body()].concat().into()
+}
+
 impl Body {
-    /// A container from a quorum queue's log, with the annotations that the queue keeps beside it.
-    #[inline]
-    pub fn annotated(container: Bytes, annotations: Option<&Annotations>) -> Body {
-        let Some(annotations) = annotations else { return Body::Here(container) };
-        let Ok(message) = Message::parse(container.clone()) else { return Body::Here(container) };
-        let message = message.modified(annotations.iter().map(|(name, value)| (&name[..], &value[..])));
-        Body::Here([&message.head()[..], message.body()].concat().into())
+    /// The commands that a [`Body::InLog`] is read from: the publish, and then those with its annotations.
+    fn commands(&self) -> impl Iterator<Item = Reference> {
+        let annotations = if let Body::InLog(_, annotations) = self { annotations.as_ref() } else { None };
+        self.in_log().into_iter().chain(annotations.into_iter().flat_map(Annotations::commands).map(|(at, _)| at))
     }
 
-    /// Replaces a [`Body::InLog`] with the message in `command`, the log command that published it. Without that
-    /// command the body becomes [`Body::Gone`].
-    pub(crate) fn load_from(&mut self, command: Option<Bytes>) {
-        let Body::InLog(_, annotations) = &*self else { return };
-        let container = command.as_ref().and_then(warren_queues::quorum::stored_message);
-        *self = container.map_or(Body::Gone, |message| Body::annotated(message.into_container(), annotations.as_ref()));
+    /// Whether this is a [`Body::InLog`] that needs more than the command that published it.
+    pub(crate) fn has_annotations_in_log(&self) -> bool {
+        matches!(self, Body::InLog(_, Some(annotations)) if annotations.is_in_log())
+    }
+
+    /// Replaces a [`Body::InLog`] with its annotated message. `read` is called once for each command that the body
+    /// needs, in their order. If a command is missing, the body becomes [`Body::Gone`].
+    #[inline]
+    pub fn load_from(&mut self, mut read: impl FnMut(Reference) -> Option<Bytes>) {
+        let Body::InLog(reference, annotations) = &*self else { return };
+        let message = read(*reference).as_ref().and_then(warren_queues::quorum::stored_message);
+        *self = match (message, annotations.as_ref().map(|annotations| annotations.values(read))) {
+            (Some(message), None) => Body::Here(message.into_container()),
+            (Some(message), Some(Some(values))) => Body::Here(annotated(message.into_container(), &values)),
+            (None, _) | (_, Some(None)) => Body::Gone,
+        };
     }
 
     /// The bytes that the body occupies in memory.

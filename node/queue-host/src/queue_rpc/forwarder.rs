@@ -363,7 +363,7 @@ impl Drops {
                 self.sessions.queue_drops().add(GroupId(*group), "unavailable", messages as u64);
             }
         } else {
-            self.sessions.count_dropped_reply();
+            self.sessions.count_dropped_replies(1);
         }
     }
 

@@ -11,12 +11,12 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 use warren_raft::meter::Charge;
 
+use super::input_holds::InputHolds;
 use super::pacing::{Pacing, ReadWaits};
 use super::protocol::{QueueEvent, QueueReply, ToSession};
 use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, READ_AHEAD_EVENTS, ReadAhead};
 use crate::budget::{self, Budget};
 use crate::direct_reply::NO_QUEUE;
-use crate::direct_reply::requester::Requester;
 
 /// Something that a connection has to hand to one of its sessions, or to all.
 #[derive(Debug)]
@@ -95,14 +95,14 @@ const OUTPUT_RESERVE: usize = 64 << 10;
 
 /// The sending end of a connection's event channel. The channel has no limit of its own, but each kind of event is
 /// bounded: delivery bodies by `INBOX_BYTES`, the number of deliveries by consumers' credit, the queues' replies by
-/// the sessions' limits on pending operations, and direct replies by their account. A node's return and a close add one
+/// the sessions' limits on pending operations, and direct replies by their window. A node's return and a close add one
 /// event each.
 #[derive(Clone, Debug)]
 pub struct EventSender {
     /// Events are boxed because even an empty channel allocates 32 slots.
     events: mpsc::UnboundedSender<Box<SessionEvent>>,
     inbox: Arc<Mutex<Inbox>>,
-    requester: Arc<Requester>,
+    input_holds: Arc<InputHolds>,
 }
 
 /// The memory accounting for the events that wait for one connection.
@@ -140,8 +140,9 @@ impl EventSender {
         inbox.pacing = Some(Arc::clone(pacing));
     }
 
-    pub(crate) fn requester(&self) -> &Arc<Requester> {
-        &self.requester
+    /// The time for which the connection's input was held back.
+    pub fn input_holds(&self) -> &Arc<InputHolds> {
+        &self.input_holds
     }
 
     pub(crate) fn connection(&self) -> Option<u64> {
@@ -220,11 +221,6 @@ pub struct EventReceiver {
     deferred_bytes: usize,
     /// The size of the unsent output that was last reported to the inbox.
     output: usize,
-    requester: Arc<Requester>,
-    /// The bytes of output that waited for the client at the last report. A decrease shows that the client is reading.
-    backlog: usize,
-    /// See [`set_windowed_output`](Self::set_windowed_output).
-    windowed: usize,
 }
 
 struct EntriesHandle(Arc<dyn EntryReader>);
@@ -245,26 +241,9 @@ impl EventReceiver {
         }
     }
 
-    /// Sets the bytes of output that wait for the protocol's flow control window, for the next
-    /// [`pause_for_output`](Self::pause_for_output). A client that keeps its window closed counts as not reading.
-    pub fn set_windowed_output(&mut self, bytes: usize) {
-        self.windowed = bytes;
-    }
-
-    /// Notes that the client is reading, although the socket has not yet taken more of its output.
-    pub fn note_client_read(&self) {
-        self.requester.note_progress(true);
-    }
-
     /// Counts a connection's `unsent` output in the budget, and pauses deliveries while that is at `high_water`. The
     /// mark is lower while the budget is spent, so that many clients that do not read cost little each.
     pub fn pause_for_output(&mut self, unsent: usize, high_water: usize) {
-        let backlog = unsent + self.windowed;
-        let before = std::mem::replace(&mut self.backlog, backlog);
-        if backlog < before || (before == 0 && backlog > 0) {
-            self.requester.note_progress(backlog > 0);
-        }
-
         // Count a small output as zero, so that a client that keeps up never needs the inbox's lock.
         let counted = if unsent < OUTPUT_RESERVE { 0 } else { unsent };
         if counted == 0 && self.output == 0 {
@@ -434,7 +413,6 @@ impl EventReceiver {
 pub(super) fn channel(entries: Arc<dyn EntryReader>) -> (EventSender, EventReceiver) {
     let (sender, events) = mpsc::unbounded_channel();
     let inbox = Arc::<Mutex<Inbox>>::default();
-    let requester = Arc::default();
     let receiver = EventReceiver {
         events,
         sender: sender.downgrade(),
@@ -447,11 +425,8 @@ pub(super) fn channel(entries: Arc<dyn EntryReader>) -> (EventSender, EventRecei
         deferred: VecDeque::new(),
         deferred_bytes: 0,
         output: 0,
-        requester: Arc::clone(&requester),
-        backlog: 0,
-        windowed: 0,
     };
-    (EventSender { events: sender, inbox, requester }, receiver)
+    (EventSender { events: sender, inbox, input_holds: Arc::default() }, receiver)
 }
 
 #[cfg(test)]

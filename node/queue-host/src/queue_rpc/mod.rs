@@ -11,6 +11,7 @@ mod forwarder;
 mod home;
 mod inbox;
 pub(crate) mod inline_handling;
+mod input_holds;
 mod lifecycle;
 pub mod mailbox;
 mod mailbox_receipts;

@@ -174,6 +174,14 @@ pub enum QueueRequest {
         /// Grows with each such request of the session, so that the queue recognises a resend.
         serial: u64,
     },
+    /// Give a consumer more time for the messages that it holds, but no more than a whole timeout from now. A resend
+    /// only makes a timeout later. It needs `warren_0.10.0`, and in a replicated queue machine version 10.
+    Postpone {
+        /// The consumer's key.
+        key: Reference,
+        /// The additional time.
+        by_ms: u64,
+    },
     /// Set a consumer's credit. Replies `Credited` or `NotFound`.
     Credit {
         /// The consumer's key.

@@ -319,7 +319,7 @@ impl QueueTransport {
     fn arrived(&self, from: NodeId, to: ToSession) {
         warren_raft::failpoint!("queue.event", ());
         if to.group == NO_QUEUE {
-            self.reply_arrived(from, to);
+            self.reply_arrived(to);
         } else if self.sessions.contains(to.session) {
             self.sessions.dispatch(to);
         } else {

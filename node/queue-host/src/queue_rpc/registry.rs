@@ -1,8 +1,8 @@
 //! The sessions of this node, and the dispatch of queues' events to them.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -16,10 +16,12 @@ use crate::admission::TenantWindows;
 use crate::budget::{self, Budget};
 use crate::dead_letter::QueueDrops;
 use crate::direct_reply::flow::ReplyFlow;
+use crate::intake::SpoolDirectory;
 use crate::queue_rpc::protocol::{QueueEvent, ToSession};
 use crate::session::confirms::Cause;
 
 pub use super::inbox::{CloseReason, EventReceiver, EventSender, SessionEvent};
+pub use super::input_holds::InputHolds;
 
 /// Correlations at or above this belong to [`Sessions::call`]s, those below to a session's own pipelined commands.
 const CALL: u64 = 1 << 63;
@@ -34,8 +36,7 @@ pub struct Sessions {
     pub(crate) pacing: Arc<Pacing>,
     pub(crate) windows: TenantWindows,
     pub(crate) reply_flow: ReplyFlow,
-    /// The secret of each direct reply address that has a consumer, by the id of its session.
-    pub(crate) reply_secrets: Mutex<FxHashMap<u64, bytes::Bytes>>,
+    spools: OnceLock<Arc<SpoolDirectory>>,
     next_session: AtomicU64,
     next_call: AtomicU64,
     dropped_replies: AtomicU64,
@@ -57,7 +58,7 @@ impl Sessions {
             pacing: Arc::new(Pacing::new(me)),
             windows: TenantWindows::default(),
             reply_flow: ReplyFlow::default(),
-            reply_secrets: Mutex::default(),
+            spools: OnceLock::new(),
             next_session: AtomicU64::new(1),
             next_call: AtomicU64::new(CALL),
             dropped_replies: AtomicU64::new(0),
@@ -78,6 +79,15 @@ impl Sessions {
     /// The node's memory budget.
     pub fn budget(&self) -> &Budget {
         &self.budget
+    }
+
+    /// Sets the place for the files of backlogs. Until then, closed sessions keep their publishes.
+    pub fn set_spools(&self, directory: Arc<SpoolDirectory>) {
+        let _ = self.spools.set(directory);
+    }
+
+    pub(crate) fn spools(&self) -> Option<&Arc<SpoolDirectory>> {
+        self.spools.get()
     }
 
     /// The total number of publishes whose confirms were delayed by pacing on this node.
@@ -110,14 +120,14 @@ impl Sessions {
         &self.queue_drops
     }
 
-    /// The number of direct replies dropped so far, because the requester or its node was gone, or because too many
-    /// replies were waiting unread.
+    /// The number of direct replies dropped so far, because the requester or its node was gone, or because a bound
+    /// on waiting replies was reached.
     pub fn dropped_replies(&self) -> u64 {
         self.dropped_replies.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn count_dropped_reply(&self) {
-        self.dropped_replies.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn count_dropped_replies(&self, count: u64) {
+        self.dropped_replies.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Whether deliveries to a session of this node should leave their bodies in the log. They should if its

@@ -93,7 +93,7 @@ impl QueueRouter {
     }
 
     /// Whether `node` has announced a restart, and is neither back nor overdue.
-    pub(super) fn is_expected_back(&self, node: NodeId) -> bool {
+    pub(crate) fn is_expected_back(&self, node: NodeId) -> bool {
         let announcement = self.restarts.0.lock().get(&node).and_then(|peer| peer.announcement);
         self.is_in_force(node, announcement)
     }

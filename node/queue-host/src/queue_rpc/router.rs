@@ -12,7 +12,6 @@ use warren_raft::disk::DiskHealth;
 use warren_raft::machine::EntryReader;
 use warren_raft::transport::PeerStatus;
 
-use crate::direct_reply::flow::HOLD;
 use crate::error::{BrokerError, Failure, Unavailable};
 use crate::queue_rpc::home::{StoppedPeers, home_is_down};
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
@@ -89,10 +88,6 @@ impl QueueRouter {
     /// Registers the peer calls that concern this node's sessions.
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
         self.register_stop_calls(calls);
-        HOLD.serve(calls, self, |router, hold| async move {
-            router.sessions.reply_flow.set_hold(hold);
-            Ok(())
-        });
         TIME_LEFT.serve(calls, self, |router, claim| async move { Ok(router.takeover_time_left(&claim)) });
         IS_WRITING.serve(calls, self, |router, claim| async move { Ok(router.is_takeover_writing(&claim)) });
     }

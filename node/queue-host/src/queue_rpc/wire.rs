@@ -422,6 +422,7 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
         QueueRequest::Withhold { key, from_msg_id, serial } => {
             Wire::Withhold(peer::Withhold { key: key.0, from_msg_id, serial })
         }
+        QueueRequest::Postpone { key, by_ms } => Wire::Postpone(peer::Postpone { key: key.0, by_ms }),
         QueueRequest::Cancel { tag } => Wire::Cancel(peer::Cancel { tag }),
         QueueRequest::Remove { tag } => Wire::Remove(peer::Cancel { tag }),
         QueueRequest::Credit { key, credit, delivery_count, drain } => {
@@ -487,6 +488,7 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
         Wire::Withhold(peer::Withhold { key, from_msg_id, serial }) => {
             QueueRequest::Withhold { key: Reference(key), from_msg_id, serial }
         }
+        Wire::Postpone(p) => QueueRequest::Postpone { key: Reference(p.key), by_ms: p.by_ms },
         Wire::Cancel(c) => QueueRequest::Cancel { tag: c.tag },
         Wire::Remove(c) => QueueRequest::Remove { tag: c.tag },
         Wire::Credit(peer::Credit { key, credit, delivery_count, drain }) => {

@@ -28,7 +28,6 @@ impl Session {
     pub fn close(mut self) -> oneshot::Receiver<()> {
         self.tick(&mut Vec::new());
         self.consuming.drop_credit_requests();
-        self.remove_held_consumers();
         self.flush();
 
         // From here on only publishes and commands matter.
@@ -76,13 +75,14 @@ impl Session {
         self.driver.streams.values().for_each(|stream| self.driver.expedite(stream.target().group));
         loop {
             // A server that opens a channel for each direct reply can be slowed only by delaying its close. If nobody
-            // waits for the close, stop waiting for the requesters.
+            // waits for the close, stop waiting for the path of its replies.
             if linger.caller().is_none() {
-                self.publishing.forget_requesters();
+                self.publishing.forget_reply_paths();
             }
             self.hand_over_publishes(&linger);
             self.drop_publishes_without_majority(&mut linger);
             self.leave_idle_queues(&mut linger);
+            self.report_kept_publishes(&mut linger);
             if !self.is_waiting() {
                 break;
             }
@@ -127,6 +127,9 @@ impl Session {
         }
 
         self.publishing.count_abandoned(&self.driver);
+        if linger.keeps_publishes {
+            self.driver.router.closed_channels.note_lingering(self.id().id, None);
+        }
         drop(self);
         linger.release_caller();
     }
@@ -138,24 +141,20 @@ impl Session {
     }
 
     /// Moves the publishes that wait for paused queues to the node's [backlogs](super::closed), if it is certain that
-    /// the queues have not received them. If publishes are dropped, the held settlements become requeues.
+    /// the queues have not received them.
     fn hand_over_publishes(&mut self, linger: &Linger) {
         // A publish that is routed again could otherwise overtake those that were handed over.
         let Driver { streams, router, .. } = &self.driver;
-        if self.publishing.has_stranded() || !router.closed_channels.is_ready() {
+        if self.publishing.has_stranded() || router.sessions().spools().is_none() {
             return;
         }
 
         let mut handover = Handover::default();
-        let mut has_dropped = false;
         let is_due = |stream: &OrderedStream| stream.memory_held() > 0 && router.is_paused(stream.target());
         for group in streams.select(|stream| is_due(stream) && stream.has_only_unsent_publishes()) {
-            let Some(retention) = self.driver.streams.get(&group).map(|stream| self.retention(stream)) else {
-                continue;
-            };
-            has_dropped |= retention == Retention::Drop;
-
             let Some(stream) = self.driver.streams.get_mut(&group) else { continue };
+            // Ask whether the stream may decouple, since a short session can close before its stream has done so.
+            let retention = if stream.may_decouple() { Retention::Qos0 } else { Retention::Keep };
             let publishes = self.publishing.take_unsent(stream);
             handover.add(stream.target(), publishes, retention);
 
@@ -165,21 +164,17 @@ impl Session {
             }
         }
         self.driver.router.hand_over(handover, linger.caller());
-
-        if has_dropped {
-            self.requeue_held_settlements();
-        }
-        self.review_settlements();
     }
 
-    fn retention(&self, stream: &OrderedStream) -> Retention {
-        // Ask whether the stream may decouple, since a short session can close before its stream has done so.
-        if stream.may_decouple() {
-            Retention::Qos0
-        } else if self.would_drop(stream) {
-            Retention::Drop
-        } else {
-            Retention::Keep
+    /// Tells a drain of this node whether the session has the only copy of publishes for a paused queue.
+    fn report_kept_publishes(&self, linger: &mut Linger) {
+        let Driver { streams, router, .. } = &self.driver;
+        let is_kept = |stream: &&OrderedStream| {
+            stream.pending().publishes() > 0 && !stream.may_decouple() && router.is_paused(stream.target())
+        };
+        let queue = streams.values().find(is_kept).map(OrderedStream::target);
+        if std::mem::replace(&mut linger.keeps_publishes, queue.is_some()) || queue.is_some() {
+            router.closed_channels.note_lingering(self.id().id, queue);
         }
     }
 

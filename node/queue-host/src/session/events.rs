@@ -149,9 +149,9 @@ impl Session {
             self.drive(group, now, |stream, _, events| stream.follow(leader, events));
         }
         self.consuming.ask_for_credited(&mut self.driver, now);
+        self.consuming.postpone_timeouts(&mut self.driver, now);
         self.consuming.check_stalls(&mut self.driver, now, out);
         self.consuming.expire_attaches(&mut self.driver, &mut self.reporting, now, out);
-        self.review_settlements();
         self.flush_streams(now);
         self.send();
 

@@ -68,7 +68,6 @@ pub(super) fn publish(confirm: u64) -> PendingPublish {
         addressing: Addressing::Direct,
         awaits_restart: false,
         needs_sync: true,
-        settlements_before: 0,
         charge: None,
     }
 }

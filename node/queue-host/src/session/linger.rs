@@ -49,6 +49,8 @@ pub(super) struct Linger {
     leaving: FxHashSet<GroupId>,
     /// The session's own memory, which counts as held publishes while the session waits for a queue without a majority.
     overhead: Charge,
+    /// Whether the node's [`ClosedChannels`](super::ClosedChannels) list the session as keeping publishes.
+    pub keeps_publishes: bool,
 }
 
 impl Linger {
@@ -60,6 +62,7 @@ impl Linger {
             consumed,
             leaving: FxHashSet::default(),
             overhead: held_publishes.charge(0),
+            keeps_publishes: false,
         }
     }
 

@@ -18,7 +18,6 @@
 //! | `report` | `Reporting` | Statistics, events and traces. |
 //! | `linger` | `Linger` | Leaves the queues once the session has ended. |
 //! | `closed` | [`ClosedChannels`] | Keeps what ended sessions leave for absent nodes. |
-//! | `gate` | `SettlementGate` | Holds settlements behind publishes that may be dropped. |
 
 mod api;
 mod barrier;
@@ -29,7 +28,6 @@ mod driver;
 mod events;
 #[cfg(test)]
 mod fixtures;
-mod gate;
 mod linger;
 mod ordered;
 mod outstanding;
@@ -55,7 +53,7 @@ use transaction::Transaction;
 use transaction::atomic::Committing;
 
 pub use barrier::{Barrier, Checkpoint};
-pub use closed::ClosedChannels;
+pub use closed::{ClosedChannels, Obstacle, Pressure, Undelivered};
 pub use consume::consumer::{ConsumerSpec, client_tag};
 pub use consume::deliver::{Delivered, Output};
 pub use consume::flow::credit::{CreditEvent, CreditGrant};

@@ -30,9 +30,11 @@ impl Kept {
         self.settled.oldest_ms().into_iter().chain(self.moved.oldest_ms()).min()
     }
 
-    /// The machine's indexes of the entries with the bodies, in no order.
+    /// The machine's indexes of the entries with the bodies and annotations, in no order.
     pub(super) fn entries(&self) -> impl Iterator<Item = u64> {
         let letters = self.settled.letters().map(|letter| Reference(letter.position));
-        letters.chain(self.moved.references()).map(|reference| reference.index())
+        let annotations = self.settled.letters().flat_map(|letter| letter.annotations.iter());
+        let annotations = annotations.flat_map(|annotations| annotations.commands()).map(|(command, _)| command);
+        letters.chain(annotations).chain(self.moved.references()).map(|reference| reference.index())
     }
 }

@@ -46,6 +46,7 @@
 //! | 92 | Steps of the outbox of results; from version 8 | as for 60 |
 //! | 100 | Defer; from version 9 | the token, 16 bytes; then a whole command 20 |
 //! | 101 | Claim; from version 9 | consumer ref, serial number, count, tokens (16 bytes each) |
+//! | 110 | Postpone; from version 10 | key, time |
 //!
 //! An enqueue with the flag *follows* omits its origin. It has the session of the previous enqueue with an origin in
 //! the same log entry, and the next sequence number. Most publishes of an entry qualify, and each saves some twenty
@@ -71,9 +72,9 @@ pub(super) use consumer::{
     put_ids, put_meta, put_mode,
 };
 pub(super) use enqueue::{Source, put_enqueue, put_publish};
-pub use read::{Decoder, stored_due_time, stored_message};
+pub use read::{Decoder, stored_annotations, stored_due_time, stored_message};
 pub(super) use tags::PUT;
 pub(super) use write::{
     encode, put_cancel_scheduled, put_claim, put_defer, put_delete, put_features, put_handling, put_mirroring,
-    put_options, put_pause, put_schedule,
+    put_options, put_pause, put_postpone, put_schedule,
 };

@@ -23,7 +23,7 @@ use crate::quorum::mirror::Mirroring;
 use crate::quorum::options::{Options, Schedule, Scheduled, Via};
 use crate::quorum::outbox::Stamped;
 use crate::quorum::outbox::codec::{self as outbox, CLOSE, STAMPED, STEPS};
-use crate::quorum::version::{MV2, MV3, MV4, MV5, MV6, MV7, MV8, MV9};
+use crate::quorum::version::{MV2, MV3, MV4, MV5, MV6, MV7, MV8, MV9, MV10};
 use crate::selection::Selection;
 use crate::session::SessionLoss;
 use crate::wire::{DecodeError, Reader, option};
@@ -116,6 +116,14 @@ impl Decoder {
             }
             Some(DEFER) => self.deferred(&bytes),
             Some(CLAIM) => Ok(Operation::Claim(Box::new(Claim::decode(&bytes.slice(1..))?))),
+            Some(POSTPONE) if self.version < MV10 => {
+                Err(DecodeError::NotInVersion { tag: POSTPONE, version: self.version })
+            }
+            Some(POSTPONE) => {
+                let mut r = Reader::new(&bytes[1..]);
+                let operation = Operation::Postpone { key: ConsumerKey(r.varint()?), by_ms: r.varint()? };
+                r.end().map(|()| operation)
+            }
             _ => self.decode(bytes).map(Operation::Command),
         }
     }
@@ -291,6 +299,14 @@ fn decode(version: MachineVersion, bytes: Bytes) -> Result<Command, DecodeError>
 /// the command is another one.
 pub fn stored_message(command: &Bytes) -> Option<StoredMessage> {
     stored_publish(command).map(|(message, _)| message)
+}
+
+/// The annotations inside an encoded [`Command::Modify`] or [`Operation::Defer`], sharing its buffer.
+pub fn stored_annotations(command: &Bytes) -> Option<Vec<(Bytes, Bytes)>> {
+    match Decoder::new(MV10).decode_operation(command.clone()).ok()? {
+        Operation::Command(Command::Modify(modify)) | Operation::Defer(modify, _) => Some(modify.annotations),
+        _ => None,
+    }
 }
 
 /// The time until which the message of an encoded enqueue is delayed, if it is.

@@ -42,3 +42,4 @@ pub(super) const SCHEDULED: u8 = 81;
 pub(super) const CANCEL_SCHEDULED: u8 = 82;
 pub(super) const DEFER: u8 = 100;
 pub(super) const CLAIM: u8 = 101;
+pub(super) const POSTPONE: u8 = 110;

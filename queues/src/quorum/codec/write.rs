@@ -7,6 +7,7 @@ use super::configuration::{put_config, put_priority_mode};
 use super::consumer::{put_attach, put_consumer_id, put_consumer_ref, put_ids, put_modify, put_outcome};
 use super::enqueue::{Source, put_enqueue};
 use super::tags::*;
+use crate::consumer::ConsumerKey;
 use crate::pause::PauseEpoch;
 use crate::quorum::command::{Command, Modify};
 use crate::quorum::deferral::Claim;
@@ -131,6 +132,12 @@ pub(in crate::quorum) fn put_delete(out: &mut BytesMut, selection: &Selection) {
 pub(in crate::quorum) fn put_pause(out: &mut BytesMut, epoch: PauseEpoch) {
     out.put_u8(PAUSE);
     put_varint(out, epoch.0);
+}
+
+pub(in crate::quorum) fn put_postpone(out: &mut BytesMut, key: ConsumerKey, by_ms: u64) {
+    out.put_u8(POSTPONE);
+    put_varint(out, key.0);
+    put_varint(out, by_ms);
 }
 
 pub(in crate::quorum) fn put_mirroring(out: &mut BytesMut, operation: &Mirroring) {

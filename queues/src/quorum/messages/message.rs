@@ -1,15 +1,10 @@
 //! One message outside the packed bands.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use warren_proto::ids::Reference;
 
+use crate::annotations::Annotations;
 use crate::quorum::config::Config;
-
-/// What consumers noted on a message: opaque values by name. Shared, since it goes out with every delivery.
-pub type Annotations = Arc<BTreeMap<Bytes, Bytes>>;
 
 /// A point in time in ms, or none, in six bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -150,15 +145,10 @@ impl Message {
         }
     }
 
-    /// Adds a consumer's annotations. A new value replaces an older one of the same name.
-    pub fn annotate(&mut self, notes: &[(Bytes, Bytes)]) {
-        if notes.is_empty() {
-            return;
-        }
-        let all = Arc::make_mut(&mut self.extra.get_or_insert_default().annotations);
-        for (name, value) in notes {
-            // Copy the bytes, because a slice would keep the whole log entry in memory.
-            all.insert(Bytes::copy_from_slice(name), Bytes::copy_from_slice(value));
+    /// Adds a consumer's annotations. With a `command`, their values stay in the log.
+    pub fn annotate(&mut self, notes: &[(Bytes, Bytes)], command: Option<Reference>) {
+        if !notes.is_empty() {
+            self.extra.get_or_insert_default().annotations.extend(notes, command);
         }
     }
 }

@@ -35,6 +35,7 @@ use super::poison::{POISON_PAUSE_MS, SUSPECT_CRASHES};
 use super::state::Meta;
 use crate::defect::{Defect, broken};
 
+pub use crate::annotations::Annotations;
 pub(super) use bands::{Bands, MAX_PRIORITY};
 pub use block::Block;
 pub(super) use block::Cursor;
@@ -46,7 +47,6 @@ use fifo::IndexedFifo;
 pub(super) use gates::Gates;
 pub(crate) use keys::Keys;
 use lazy_index::LazyIndex;
-pub use message::Annotations;
 pub(super) use message::{Message, When};
 pub(super) use optional::OptionalState;
 pub(super) use packed::{Encoded, PackedFifo};

@@ -48,6 +48,23 @@ fn a_message_held_too_long_is_ready_again_and_its_consumer_gets_no_more() {
 }
 
 #[test]
+fn a_postponed_deadline_is_at_most_a_whole_timeout_away() {
+    for (by_ms, left_ms) in [(100, 500), (5_000, 1_000)] {
+        let mut m = Member::with(MV10, Config { consumer_timeout_ms: Some(1000), ..Config::default() });
+        m.publish(1);
+        let key = m.attach(&consumer(1, "c"), 5);
+        pass(&mut m, 600);
+        m.index += 1;
+        m.queue.apply_operation(&m.meta(), Operation::Postpone { key, by_ms }, &mut Effects::new());
+
+        pass(&mut m, left_ms - 1);
+        assert_eq!(released(&m), []);
+        pass(&mut m, 1);
+        assert_eq!(released(&m), [(key, vec![0], false)]);
+    }
+}
+
+#[test]
 fn deliveries_go_on_when_every_message_that_was_taken_away_is_settled() {
     for outcome in 0..3 {
         let mut m = queue(Some(1000));

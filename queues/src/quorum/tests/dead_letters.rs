@@ -83,7 +83,7 @@ fn the_outcomes_of_amqp_1_0_count_as_they_should() {
     };
     m.apply(modify(1, true, false, b"1"));
     assert_eq!(counts(&m), Some((2, 1)));
-    let noted = |d: &Delivered| d.annotations.as_ref().and_then(|all| all.get(&b"x-opt-a"[..]).cloned());
+    let noted = |d: &Delivered| d.annotations.as_ref().and_then(|all| all.values(|_| None)?.remove(&b"x-opt-a"[..]));
     assert_eq!(noted(&m.delivered()[0].1), Some(Bytes::from_static(b"1")));
     m.apply(modify(2, false, true, b"2"));
     assert_eq!(died(&m), [(DeadReason::Rejected, 2)]);

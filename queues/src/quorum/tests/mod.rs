@@ -1,5 +1,6 @@
 //! A queue with a log of its own, for tests.
 
+mod annotations;
 mod codec;
 mod commits;
 mod consumer_timeout;

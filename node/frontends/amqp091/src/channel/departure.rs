@@ -58,7 +58,7 @@ impl Departure {
         tokio::select! {
             biased;
             done = work => Some(done),
-            () = async { tokio::time::sleep_until(self.left().await + GRACE).await } => None,
+            () = self.overdue() => None,
         }
     }
 
@@ -71,6 +71,11 @@ impl Departure {
             done = work => Some(done),
             () = async { tokio::time::sleep_until((self.left().await + GRACE).max(earliest)).await } => None,
         }
+    }
+
+    /// Completes once the client has left and the grace period is over.
+    pub async fn overdue(&self) {
+        tokio::time::sleep_until(self.left().await + GRACE).await;
     }
 
     async fn left(&self) -> Instant {

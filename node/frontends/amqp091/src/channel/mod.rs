@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use warren_broker::{Broker, ChannelStats, Connection, Delivered, EventSender, Publisher, Session};
+use warren_connection::unless_departed;
 use warren_proto::amqp091::{
     Assembly, BasicPublish, ChannelOpenOk, Content, ContentHeader, Egress, Frame, FrameKind, FrameSink, Method,
     ProtocolError, ReplyCode, ShortStr, method_ids,
@@ -49,6 +50,8 @@ pub struct Context {
     pub retries_rejected: bool,
     /// Whether the client has left.
     pub departure: Departure,
+    /// Whether the client has left, and nothing that it sent follows the methods that are running.
+    pub abandonment: Departure,
 }
 
 /// What the connection has to do after a channel has handled a frame.
@@ -285,7 +288,9 @@ impl Channel {
                 departure.unless_left(self.get(get, context)).await.unwrap_or(given_up)
             }
             Method::BasicGet(get) => departure.unless_overdue(self.get(get, context)).await.unwrap_or(given_up),
-            method => self.topology(method, context).await,
+            method => {
+                unless_departed(context.abandonment.overdue(), self.topology(method, context)).await.unwrap_or(given_up)
+            }
         };
         reply.map_err(|e| e.in_method(ids))
     }

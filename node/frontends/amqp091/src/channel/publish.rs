@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 use warren_broker::direct_reply::REPLY_TO;
-use warren_broker::{Attributes, PublishOptions, QueuedMessage};
+use warren_broker::{Attributes, PublishOptions, Publisher, QueuedMessage, Route};
 use warren_proto::amqp091::{
-    BasicPublish, Content, Egress, FrameSink, OutgoingContent, PUT_EXCHANGE, PropertiesRef, Property, ProtocolError,
-    RawPublish, ReplyCode, TableRef, WholePublish, write_raw_return,
+    BasicPublish, Content, ContentHeader, Egress, Frame, FrameSink, OutgoingContent, PUT_EXCHANGE, PropertiesRef,
+    Property, ProtocolError, RawPublish, ReplyCode, TableRef, WholePublish, write_raw_return,
 };
 use warren_proto::message::{DeliveryCounts, Format, KeysHeader, Message, keys_in, parse_expiration};
 
@@ -75,11 +75,14 @@ impl Channel {
     /// Whether the message whose body is arriving would go to a paused queue. Errors are left for when it is complete.
     pub fn is_publishing_to_paused_queue(&mut self, context: &Context) -> bool {
         let Some((method, properties)) = self.assembly.awaiting_body() else { return false };
-        let Ok(publish) = RawPublish::decode(&method.payload) else { return false };
-        let Ok(properties) = PropertiesRef::locate(properties) else { return false };
+        let route = foresee_route(&mut self.publisher, method, properties);
+        route.is_some_and(|route| route.queues.iter().any(|queue| context.broker.router().is_paused(queue)))
+    }
 
-        let route = self.publisher.route(publish.exchange, &[publish.routing_key], Some(&properties));
-        route.is_ok_and(|route| route.queues.iter().any(|queue| context.broker.router().is_paused(queue)))
+    /// The route of the publish that a content header continues. Errors are left for when the frame is handled.
+    pub fn route_of_header(&mut self, header: &Frame) -> Option<Route> {
+        let header = ContentHeader::decode_after(header.payload.clone(), |_| false).ok()?;
+        foresee_route(&mut self.publisher, self.assembly.awaiting_header()?, &header.properties)
     }
 
     /// Checks, routes and hands over a message. Confirms and requests to queues follow at the batch's end.
@@ -240,6 +243,15 @@ impl Channel {
         properties.write_with_text(Property::ReplyTo, address, &mut rewritten);
         Ok(Cow::Owned(rewritten.into()))
     }
+}
+
+/// The route that a publish would take now, unless it would fail or has to wait for an authorisation backend.
+fn foresee_route(publisher: &mut Publisher, method: &Pending, properties: &[u8]) -> Option<Route> {
+    let publish = RawPublish::decode(&method.payload).ok()?;
+    let properties = PropertiesRef::locate(properties).ok()?;
+    let mut keys: SmallVec<&[u8], 4> = SmallVec::from(&[publish.routing_key]);
+    more_keys(properties, properties.headers(), &mut keys).ok()?;
+    publisher.route(publish.exchange, &keys, Some(&properties)).ok()
 }
 
 #[inline]

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use warren_broker::node::QUEUE_TIMEOUT;
-use warren_broker::session::{Barrier, Session};
+use warren_broker::session::Barrier;
 use warren_env::time::Instant;
 use warren_proto::amqp091::{
     BasicCancel, BasicCancelOk, Egress, Method, ProtocolError, ReplyCode, ShortStr, TxCommit, TxCommitOk,
@@ -37,10 +37,9 @@ enum Reason {
 }
 
 impl Wait {
-    /// Moves the deadline while the method waits for a queue whose only node is suspected, or behind settlements that
-    /// wait for such a node, since a timeout would close the connection. It does so early, so that the queue has time
-    /// to reply once the node is back.
-    fn outlast_pause(&mut self, session: &Session, context: &Context) {
+    /// Moves the deadline while the method waits for a queue whose only node is suspected, since a timeout would
+    /// close the connection. It does so early, so that the queue has time to reply once the node is back.
+    fn outlast_pause(&mut self, context: &Context) {
         let now = Instant::now();
         let is_paused = |queue: &ShortStr| {
             let target = context.broker.metadata().queue_target(&context.caller.vhost, queue);
@@ -48,7 +47,7 @@ impl Wait {
         };
         if let Reason::Order { queue, may_overtake: false, .. } = &self.reason
             && now + QUEUE_TIMEOUT / 2 >= self.deadline
-            && (session.holds_settlements() || is_paused(queue))
+            && is_paused(queue)
         {
             self.deadline = now + QUEUE_TIMEOUT;
         }
@@ -145,7 +144,7 @@ impl Channel {
             Some(Reason::Order { barrier, .. } | Reason::Cancel { barrier, .. }) => self.session.has_passed(*barrier),
         };
         if !ready && let Some(wait) = &mut self.wait {
-            wait.outlast_pause(&self.session, context);
+            wait.outlast_pause(context);
         }
 
         let Some(wait) = self.wait.take_if(|wait| ready || Instant::now() >= wait.deadline) else {

@@ -131,7 +131,7 @@ async fn negotiate(
     };
     let client = ClientProperties::read(&start_ok.client_properties);
     names.name.clone_from(&client.name);
-    let (mechanism, user) = login(broker, settings, &framed.transport, &peer, &offered, &start_ok, &client).await?;
+    let (mechanism, user) = login(broker, settings, &mut framed.transport, &peer, &offered, &start_ok, &client).await?;
     names.user = Some(user.name.to_string());
 
     warren_broker::field_json::check_depth(&start_ok.client_properties)
@@ -149,7 +149,9 @@ async fn negotiate(
         other => return Err(out_of_turn(&other)),
     };
     let vhost = open.virtual_host.to_string();
-    let admission = admit(broker, &user, &vhost, settings.max_connections, None).await.map_err(not_admitted)?;
+    let admitting = admit(broker, &user, &vhost, settings.max_connections, None);
+    let admission =
+        framed.transport.unless_abandoned(admitting).await.map_err(FramedError::Io)?.map_err(not_admitted)?;
     framed.send(0, &ConnectionOpenOk::default().into());
     framed.flush().await?;
     Ok(Opened { user, vhost, mechanism, tuning, client, admission })

@@ -10,6 +10,7 @@ use warren_broker::{Broker, BrokerError};
 use warren_connection::{LoginAttempt, Peer, Transport};
 use warren_proto::amqp091::{ConnectionStartOk, Credentials, ProtocolError, ReplyCode};
 
+use super::framed_socket::FramedError;
 use super::handshake::{ClientProperties, Failed};
 use crate::settings::Settings;
 
@@ -52,7 +53,7 @@ impl Mechanism {
 pub(super) async fn login(
     broker: &Broker,
     settings: &Settings,
-    transport: &Transport,
+    transport: &mut Transport,
     peer: &Peer,
     offered: &[Mechanism],
     start_ok: &ConnectionStartOk,
@@ -65,7 +66,8 @@ pub(super) async fn login(
         return Err(Failed::Login);
     };
 
-    let checked = authenticate(broker, settings, peer, mechanism, &start_ok.response).await;
+    let checking = authenticate(broker, settings, peer, mechanism, &start_ok.response);
+    let checked = transport.unless_abandoned(checking).await.map_err(FramedError::Io)?;
     let (claimed, user) = match &checked {
         Some((claimed, Ok(user))) => (claimed.as_str(), Some(user)),
         Some((user, Err(error))) => {

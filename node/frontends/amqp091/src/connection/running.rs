@@ -179,6 +179,7 @@ impl Running {
                 cancel_notify: client.consumer_cancel_notify,
                 retries_rejected: client.retries_rejected,
                 departure: Default::default(),
+                abandonment: Default::default(),
             }),
             registration,
             events,
@@ -243,7 +244,7 @@ impl Running {
             self.check_deferred_close()?;
 
             // A connection whose socket has ended lasts until its last method has finished, and its last publish
-            // can be routed.
+            // is admitted.
             let awaits_routes = self.gate.is_behind() && self.has_held_frames();
             if !self.has_unfinished_methods()
                 && !awaits_routes
@@ -256,13 +257,6 @@ impl Running {
             self.throttle()?;
             if !self.active && self.awaits_hangup() {
                 self.active = true;
-                armed = self.arm(timer.as_mut(), armed);
-            }
-            if self.framed.transport.has_client_read() {
-                self.events.note_client_read();
-            }
-            if !self.waiting && self.framed.transport.is_watching() {
-                self.waiting = true;
                 armed = self.arm(timer.as_mut(), armed);
             }
             self.events.pause_for_output(self.framed.transport.output.len(), HIGH_WATER);

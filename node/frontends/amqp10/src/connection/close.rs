@@ -27,8 +27,12 @@ impl Running {
             // The socket is lost, but frames that were already read must still take effect, so handle them now.
             self.has_hung_up = true;
             self.check_hangup();
-            self.gate.catch_up().await;
-            let _ = self.handle_frames().await;
+            loop {
+                self.gate.catch_up().await;
+                if self.handle_frames().await.is_err() || !self.awaits_routes() {
+                    break;
+                }
+            }
         }
 
         self.sessions.drain().filter_map(|(_, session)| session).for_each(|session| session.end(&mut self.io));

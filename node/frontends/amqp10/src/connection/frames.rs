@@ -15,8 +15,8 @@ use crate::session::Session;
 /// How long a connection waits for its queues without looking whether the client is still there.
 const HANGUP_DELAY: Duration = Duration::from_secs(2);
 
-/// Frames that wait until a session has sent its publishes on, or the node has current routes. Nothing is read
-/// meanwhile.
+/// Frames that wait until a session has sent its publishes on, or the node has current routes and room for the
+/// latest transfer. Nothing is read meanwhile.
 pub struct Unhandled {
     pub buffer: Bytes,
     /// What is wrong with the input behind them.
@@ -38,9 +38,9 @@ enum Stop {
     Saturated(u16),
     /// The session on this channel waits for the replies to its claims of deferred messages.
     Claims(u16),
-    /// The next frame is a transfer on this channel, and the node's routes are out of date.
+    /// A transfer on this channel waits for the gate: the next one for current routes, or the latest one for room.
     Behind(u16),
-    /// The latest transfer on this channel waits for an authorisation backend.
+    /// The latest transfer on this channel has yet to be authorised or admitted.
     Undecided(u16),
     /// The connection has had its thread for long enough.
     Yield,
@@ -50,6 +50,12 @@ impl Running {
     /// Handles the complete frames that have arrived, until a session can take no more publishes.
     pub(super) async fn handle_frames(&mut self) -> Result<(), End> {
         self.note_activity();
+        // A transfer that was not admitted comes before the frames that wait.
+        let mut undecided = self
+            .unhandled
+            .as_ref()
+            .map(|unhandled| unhandled.channel)
+            .filter(|channel| matches!(self.sessions.get(channel), Some(Some(session)) if session.has_undecided()));
         let (buffer, framing) = match self.unhandled.take() {
             Some(unhandled) => (unhandled.buffer, unhandled.framing),
             None => {
@@ -61,10 +67,18 @@ impl Running {
         };
         let mut rest = &buffer[..];
         loop {
-            let mut stop = self.handle_some(&mut rest, &buffer)?;
+            let mut stop = match undecided.take() {
+                Some(channel) => Stop::Undecided(channel),
+                None => self.handle_some(&mut rest, &buffer)?,
+            };
             if let Stop::Undecided(channel) = stop {
-                Box::pin(self.await_backend(channel)).await;
-                stop = if self.is_saturated(channel) { Stop::Saturated(channel) } else { Stop::Yield };
+                self.flush_quietly();
+                Box::pin(self.decide(channel)).await;
+                stop = match (self.gate.awaits_room(), self.is_saturated(channel)) {
+                    (true, _) => Stop::Behind(channel),
+                    (false, true) => Stop::Saturated(channel),
+                    (false, false) => Stop::Yield,
+                };
             }
 
             match stop {
@@ -94,7 +108,7 @@ impl Running {
         self.unhandled.as_ref().is_some_and(|unhandled| !self.gate.is_behind() && !self.is_saturated(unhandled.channel))
     }
 
-    /// Whether a transfer waits until the node has current routes.
+    /// Whether a transfer waits until the node has current routes, or room for it.
     pub(super) fn awaits_routes(&self) -> bool {
         self.unhandled.is_some() && self.gate.is_behind()
     }
@@ -141,7 +155,7 @@ impl Running {
                     let mut stop = None;
                     self.with_session(channel, |session, io| {
                         let handled = session.frame(&performative, payload, buffer, io);
-                        if session.awaits_backend() {
+                        if session.has_undecided() {
                             stop = Some(Stop::Undecided(channel));
                         } else if matches!(performative, Performative::Transfer(_)) && session.is_saturated() {
                             stop = Some(Stop::Saturated(channel));

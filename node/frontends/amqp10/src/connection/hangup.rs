@@ -1,4 +1,5 @@
-//! Releases the consumers of a client that hangs up while a transfer waits for routes. No other wait outlasts a hangup.
+//! Releases the consumers of a client that hangs up while a transfer waits for routes or for room. No other wait
+//! outlasts a hangup.
 
 use rustc_hash::FxHashMap;
 use warren_proto::amqp10::{Frame, FrameKind, Performative, Role};
@@ -40,9 +41,14 @@ impl Running {
             }
         }
 
+        let mut all_released = true;
         for (channel, session) in &mut self.sessions {
             let Some(session) = session else { continue };
-            session.release_consumers(if is_complete { settled.get(channel).copied().unwrap_or(0) } else { u64::MAX });
+            let last_kept = if is_complete { settled.get(channel).copied().unwrap_or(0) } else { u64::MAX };
+            all_released &= session.release_consumers(last_kept);
+        }
+        if is_complete && !all_released {
+            self.gate.admit_rest();
         }
     }
 }

@@ -95,7 +95,8 @@ async fn negotiate(
     names.name = Some(client_name.as_deref().unwrap_or(open.container_id).to_owned());
 
     let vhost = open.hostname.and_then(|name| name.strip_prefix("vhost:")).unwrap_or(&settings.default_vhost);
-    let admission = admit(broker, &login.user, vhost, settings.max_connections, None).await.map_err(not_admitted)?;
+    let admitting = admit(broker, &login.user, vhost, settings.max_connections, None);
+    let admission = transport.unless_abandoned(admitting).await.map_err(End::Lost)?.map_err(not_admitted)?;
 
     let frame_max = open.max_frame_size.unwrap_or(u32::MAX);
     if frame_max < MIN_MAX_FRAME_SIZE {

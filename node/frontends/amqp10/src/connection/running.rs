@@ -170,29 +170,42 @@ impl Running {
         }
     }
 
-    /// Waits until the authorisation backend has decided on a channel's latest transfer, and then handles the transfer.
-    /// Only heartbeats are sent meanwhile.
-    pub(super) async fn await_backend(&mut self, channel: u16) {
+    /// Handles a channel's latest transfer, unless the gate does not admit it. While an authorisation backend decides on
+    /// the transfer, only heartbeats are sent.
+    pub(super) async fn decide(&mut self, channel: u16) {
         loop {
-            // Errors are left to the event loop, so that the frames which were read still take effect.
-            self.flush_sessions();
-            let _ = self.io.transport.try_write();
-
             let [beat, _] = self.deadlines();
             let Some(Some(session)) = self.sessions.get_mut(&channel) else { return };
-            if !session.awaits_backend() {
+            if !session.has_undecided() || self.gate.awaits_room() {
                 return;
             }
-            match tokio::time::timeout_at(beat.unwrap_or_else(|| Instant::now() + LINK_TICK), session.ask_backend())
-                .await
-            {
-                Ok(()) => self.with_session(channel, Session::publish_undecided),
-                Err(_) if beat.is_some() => self.io.transport.output.buffer().extend_from_slice(&EMPTY_FRAME),
-                Err(_) => {}
+
+            if session.awaits_backend() {
+                let latest = beat.unwrap_or_else(|| Instant::now() + LINK_TICK);
+                let is_answered = tokio::time::timeout_at(latest, session.ask_backend()).await.is_ok();
+                // The client's frames are not read during the wait, so it must not count towards the idle timeout.
+                self.io.transport.last_read = Instant::now();
+                if !is_answered {
+                    if beat.is_some() {
+                        self.io.transport.output.buffer().extend_from_slice(&EMPTY_FRAME);
+                    }
+                    self.flush_quietly();
+                    continue;
+                }
             }
-            // The client's frames are not read during the wait, so the wait must not count towards its idle timeout.
-            self.io.transport.last_read = Instant::now();
+
+            self.touched.push(channel);
+            if let Err(fault) = session.publish_undecided(&mut self.gate, &mut self.io) {
+                self.end_session(channel, Some(&fault));
+            }
+            self.flush_quietly();
         }
+    }
+
+    /// Leaves errors to the event loop, so that the frames which were read still take effect.
+    pub(super) fn flush_quietly(&mut self) {
+        self.flush_sessions();
+        let _ = self.io.transport.try_write();
     }
 
     /// Runs `action` on a channel's session, and ends the session if it fails.
@@ -290,14 +303,10 @@ impl Running {
     /// Returns whether to read from the client.
     fn apply_back_pressure(&mut self) -> bool {
         let unsent = self.io.transport.output.len();
-        let windowed = self.live().map(|(_, session)| session.windowed_output()).sum();
-        if self.io.transport.has_client_read() {
-            self.events.note_client_read();
-        }
-        self.events.set_windowed_output(windowed);
         self.events.pause_for_output(unsent, HIGH_WATER);
         let incomplete = self.cx.partial_bytes.load(Relaxed);
-        let buffers = self.unhandled.as_ref().map_or(0, |unhandled| unhandled.bytes());
+        let undecided = || self.live().map(|(_, session)| session.undecided_bytes()).sum::<usize>();
+        let buffers = self.unhandled.as_ref().map_or(0, |unhandled| unhandled.bytes() + undecided());
         let admitted = self.io.transport.admit_input(Held { buffers, incomplete }, true);
         // Also limit the unconfirmed bytes. Link credit counts messages, so it does not bound memory.
         let max_unconfirmed = self.cx.broker.sessions().budget().publishes.limit();
@@ -306,16 +315,17 @@ impl Running {
             || self.live().map(|(_, session)| session.unconfirmed_bytes()).sum::<usize>() >= max_unconfirmed
             || self.io.operations.len() >= MAX_OPERATIONS;
         let is_blocked = self.alarm && self.live().any(|(_, session)| session.publishers() > 0);
+        // Reading goes on during an alarm and without link credit, since the client then holds its transfers itself.
+        let held = is_saturated || !admitted;
         let demand = Demand {
             blocking: if is_blocked { Blocking::All } else { Blocking::Exempt },
             needs_routes: self.unhandled.is_some(),
             awaits_queues: is_saturated || self.lacks_credit,
             awaits_client: unsent >= MAX_UNSENT + self.cx.settings.max_message_size,
+            takes_input: !held,
         };
         self.gate.check(&self.io.transport, demand);
 
-        // Reading goes on during an alarm and without link credit, since the client then holds its transfers itself.
-        let held = is_saturated || !admitted;
         if held {
             // Restart the idle timeout while reading is paused, since the client's frames cannot be seen.
             self.io.transport.last_read = Instant::now();

@@ -42,7 +42,7 @@ pub async fn authenticate(transport: &mut Transport, broker: &Broker, settings: 
         response = challenge(transport, b"", settings).await?;
         init.initial_response = Some(Binary(&response));
     }
-    let login = login(&offered, &init, &peer, broker).await;
+    let login = transport.unless_abandoned(login(&offered, &init, &peer, broker)).await.map_err(End::Lost)?;
     if let Err(error) = &login {
         tracing::error!(peer = %peer.address, mechanism = init.mechanism.0, error = error.to_string(), "login refused");
         broker.stats().totals::<crate::metrics::Totals>().login_failures.fetch_add(1, Relaxed);

@@ -1,7 +1,5 @@
 //! Encodes stored messages and sends them on their links.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use bytes::{Buf, Bytes, BytesMut};
 use warren_broker::Delivered;
 use warren_broker::Interceptors;
@@ -63,22 +61,20 @@ impl Session {
             .or_else(|fault| self.fail(handle, fault, io))
     }
 
-    /// Delivers direct replies. A reply without link credit is dropped, as in RabbitMQ. If the session's window is
-    /// closed, a reply waits like any other delivery.
+    /// Delivers direct replies. Their address sends only as many as the link has had credit for.
     pub(super) fn deliver_replies(&mut self, handle: u32, event: QueueEvent, io: &mut Io) -> Result<(), Fault> {
-        let QueueEvent::Deliver { tag, messages, .. } = event else { return Ok(()) };
+        let QueueEvent::Deliver { messages, .. } = event else { return Ok(()) };
         for message in messages {
-            if let (Some(Link::Outgoing(link)), Body::Here(stored)) = (self.links.get(&handle), message.body)
-                && matches!(&link.origin, Origin::Replies(endpoint) if endpoint.address.has_secret(&tag))
+            if let (Some(Link::Outgoing(link)), Body::Here(stored)) = (self.links.get_mut(&handle), message.body)
+                && let Origin::Replies(endpoint) = &mut link.origin
             {
-                if link.credit == 0 {
-                    self.cx.broker.stats().totals::<crate::metrics::Totals>().replies_dropped.fetch_add(1, Relaxed);
-                } else if let Err(fault) = self.send_stored(handle, None, stored, false, DeliveryCounts::default(), io)
-                {
+                endpoint.delivered += 1;
+                if let Err(fault) = self.send_stored(handle, None, stored, false, DeliveryCounts::default(), io) {
                     return self.fail(handle, fault, io);
                 }
             }
         }
+        self.finish_draining_replies(handle, io);
         Ok(())
     }
 

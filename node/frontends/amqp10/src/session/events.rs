@@ -55,11 +55,6 @@ impl Session {
         self.queues.is_waiting() || !self.browsers.is_empty()
     }
 
-    /// The bytes of the output that waits for the client's window.
-    pub fn windowed_output(&self) -> usize {
-        self.windows.pending_bytes()
-    }
-
     pub fn has_links(&self) -> bool {
         !self.links.is_empty()
     }

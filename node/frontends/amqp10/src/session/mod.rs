@@ -138,7 +138,8 @@ pub struct Session {
     channel: u16,
     queues: warren_broker::Session,
     publisher: Publisher,
-    /// The message that waits for an authorisation backend. The connection handles no further frame meanwhile.
+    /// The message that waits for an authorisation backend, or to be admitted. The connection handles no further frame
+    /// meanwhile.
     undecided: Option<Box<publish::Undecided>>,
     listing: Arc<Channel>,
     windows: Windows,

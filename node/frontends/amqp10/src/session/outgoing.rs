@@ -133,17 +133,32 @@ impl Session {
             }
             return;
         }
-        match link.origin {
+        match &mut link.origin {
             Origin::Queue(_) => {
                 self.queues.grant(&consumer_tag(handle), CreditGrant { credit: link.credit, drain, echo })
             }
             Origin::Management => self.response_flow(handle, drain, echo, io),
-            Origin::Replies(_) => {
-                io.transport.watch_reading();
-                if drain || echo {
-                    self.windows.send_flow(link.report(0, drain, None), io);
+            Origin::Replies(endpoint) => {
+                endpoint.address.set_limit(endpoint.delivered + u64::from(link.credit));
+                endpoint.is_draining = drain;
+                if drain {
+                    self.finish_draining_replies(handle, io);
+                } else if echo {
+                    self.windows.send_flow(link.report(0, false, None), io);
                 }
             }
+        }
+    }
+
+    /// Answers a request to drain, once the link has no credit or no direct reply left.
+    pub(super) fn finish_draining_replies(&mut self, handle: u32, io: &mut Io) {
+        if let Some(Link::Outgoing(link)) = self.links.get_mut(&handle)
+            && let Origin::Replies(endpoint) = &mut link.origin
+            && endpoint.is_draining
+            && (link.credit == 0 || endpoint.address.drain(endpoint.delivered))
+        {
+            endpoint.is_draining = false;
+            self.windows.send_flow(link.report(0, true, None), io);
         }
     }
 }

@@ -4,6 +4,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use smallvec::SmallVec;
 use warren_broker::error::Refusal;
 use warren_broker::{Attributes, BrokerError, PublishOptions, Publisher, QueuedMessage, Route};
+use warren_connection::Gate;
 use warren_proto::amqp10::address::{Address, MAX_NAME};
 use warren_proto::amqp10::{Binary, Rejected, Sections, Symbol, Transfer, Value, condition};
 use warren_proto::message::{CC_ANNOTATION, Message};
@@ -147,7 +148,7 @@ fn routing_keys<'a>(first: &'a str, sections: &Sections<'a>) -> Result<SmallVec<
     Ok(keys)
 }
 
-/// A complete message, about which a backend has yet to be asked.
+/// A complete message that waits for an authorisation backend, or to be admitted.
 pub struct Undecided {
     handle: u32,
     delivery: Delivery,
@@ -189,16 +190,30 @@ impl Session {
         if matches!(link.destination, Destination::Management) {
             return self.request(handle, delivery, &body, io);
         }
+        if self.cx.broker.router().may_lack_room() {
+            self.undecided = Some(Box::new(Undecided { handle, delivery, payload: body }));
+            return Ok(());
+        }
         match link.prepared.update(&mut body, &link.destination, &mut self.publisher, &self.cx, &mut io.arena) {
             Ok(()) => submit(link, delivery, body, &mut self.confirms, &mut self.queues).map_err(|e| self.cx.fault(e)),
             Err(fault) => self.keep_or_refuse(Undecided { handle, delivery, payload: body }, fault, io),
         }
     }
 
-    /// Whether the latest transfer waits for an authorisation backend.
+    /// Whether the latest transfer has yet to be [published](Self::publish_undecided).
     #[inline]
-    pub fn awaits_backend(&self) -> bool {
+    pub fn has_undecided(&self) -> bool {
         self.undecided.is_some()
+    }
+
+    /// The bytes of that transfer's message.
+    pub fn undecided_bytes(&self) -> usize {
+        self.undecided.as_ref().map_or(0, |kept| kept.payload.len())
+    }
+
+    /// Whether that transfer waits for an authorisation backend.
+    pub fn awaits_backend(&self) -> bool {
+        self.has_undecided() && self.publisher.awaits_backend()
     }
 
     /// Waits for the backend's answer, which [`publish_undecided`](Self::publish_undecided) then uses. Cancel safe.
@@ -206,15 +221,19 @@ impl Session {
         self.publisher.ask_backend().await;
     }
 
-    /// Handles the message that has waited for the backend. The message may have to wait again for another check.
-    pub fn publish_undecided(&mut self, io: &mut Io) -> Result<(), Fault> {
+    /// Handles the message that was kept. It may have to wait again, for another check or because `gate` does not admit
+    /// it.
+    pub fn publish_undecided(&mut self, gate: &mut Gate, io: &mut Io) -> Result<(), Fault> {
         let Some(kept) = self.undecided.take() else { return Ok(()) };
-        let Undecided { handle, delivery, mut payload } = *kept;
+        let Undecided { handle, delivery, payload } = *kept;
         let Some(Link::Incoming(link)) = self.links.get_mut(&handle) else { return Ok(()) };
-        match link.prepared.update(&mut payload, &link.destination, &mut self.publisher, &self.cx, &mut io.arena) {
-            Ok(()) => {
-                submit(link, delivery, payload, &mut self.confirms, &mut self.queues).map_err(|e| self.cx.fault(e))
+        let mut body = payload.clone();
+        match link.prepared.update(&mut body, &link.destination, &mut self.publisher, &self.cx, &mut io.arena) {
+            Ok(()) if !gate.admit(&link.prepared.route) => {
+                self.undecided = Some(Box::new(Undecided { handle, delivery, payload }));
+                Ok(())
             }
+            Ok(()) => submit(link, delivery, body, &mut self.confirms, &mut self.queues).map_err(|e| self.cx.fault(e)),
             Err(fault) => self.keep_or_refuse(Undecided { handle, delivery, payload }, fault, io),
         }
     }

@@ -81,8 +81,9 @@ impl Session {
     }
 
     /// Cancels all consumers, and requeues the deliveries whose tags are above `last_kept`.
-    pub fn release_consumers(&mut self, last_kept: u64) {
+    pub fn release_consumers(&mut self, last_kept: u64) -> bool {
         self.queues.release_consumers(last_kept);
+        self.queues.consumer_count() == 0
     }
 
     /// Tells the client of deliveries that their queue took back after the consumer timeout. `tags` ascend.

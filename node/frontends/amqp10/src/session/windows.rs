@@ -210,11 +210,6 @@ impl Windows {
         Ok(())
     }
 
-    /// The bytes of the output that waits for the client's window.
-    pub fn pending_bytes(&self) -> usize {
-        self.pending_bytes
-    }
-
     pub fn is_backlogged(&self) -> bool {
         self.pending_bytes >= BACKLOG_BYTES
     }

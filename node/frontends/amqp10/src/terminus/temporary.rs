@@ -75,6 +75,10 @@ pub struct ReplyEndpoint {
     broker: Arc<Broker>,
     pub identity: SessionRef,
     pub address: IssuedAddress,
+    /// The replies that the link has sent.
+    pub delivered: u64,
+    /// The client has asked to drain its credit, and waits for the replies that were available then.
+    pub is_draining: bool,
 }
 
 impl ReplyEndpoint {
@@ -85,7 +89,9 @@ impl ReplyEndpoint {
             .reply_addresses()
             .issue(identity, &cx.caller.vhost)
             .inspect_err(|_| cx.broker.sessions().unregister(identity));
-        Ok(ReplyEndpoint { broker: Arc::clone(&cx.broker), identity, address: address.map_err(|e| cx.fault(e))? })
+        let address = address.map_err(|error| cx.fault(error))?;
+        address.set_limit(0);
+        Ok(ReplyEndpoint { broker: Arc::clone(&cx.broker), identity, address, delivered: 0, is_draining: false })
     }
 }
 

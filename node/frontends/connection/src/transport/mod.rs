@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use tokio::time::timeout;
+use warren_broker::access::unless_departed;
 use warren_broker::intake::{Inflow, SMALL_READ};
 use warren_broker::{ConnectionInfo, Traffic};
 use warren_env::time::Instant;
@@ -40,6 +41,10 @@ const MAX_REST: usize = 1 << 20;
 /// How long a lost client's socket stays open while its connection ends. A client that has only closed its sending side
 /// can usually still take the end of the stream as the sign that its queues are gone.
 const RELEASE_AFTER: Duration = Duration::from_millis(500);
+
+/// How long a client waits for a backend before its hangup is looked for. A client that has only closed its sending
+/// side usually has its reply by then.
+const HANGUP_GRACE: Duration = Duration::from_millis(500);
 
 /// The least time that a silent client gets beyond its timeout. See [`Transport::confirm_silence`].
 const MIN_GRACE: Duration = Duration::from_millis(50);
@@ -88,8 +93,6 @@ pub struct Transport {
     read_size: usize,
     /// The room that was last made for reads. The input keeps it allocated, however little of it is left.
     reserved: usize,
-    /// The output in the kernel at the last check. `None` unless the client's reading is watched.
-    queued_output: Option<usize>,
     slice: TimeSlice,
     /// Output is discarded. Input is still read: a client may publish and leave without reading.
     muted: bool,
@@ -122,7 +125,6 @@ impl Transport {
             inflow: Inflow::default(),
             read_size: options.min_read,
             reserved: 0,
-            queued_output: None,
             slice: TimeSlice::default(),
             muted: false,
         }
@@ -242,6 +244,35 @@ impl Transport {
     /// Whether the client has closed its end or the socket has failed. Input may still be unread.
     pub fn has_hung_up(&self) -> bool {
         self.muted || self.readable(false).now_or_never().is_some()
+    }
+
+    /// Completes once the client has hung up, but not within a grace period after the first poll.
+    pub async fn hung_up(&self) {
+        tokio::time::sleep(HANGUP_GRACE).await;
+        let _ = self.readable(false).await;
+    }
+
+    /// Runs a step of the handshake, which leaves a backend's line if the client hangs up. A client that has sent
+    /// more keeps its place, since its publishes still have to be checked and routed.
+    pub async fn unless_abandoned<T>(&mut self, step: impl Future<Output = T>) -> io::Result<T> {
+        self.unless_abandoned_with(|input| !input.is_empty(), step).await
+    }
+
+    /// Like [`unless_abandoned`](Self::unless_abandoned), for a protocol that can tell whether the rest of the input
+    /// `may_publish`.
+    pub async fn unless_abandoned_with<T>(
+        &mut self,
+        may_publish: fn(&[u8]) -> bool,
+        step: impl Future<Output = T>,
+    ) -> io::Result<T> {
+        let abandoned = async {
+            self.hung_up().await;
+            if !self.read_rest() || may_publish(&self.input) {
+                std::future::pending().await
+            }
+        };
+        let left = || io::Error::new(ErrorKind::ConnectionAborted, "the client left while it waited for its login");
+        unless_departed(abandoned, step).await.ok_or_else(left)
     }
 
     /// Reads what a client sent before it [hung up](Self::has_hung_up), so that its last acknowledgements can be found.
@@ -425,29 +456,6 @@ impl Transport {
         let result = edit(&mut held);
         self.output.buffer().put(left_over.chain(held));
         result
-    }
-
-    /// Turns on [`has_client_read`](Self::has_client_read), which costs a system call whenever output waits.
-    pub fn watch_reading(&mut self) {
-        self.queued_output.get_or_insert(0);
-    }
-
-    /// Whether output waits for a client whose reading is watched. The caller then has to check on it now and then.
-    pub fn is_watching(&self) -> bool {
-        self.queued_output.is_some() && self.has_output()
-    }
-
-    /// Whether a watched client has taken output from the kernel since the last call. Writes do not show that for a
-    /// slow client: the kernel accepts megabytes, and then nothing until the client has read a third of them.
-    pub fn has_client_read(&mut self) -> bool {
-        // An HTTP/2 stream needs no watching, since its own window is small.
-        let Carrier::Socket(socket) = &self.carrier else { return false };
-        if !self.is_watching() {
-            return false;
-        }
-        // Ignore an error: the next write reports a failed socket.
-        let Ok(now) = socket.queued_output() else { return false };
-        self.queued_output.replace(now).is_some_and(|before| now < before)
     }
 
     /// When the socket last took bytes.

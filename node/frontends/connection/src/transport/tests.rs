@@ -114,24 +114,6 @@ async fn replies_do_not_pile_up_for_a_client_that_does_not_read() {
 }
 
 #[tokio::test]
-async fn a_watched_client_is_seen_to_read_without_a_further_write() {
-    let (mut transport, mut client) = pair().await;
-    transport.watch_reading();
-    transport.output.put_body(&Bytes::from(vec![7; 64 << 20]));
-    transport.writable().await.unwrap();
-    let written = transport.try_write().unwrap();
-    assert!(!transport.has_client_read(), "the first check only notes what the kernel holds");
-
-    client.read_exact(&mut vec![0; written]).await.unwrap();
-    let is_seen = async {
-        while !transport.has_client_read() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), is_seen).await.unwrap();
-}
-
-#[tokio::test]
 async fn the_last_output_arrives_although_input_is_unread() {
     let (mut transport, mut client) = pair().await;
     client.write_all(b"never parsed").await.unwrap();

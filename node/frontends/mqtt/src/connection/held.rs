@@ -72,7 +72,6 @@ impl Connection {
         while let Some(frame) = Frame::split(&mut passing, self.mqtt.settings.max_packet_size)? {
             match self.mqtt.settings.packet_limits.read(&frame, self.version)? {
                 Packet::Ack { kind, packet_id, reason } => {
-                    self.session.expect_overtaken_publishes();
                     self.acknowledged(kind, packet_id, reason)?;
                 }
                 Packet::Pingreq => write::frame(self.transport.output.buffer(), kind::PINGRESP, &[]),

@@ -340,7 +340,8 @@ impl Connection {
 
         let awaits_queues = self.is_resend_window_full()
             || (self.has_published && (self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED));
-        let demand = Demand { blocking, needs_routes, awaits_queues, awaits_client: self.is_output_full() };
+        let awaits_client = self.is_output_full();
+        let demand = Demand { blocking, needs_routes, awaits_queues, awaits_client, takes_input: true };
         self.gate.check(&self.transport, demand).is_none()
     }
 

@@ -8,7 +8,7 @@ use super::Connection;
 impl Connection {
     /// Whether the client has left during a wait that has no time limit. The other waits end the connection soon.
     pub(super) fn must_release_consumers(&self) -> bool {
-        matches!(self.gate.reason(), Some(HoldReason::Metadata | HoldReason::Intake))
+        (matches!(self.gate.reason(), Some(HoldReason::Metadata | HoldReason::Intake)) || self.gate.awaits_room())
             && self.socket.left_at().is_some()
             && !self.has_released
             && !self.is_committing
@@ -21,6 +21,9 @@ impl Connection {
         let last_kept = if is_complete { self.last_settled_tag() } else { u64::MAX };
         self.session.release_consumers(last_kept);
         self.has_released = true;
+        if is_complete && self.session.consumer_count() > 0 {
+            self.gate.admit_rest();
+        }
     }
 
     fn last_settled_tag(&self) -> u64 {

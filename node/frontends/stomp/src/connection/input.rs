@@ -114,21 +114,21 @@ impl Connection {
         self.socket.has_been_gone(GRACE) && self.socket.has_bounded_rest()
     }
 
-    async fn wait_out(&mut self, demand: fn(&Self) -> Demand) -> Result<(), End> {
+    pub(super) async fn wait_out(&mut self, demand: fn(&Self) -> Demand) -> Result<(), End> {
         self.session.flush();
         let since = Instant::now();
         loop {
             let current = demand(self);
             let reason = self.gate.check(&self.socket.transport, current);
-            let is_paced = matches!(reason, Some(HoldReason::Queues | HoldReason::Client));
+            let is_paced = matches!(reason, Some(HoldReason::Queues | HoldReason::Client)) && !self.gate.awaits_room();
             // Limit the wait once the client has left. Its remaining frames should still take effect, but an alarm can
             // last for hours.
             let patience = match reason {
                 // The intake only stops reading. Handling what was read frees memory.
                 None | Some(HoldReason::Intake) => return Ok(()),
                 _ if is_paced && self.is_abandoned() => return Ok(()),
-                Some(HoldReason::Queues | HoldReason::Client) => CONFIRM_TIMEOUT,
-                Some(HoldReason::Metadata) => Duration::MAX,
+                Some(HoldReason::Queues | HoldReason::Client) if is_paced => CONFIRM_TIMEOUT,
+                Some(HoldReason::Metadata | HoldReason::Queues | HoldReason::Client) => Duration::MAX,
                 Some(HoldReason::MemoryAlarm | HoldReason::DiskAlarm | HoldReason::Quota) => GRACE,
             };
             let is_overdue = |this: &Self| this.socket.has_been_gone(patience) && since.elapsed() >= patience;

@@ -32,7 +32,7 @@ use crate::service::Stomp;
 /// Bytes of messages between two checks for alarms and slow queues: about one read of the socket.
 const BATCH_BYTES: usize = 128 << 10;
 /// How long a request still waits once its client has left. An available queue replies sooner.
-const GRACE: Duration = Duration::from_secs(1);
+pub const GRACE: Duration = Duration::from_secs(1);
 /// How long an UNSUBSCRIBE or a close waits for a queue without a leader. It then succeeds regardless.
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a COMMIT or a DISCONNECT waits for queues. It outlasts elections.

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use warren_broker::operations::{QueueDeclared, QueueSpec};
 use warren_broker::{Attributes, PublishOptions, QueuedMessage, Route};
+use warren_connection::Demand;
 use warren_proto::amqp091::{Properties, PropertiesRef};
 use warren_proto::message::{Format, Message, parse_expiration};
 use warren_proto::stomp::{Destination, Frame, Headers, InvalidHeader, properties};
 
 use super::{Connection, Scratch};
 use crate::arguments;
-use crate::fault::Fault;
+use crate::fault::{End, Fault};
 
 /// Memory that the heads of messages are built in at a time.
 const ARENA: usize = 16 << 10;
@@ -51,11 +52,19 @@ impl Connection {
         Ok(Envelope { destination, properties, attributes, is_transient })
     }
 
-    pub(super) async fn send(&mut self, frame: &Frame, headers: &Headers<'_>) -> Result<(), Fault> {
-        let (route, message) = self.prepare_send(frame, headers).await?;
+    pub(super) async fn send(&mut self, frame: &Frame, headers: &Headers<'_>) -> Result<(), End> {
+        let (mut route, mut message) = self.prepare_send(frame, headers).await?;
+        while !self.gate.admit(&route) {
+            self.socket.held_bytes = frame.size();
+            Box::pin(self.wait_out(|_| Demand::default())).await?;
+            self.socket.held_bytes = 0;
+            // Bindings and permissions may have changed during the wait.
+            (route, message) = Box::pin(self.prepare_send(frame, headers)).await?;
+        }
+
         let needs_confirm = headers.get("receipt").or(headers.get("transaction")).is_some();
         let token = needs_confirm.then(|| self.receipts.next_token());
-        Ok(self.session.submit(&route, message, PublishOptions { token, mandatory: false })?)
+        Ok(self.session.submit(&route, message, PublishOptions { token, mandatory: false }).map_err(Fault::from)?)
     }
 
     /// Declares the queues that a SEND needs, and returns its routed message.

@@ -4,8 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use warren_broker::operations::BindingSpec;
+use warren_broker::operations::{BindingSpec, QueueDeclared, QueueSpec};
 use warren_broker::{ConsumerSpec, SessionEvent};
+use warren_connection::unless_departed;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{DestinationKind, QueueKind};
@@ -60,9 +61,11 @@ impl Connection {
             {
                 (name.to_string(), false)
             }
-            Destination::Queue(_) => (self.declare(arguments::queue(&destination, headers)?).await?.name, false),
+            Destination::Queue(_) => {
+                (self.declare_to_read(arguments::queue(&destination, headers)?).await?.name, false)
+            }
             Destination::Topic(_) | Destination::Exchange { .. } => {
-                let declared = self.declare(arguments::queue(&destination, headers)?).await?;
+                let declared = self.declare_to_read(arguments::queue(&destination, headers)?).await?;
                 (declared.name, declared.created)
             }
         };
@@ -87,6 +90,11 @@ impl Connection {
 
         self.add_receipt(headers);
         self.catch_up(None)
+    }
+
+    /// Declares a subscription's queue, unless the client leaves while a backend checks its permission.
+    async fn declare_to_read(&mut self, spec: QueueSpec) -> Result<QueueDeclared, Fault> {
+        unless_departed(self.socket.abandoned(), self.declare(spec)).await.ok_or(Fault::Left)?
     }
 
     async fn bind(&mut self, destination: &Destination<'_>, queue: &str) -> Result<(), Fault> {
@@ -126,7 +134,8 @@ impl Connection {
             return Err(Fault::TooManySubscriptions { limit });
         }
         let finding = self.stomp.broker.topology().queue_to_read(&self.caller, &subscription.queue);
-        let target = self.socket.while_waiting(finding).await?;
+        let finding = unless_departed(self.socket.abandoned(), finding);
+        let target = self.socket.while_waiting(finding).await.ok_or(Fault::Left)??;
         if target.kind != QueueKind::Stream
             && let Some(name) = arguments::STREAM_ARGUMENTS.into_iter().find(|name| table.get(name).is_some())
         {

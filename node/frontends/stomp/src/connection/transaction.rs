@@ -16,7 +16,7 @@ use warren_env::time::Instant;
 use warren_proto::stomp::{Destination, Frame, Headers};
 
 use super::acknowledge::Acknowledgement;
-use super::{BATCH_BYTES, CONFIRM_TIMEOUT, Connection, TEARDOWN_TIMEOUT};
+use super::{BATCH_BYTES, CONFIRM_TIMEOUT, Connection, End, TEARDOWN_TIMEOUT};
 use crate::arguments::{self, required};
 use crate::fault::Fault;
 
@@ -142,19 +142,21 @@ impl Connection {
         self.take_transaction(headers).map(drop)
     }
 
-    pub(super) async fn commit(&mut self, headers: &Headers<'_>) -> Result<(), Fault> {
+    pub(super) async fn commit(&mut self, headers: &Headers<'_>) -> Result<(), End> {
         let Transaction { sends, acknowledgements, incomplete, .. } = self.take_transaction(headers)?;
         if incomplete {
-            return Err(Fault::IncompleteTransaction);
+            return Err(Fault::IncompleteTransaction.into());
         }
 
         let atomic = if sends.is_empty() {
             None
         } else {
-            self.session.begin_atomic_commit(acknowledgements.iter().map(|ack| ack.delivery_tag))?
+            self.session
+                .begin_atomic_commit(acknowledgements.iter().map(|ack| ack.delivery_tag))
+                .map_err(Fault::from)?
         };
         if let Some(commit) = atomic {
-            return Box::pin(self.commit_atomically(commit, sends, acknowledgements)).await;
+            return Ok(Box::pin(self.commit_atomically(commit, sends, acknowledgements)).await?);
         }
 
         self.publish_all(sends).await?;
@@ -207,7 +209,7 @@ impl Connection {
         Ok(())
     }
 
-    async fn publish_all(&mut self, mut sends: Box<Spool<2>>) -> Result<(), Fault> {
+    async fn publish_all(&mut self, mut sends: Box<Spool<2>>) -> Result<(), End> {
         let mut allowance = 0_usize;
         while !sends.is_empty() {
             // A commit waits for the queues but ignores alarms, because the node holds the messages already.
@@ -218,7 +220,7 @@ impl Connection {
                 }
                 allowance = BATCH_BYTES;
             }
-            let Some([head, body]) = sends.pop()? else {
+            let Some([head, body]) = sends.pop().map_err(Fault::from)? else {
                 self.await_commit(|_| !sends.is_reading()).await?;
                 continue;
             };

@@ -190,7 +190,7 @@ impl SpoolFile {
             return Ok(());
         }
         if used > spare {
-            return Err(io::Error::other("the virtual host's open transactions fill their share of the free space"));
+            return Err(io::Error::other("the virtual host has used its share of the free space"));
         }
 
         let mut turn = self.disk().turn.lock();

@@ -2,9 +2,11 @@
 //!
 //! Transactions cannot be made to wait for each other, as incomplete messages are. A client may leave a transaction
 //! open indefinitely, or commit it only after the node has read from its other channels or connections. So records that
-//! do not fit in memory go to disk. The same holds for the publishes that closed channels leave for absent nodes.
+//! do not fit in memory go to disk. The same holds for the publishes that closed channels leave for absent nodes, and
+//! for direct replies that their requester has not read.
 
 mod disk;
+mod queue;
 #[cfg(test)]
 mod tests;
 
@@ -23,6 +25,7 @@ use crate::error::{BrokerError, Failure};
 pub(super) use disk::DiskAccount;
 pub use disk::SpoolDirectory;
 use disk::SpoolFile;
+pub(crate) use queue::SpoolQueue;
 
 /// Records are packed into blocks of up to this size, and read back block by block. A larger record has a block of its
 /// own.
@@ -46,6 +49,12 @@ pub struct SpoolOwner {
     pub content: &'static str,
     /// Called when [`Spool::flush`] or [`Spool::pop`] can go on.
     pub wake: Box<dyn Fn() + Send + Sync>,
+}
+
+impl SpoolOwner {
+    /// The [margin](Self::disk_margin) of a spool that waits for an absent node or a slow client, which must not set the
+    /// disk alarm. Even a quiet node's pending writes and disk reserve vary by tens of megabytes.
+    pub(crate) const BACKLOG_MARGIN: u64 = 64 << 20;
 }
 
 /// A queue of records of `N` byte strings each. All are pushed before the first is popped.

@@ -170,6 +170,10 @@ fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRe
             machine.sent(&ConsumerKey(key.0).into(), count);
             Response::Ok
         }
+        QueueRequest::Postpone { key, by_ms } => {
+            machine.postpone(now_ms, ConsumerKey(key.0), by_ms);
+            Response::Ok
+        }
         QueueRequest::Cancel { tag } => machine.cancel(now_ms, &ConsumerId { session, tag }.into(), events),
         QueueRequest::Remove { tag } => machine.remove(now_ms, &ConsumerId { session, tag }.into(), events),
         QueueRequest::Credit { key, credit, delivery_count, .. } => {

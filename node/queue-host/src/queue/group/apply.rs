@@ -35,6 +35,7 @@ impl QuorumMachine {
                         Command::Remove { consumer: ConsumerRef::Key(key) } if entry.live => {
                             self.replica.note_eviction(*key)
                         }
+                        Command::Modify(modify) => self.replica.headers.add_annotations(modify),
                         Command::UpdateConfig(_) => self.wake_workers(),
                         _ => {}
                     }
@@ -47,6 +48,10 @@ impl QuorumMachine {
                         }
                         Operation::Stage(stage) => {
                             self.replica.headers.add(&stage.message);
+                            None
+                        }
+                        Operation::Defer(modify, _) => {
+                            self.replica.headers.add_annotations(modify);
                             None
                         }
                         Operation::Stamped(publish) => self.replica.note_publish(&publish.enqueue),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use warren_proto::batch::Batch;
 use warren_proto::ids::{Reference, SessionRef};
-use warren_queues::quorum::{Delivered, stored_message};
+use warren_queues::quorum::Delivered;
 use warren_queues::{ConsumerId, ConsumerRef, Deliver};
 use warren_raft::machine::GroupCx;
 
@@ -78,22 +78,16 @@ impl<'a> Bodies<'a> {
 
     pub(super) fn body(&mut self, message: &Delivered) -> Body {
         let reference = message.reference;
-        let annotations = message.annotations.as_ref();
-        if self.leaves_in_log {
-            return Body::InLog(reference, annotations.cloned());
+        let mut body = Body::InLog(reference, message.annotations.clone());
+        if self.leaves_in_log || body.has_annotations_in_log() {
+            return body;
         }
 
         if self.recent.as_ref().is_none_or(|(index, _)| *index != reference.index()) {
-            let Some(batch) = self.cx.entries.cached(self.cx.group, reference.index()) else {
-                return Body::InLog(reference, annotations.cloned());
-            };
+            let Some(batch) = self.cx.entries.cached(self.cx.group, reference.index()) else { return body };
             self.recent = Some((reference.index(), batch));
         }
-
-        let command = self.recent.as_ref().and_then(|(_, batch)| batch.get(usize::from(reference.position())));
-        match command.as_ref().and_then(stored_message) {
-            Some(message) => Body::annotated(message.into_container(), annotations),
-            None => Body::Gone,
-        }
+        body.load_from(|_| self.recent.as_ref().and_then(|(_, batch)| batch.get(usize::from(reference.position()))));
+        body
     }
 }

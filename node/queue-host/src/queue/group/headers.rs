@@ -4,6 +4,7 @@
 //! estimate, a queue whose bytes are mostly headers would never find a snapshot worth taking.
 
 use warren_queues::StoredMessage;
+use warren_queues::quorum::Modify;
 
 /// The fixed number of bytes, beside the body, that the queue's state counts as reclaimable for each message that
 /// leaves.
@@ -31,6 +32,13 @@ impl HeaderBytes {
     pub fn add(&mut self, message: &StoredMessage) {
         self.held += u64::from(message.meta_size()).saturating_sub(COUNTED_BYTES);
         self.messages += 1;
+    }
+
+    /// Counts annotations that stay in the log. They may have replaced others, so they also count as reclaimable now.
+    pub fn add_annotations(&mut self, modify: &Modify) {
+        let bytes: u64 = modify.annotations.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum();
+        self.held += bytes;
+        self.reclaimable += bytes;
     }
 
     /// Updates the estimate after an entry, when `remaining` messages are left in the queue. Each message that has left

@@ -115,6 +115,7 @@ pub(crate) fn command(from: SessionRef, request: QueueRequest) -> Command {
         QueueRequest::PurgeOnce { id } => Command::PurgeOnce { id },
         QueueRequest::Sent { .. }
         | QueueRequest::Withhold { .. }
+        | QueueRequest::Postpone { .. }
         | QueueRequest::Probe
         | QueueRequest::Stream(_)
         | QueueRequest::Delete(_)

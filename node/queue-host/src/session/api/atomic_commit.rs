@@ -119,10 +119,6 @@ impl Session {
             }
         };
 
-        // The commit's settlements follow all earlier publishes, whatever their queues.
-        self.release_settlements();
-        self.driver.streams.gate.try_pass();
-
         // Forget the deliveries now, because a follower may deliver the next messages before the leader has replied.
         self.consuming.forget_committed(&mut self.driver, &mut self.reporting, &settlements);
         let acks = settlements.iter().filter(|(.., settlement)| *settlement == Settlement::Ack).count() as u64;

@@ -94,8 +94,6 @@ impl Session {
             return self.consume_stream_with_credit(target, spec, options);
         }
 
-        // Behind held settlements the attach could time out.
-        self.release_settlements();
         self.flush();
         self.consuming.subscribe_with_credit(&mut self.driver, &mut self.reporting, target, spec, batch);
     }
@@ -171,8 +169,6 @@ impl Session {
     /// A single active consumer with such deliveries stays until the session closes. Its successor would otherwise
     /// start on later messages while earlier ones may yet be requeued.
     pub fn release_consumers(&mut self, last_kept: u64) {
-        // The consumers' successors must not wait for an absent node.
-        self.release_settlements();
         self.flush();
         self.consuming.release(&mut self.driver, &mut self.reporting, last_kept);
         self.flush();
@@ -227,10 +223,7 @@ impl Session {
     pub fn settle(&mut self, delivery_tag: u64, multiple: bool, settlement: Settlement) -> Result<(), UnknownTag> {
         match &mut self.transaction {
             Some(tx) => self.consuming.defer_settlement(tx, delivery_tag, multiple, settlement),
-            None => {
-                self.guard_settlements();
-                self.consuming.settle(&mut self.driver, &mut self.reporting, delivery_tag, multiple, settlement)
-            }
+            None => self.consuming.settle(&mut self.driver, &mut self.reporting, delivery_tag, multiple, settlement),
         }
     }
 
@@ -241,7 +234,6 @@ impl Session {
 
     /// Requeues or dead-letters deliveries with annotations. Unknown tags are ignored.
     pub fn modify(&mut self, delivery_tags: &[u64], modification: &Modification) {
-        self.guard_settlements();
         self.consuming.modify(&mut self.driver, delivery_tags, modification);
     }
 

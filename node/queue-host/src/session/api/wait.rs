@@ -36,7 +36,6 @@ impl Session {
 
     /// Like [`Self::checkpoint`], for the queues in `groups` only.
     pub(super) fn checkpoint_of(&mut self, groups: &[GroupId]) -> Checkpoint {
-        self.release_settlements();
         self.flush();
         groups.iter().for_each(|group| self.driver.expedite(*group));
         Checkpoint::behind(&self.driver.streams, groups)

@@ -1,4 +1,4 @@
-//! Stores publishes in order, each with its target queues, in [`Spool`]s.
+//! Stores publishes in order, each with its target queues, in a [`SpoolQueue`].
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use warren_proto::ids::GroupId;
 use warren_raft::meter::{Charge, Meter};
 
 use super::{Retention, Run};
-use crate::intake::{Spool, SpoolOwner};
+use crate::intake::{SpoolOwner, SpoolQueue};
 use crate::queue_rpc::protocol::{Attributes, QueuedMessage};
 use crate::session::publish::reroute::Addressing;
 
@@ -39,13 +39,10 @@ pub(super) struct Unreadable {
     pub publishes: usize,
 }
 
-/// A FIFO queue of publishes. A spool accepts no further record once one has been popped, so two spools take turns.
-///
-/// Invariant: all publishes in `draining` are older than those in `filling`.
+/// A FIFO queue of publishes.
 pub(super) struct Backlog {
     /// Each record is an envelope, a head and a body.
-    draining: Spool<3>,
-    filling: Spool<3>,
+    records: SpoolQueue<3>,
     queues: IndexMap<GroupId, Arc<QueueTarget>, FxBuildHasher>,
     /// The bytes pushed since the last flush that did not have to wait for the disk.
     unwritten: usize,
@@ -56,8 +53,7 @@ pub(super) struct Backlog {
 impl Backlog {
     pub fn new(owner: Arc<SpoolOwner>, held_publishes: &Meter) -> Self {
         Backlog {
-            draining: Spool::new(Arc::clone(&owner)),
-            filling: Spool::new(owner),
+            records: SpoolQueue::new(owner),
             queues: IndexMap::default(),
             unwritten: 0,
             refused: held_publishes.charge(0),
@@ -65,7 +61,7 @@ impl Backlog {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.draining.is_empty() && self.filling.is_empty()
+        self.records.is_empty()
     }
 
     /// Whether the run may be pushed. Nothing slows the publishers of a QoS 0 queue, so only `limit` bytes of their
@@ -74,7 +70,6 @@ impl Backlog {
         match run.retention {
             Retention::Keep => true,
             Retention::Qos0 => self.unwritten < limit,
-            Retention::Drop => false,
         }
     }
 
@@ -93,16 +88,16 @@ impl Backlog {
             let addressing = publish.addressing;
             let envelope = Envelope { queues: queues.clone(), addressing, delivery_count, priority, ttl_ms };
             let envelope = bincode::encode_to_vec(envelope, standard()).expect("a vector takes any write");
-            self.filling.push([&envelope, head, body]);
+            self.records.push([&envelope, head, body]);
             self.unwritten += envelope.len() + publish.message.len();
         }
     }
 
-    /// See [`Spool::flush`].
+    /// See [`SpoolQueue::flush`].
     pub fn flush(&mut self) {
-        self.filling.flush();
-        self.refused.set(self.filling.refused_bytes());
-        if !self.filling.is_blocked() {
+        self.records.flush();
+        self.refused.set(self.records.refused_bytes());
+        if !self.records.is_blocked() {
             self.unwritten = 0;
         }
     }
@@ -115,11 +110,7 @@ impl Backlog {
     /// Takes the oldest publish. Returns `None` if the backlog is empty, or if the publish must first be read from
     /// disk. The owner is woken when that read ends.
     pub fn pop(&mut self) -> Result<Option<StoredPublish>, Unreadable> {
-        if self.draining.is_empty() {
-            std::mem::swap(&mut self.draining, &mut self.filling);
-        }
-        let publishes = self.draining.len();
-        let Some([envelope, head, body]) = self.draining.pop().map_err(|_| Unreadable { publishes })? else {
+        let Some([envelope, head, body]) = self.records.pop().map_err(|publishes| Unreadable { publishes })? else {
             return Ok(None);
         };
 

@@ -5,16 +5,20 @@
 //! join a *backlog*, which is in memory while the account `closed_channels` has room, and otherwise in a file. Once the
 //! nodes are back, one session sends the backlog in the order in which the channels closed.
 //!
+//! A backlog keeps all that it is given. Once it is *full*, because neither memory nor the disk has room, a frontend
+//! [admits](QueueRouter::has_room_for_all) no further publish for its queues. That publish waits in its connection with all
+//! the input behind it, so no job is acknowledged before its result is safe.
+//!
 //! Publishes that the queue may have got stay in their own session, whose identity lets the queue recognise a resend.
 //! Only the sessions that were open when the node fell silent have such publishes.
 
 mod backlog;
 mod sender;
+mod undelivered;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -23,13 +27,14 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::NodeId;
 
 use self::sender::BacklogSender;
+pub use self::undelivered::{Obstacle, Undelivered};
 use super::linger::Caller;
-use super::ordered::PendingPublish;
-use crate::budget::Budget;
-use crate::intake::SpoolDirectory;
+use super::ordered::{PendingPublish, has_only_qos0_subscribers};
 use crate::queue_rpc::router::QueueRouter;
+use crate::route::Route;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Names what holds back the backlogs of a virtual host, such as "a disk alarm", if anything does.
+pub type Pressure = Box<dyn Fn(&str) -> Option<&'static str> + Send + Sync>;
 
 /// The key of a backlog. All queues of a backlog are on the same nodes, so no queue waits for a node that it does not
 /// need.
@@ -54,9 +59,6 @@ pub(super) enum Retention {
     Keep,
     /// Keeps the run while the disk keeps up. Its queues have only MQTT QoS 0 subscribers, and hold up no publisher.
     Qos0,
-    /// Only counts the run, because the backlog [is full](QueueRouter::has_full_backlog_for). The close still waits,
-    /// which slows its client.
-    Drop,
 }
 
 /// A sequence of publishes, each of which goes to all of the `targets`.
@@ -105,24 +107,46 @@ struct BacklogHandle {
     /// Any of the backlog's queues.
     target: Arc<QueueTarget>,
     /// Whether the disk refuses the backlog's publishes.
-    is_refused: Arc<AtomicBool>,
+    is_refused: bool,
+    /// Whether the backlog has had more than copies for QoS 0 subscribers, which may be dropped.
+    must_arrive: bool,
 }
 
 /// The backlogs of one node.
 #[derive(Default)]
 pub struct ClosedChannels {
-    directory: OnceLock<Arc<SpoolDirectory>>,
+    pressure: OnceLock<Pressure>,
     backlogs: Mutex<FxHashMap<Destination, BacklogHandle>>,
+    /// The number of backlogs that the disk refuses. Every publish reads this, so it takes no lock.
+    refused: AtomicUsize,
+    /// The closed sessions that keep their own publishes for a paused queue, each with one such queue.
+    lingering: Mutex<FxHashMap<u64, Arc<QueueTarget>>>,
 }
 
 impl ClosedChannels {
-    /// Sets the place for the backlogs' files. Until then, closed sessions keep their publishes.
-    pub fn set_directory(&self, directory: Arc<SpoolDirectory>) {
-        let _ = self.directory.set(directory);
+    /// Makes the backlogs obey alarms and quotas.
+    pub fn set_pressure(&self, pressure: Pressure) {
+        let _ = self.pressure.set(pressure);
     }
 
-    pub(super) fn is_ready(&self) -> bool {
-        self.directory.get().is_some()
+    fn pressure_on(&self, vhost: &str) -> Option<&'static str> {
+        self.pressure.get()?(vhost)
+    }
+
+    fn set_refused(&self, destination: &Destination, is_refused: bool) {
+        let mut backlogs = self.backlogs.lock();
+        if let Some(backlog) = backlogs.get_mut(destination) {
+            backlog.is_refused = is_refused;
+        }
+        self.refused.store(backlogs.values().filter(|backlog| backlog.is_refused).count(), Relaxed);
+    }
+
+    pub(super) fn note_lingering(&self, session: u64, queue: Option<&Arc<QueueTarget>>) {
+        let mut lingering = self.lingering.lock();
+        match queue {
+            Some(queue) => lingering.insert(session, Arc::clone(queue)),
+            None => lingering.remove(&session),
+        };
     }
 
     /// The number of backlogs, whether they wait for their nodes or are being sent.
@@ -142,60 +166,46 @@ impl QueueRouter {
     /// Appends a closed session's publishes to their backlogs, which are started on first use.
     pub(super) fn hand_over(self: &Arc<Self>, handover: Handover, caller: Option<&Arc<Caller>>) {
         for (destination, runs) in handover.0 {
-            let directory = self.closed_channels.directory.get().expect("sessions hand over only once it is set");
+            let directory = self.sessions().spools().expect("sessions hand over only once it is set");
             let mut backlogs = self.closed_channels.backlogs.lock();
             let backlog = backlogs.entry(destination).or_insert_with_key(|destination| {
                 let (arrivals, receiver) = mpsc::unbounded_channel();
                 let sender = BacklogSender::new(self, destination.clone(), directory, receiver);
-                let is_refused = Arc::clone(&sender.is_refused);
                 tokio::spawn(sender.run());
-                BacklogHandle { arrivals, target: Arc::clone(&runs[0].targets[0]), is_refused }
+                let target = Arc::clone(&runs[0].targets[0]);
+                BacklogHandle { arrivals, target, is_refused: false, must_arrive: false }
             });
 
-            let caller = caller.filter(|_| runs.iter().any(|run| run.retention != Retention::Qos0)).cloned();
+            let must_arrive = runs.iter().any(|run| run.retention == Retention::Keep);
+            backlog.must_arrive |= must_arrive;
+            let caller = caller.filter(|_| must_arrive).cloned();
             let _ = backlog.arrivals.send(Arrival { runs, caller });
         }
     }
 
-    /// Whether the backlog for a queue has no room in memory or on disk.
+    /// Whether [`has_room_for_all`](Self::has_room_for_all) can be false for any route. Cheap enough to call for each publish.
+    #[inline]
+    pub fn may_lack_room(&self) -> bool {
+        self.closed_channels.refused.load(Relaxed) > 0
+    }
+
+    /// Whether a publish with this route may be admitted. It has to wait while one of its queues is paused and has a
+    /// full backlog, which ends when that queue's node is back or gone. It never waits for a consumer, so it cannot
+    /// deadlock with one.
     ///
     /// What the disk refuses counts as held publishes. Flow control then holds open channels, but not a client that
-    /// connects for each message. Such clients could set the memory alarm, which would cost the clients of healthy
-    /// queues their messages too.
-    pub(super) fn has_full_backlog_for(&self, target: &QueueTarget) -> bool {
-        let is_refused = |backlog: &BacklogHandle| backlog.is_refused.load(Relaxed);
-        is_overdrawn(self.sessions().budget())
-            && self.closed_channels.backlogs.lock().get(&Destination::of(target)).is_some_and(is_refused)
+    /// connects for each message. Such clients could set the memory alarm, which would block all other publishers too.
+    pub fn has_room_for_all(&self, route: &Route) -> bool {
+        route.queues.iter().all(|queue| self.has_room_for(queue))
     }
 
-    /// Whether any backlog [is full](Self::has_full_backlog_for). Cheap enough to call for each settlement.
-    #[inline]
-    pub(super) fn has_full_backlog(&self) -> bool {
-        let is_refused = |backlog: &BacklogHandle| backlog.is_refused.load(Relaxed);
-        is_overdrawn(self.sessions().budget()) && self.closed_channels.backlogs.lock().values().any(is_refused)
+    fn has_room_for(&self, queue: &QueueTarget) -> bool {
+        let is_refused = |backlog: &BacklogHandle| backlog.is_refused;
+        let is_full = self.may_lack_room()
+            && self.sessions().budget().held_publishes.is_spent()
+            && self.closed_channels.backlogs.lock().get(&Destination::of(queue)).is_some_and(is_refused);
+        !is_full || has_only_qos0_subscribers(queue) || !self.is_paused(queue)
     }
-
-    /// The number of backlogs of closed channels whose nodes are back, and which are being sent.
-    pub fn backlogs_being_sent(&self) -> usize {
-        let backlogs = self.closed_channels.backlogs.lock();
-        backlogs.values().filter(|backlog| !self.is_absent(&backlog.target)).count()
-    }
-
-    /// Waits until no [backlog is being sent](Self::backlogs_being_sent). Call this before the node stops, because it
-    /// has the only copy of those publishes.
-    #[warren_env::boxed]
-    pub async fn await_backlogs(&self) {
-        while self.backlogs_being_sent() > 0 {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-}
-
-/// Whether held publishes are a quarter above their limit. That margin lets flow control act before any drop.
-#[inline]
-fn is_overdrawn(budget: &Budget) -> bool {
-    let held = &budget.held_publishes;
-    held.used().saturating_sub(held.limit()) >= held.limit() / 4
 }
 
 #[cfg(test)]
@@ -204,7 +214,7 @@ mod tests {
     use warren_proto::ids::GroupId;
 
     use super::*;
-    use crate::session::fixtures::{budget, publish, target};
+    use crate::session::fixtures::{publish, target};
 
     #[test]
     fn the_copies_of_a_fan_out_are_kept_once() {
@@ -217,21 +227,5 @@ mod tests {
 
         let queues: Vec<usize> = handover.0.values().flatten().map(|run| run.targets.len()).collect();
         assert_eq!(queues, [2, 1]);
-    }
-
-    #[test]
-    fn flow_control_acts_before_the_budget_is_overdrawn() {
-        let budget = budget();
-        let held = &budget.held_publishes;
-
-        let _within_margin = held.charge(held.limit() + held.limit() / 4 - 1);
-        assert!(held.is_spent());
-        assert!(!is_overdrawn(&budget));
-
-        let last_byte = held.charge(1);
-        assert!(is_overdrawn(&budget));
-
-        drop(last_byte);
-        assert!(!is_overdrawn(&budget));
     }
 }

@@ -1,8 +1,6 @@
 //! The task that fills one backlog, and sends it to its queues once their nodes are back.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rustc_hash::FxHashSet;
@@ -22,17 +20,14 @@ use crate::session::linger::{Caller, LINGER};
 const TICK: Duration = Duration::from_millis(100);
 /// Bytes that are published between two checks for back-pressure: about one read of a socket.
 const CHUNK_BYTES: usize = 128 << 10;
-/// Even a quiet node's pending writes and disk reserve vary by tens of megabytes. A backlog leaves this much space
-/// free, since waiting for an absent node must not set the disk alarm.
-const DISK_MARGIN: u64 = 64 << 20;
 
 pub(super) struct BacklogSender {
     router: Arc<QueueRouter>,
     destination: Destination,
     arrivals: mpsc::UnboundedReceiver<Arrival>,
     backlog: Backlog,
-    /// Tells sessions whether the disk refuses the backlog's publishes.
-    pub is_refused: Arc<AtomicBool>,
+    /// Whether the node's frontends have been told that the disk refuses the backlog's publishes.
+    is_refused: bool,
     /// The oldest publish, which has left the backlog and waits for its queues.
     next: Option<StoredPublish>,
     session: Session,
@@ -64,7 +59,7 @@ impl BacklogSender {
             directory: Arc::clone(directory),
             account: router.sessions().budget().closed_channels.account(&destination.vhost),
             connection: session.id().id,
-            disk_margin: DISK_MARGIN,
+            disk_margin: SpoolOwner::BACKLOG_MARGIN,
             content: "backlog of closed channels",
             wake: Box::new(session.waker()),
         };
@@ -73,7 +68,7 @@ impl BacklogSender {
             destination,
             arrivals,
             backlog: Backlog::new(Arc::new(owner), &router.sessions().budget().held_publishes),
-            is_refused: Arc::default(),
+            is_refused: false,
             next: None,
             session,
             events,
@@ -113,7 +108,9 @@ impl BacklogSender {
 
             self.send();
             self.backlog.flush();
-            self.is_refused.store(self.backlog.is_refused(), Relaxed);
+            if std::mem::replace(&mut self.is_refused, self.backlog.is_refused()) != self.is_refused {
+                self.router.closed_channels.set_refused(&self.destination, self.is_refused);
+            }
             self.release_callers();
             let is_done = self.backlog.is_empty() && self.next.is_none() && self.pending_copies() == 0;
             if is_done && self.router.closed_channels.remove(&self.destination, &self.arrivals) {
@@ -135,7 +132,7 @@ impl BacklogSender {
             if !self.backlog.has_room_for(&run, sessions.budget().closed_channels.limit()) {
                 if !std::mem::replace(&mut self.has_dropped, true) {
                     let vhost = &*self.destination.vhost;
-                    tracing::warn!(vhost, "dropping publishes of closed channels: no room in memory or on disk");
+                    tracing::warn!(vhost, "dropping QoS 0 messages of closed channels: no room in memory or on disk");
                 }
                 let copies = run.publishes.len() as u64;
                 run.targets
@@ -160,10 +157,10 @@ impl BacklogSender {
         }
     }
 
-    /// Publishes as far as back-pressure allows.
+    /// Publishes as far as back-pressure, alarms and the quota allow.
     fn send(&mut self) {
         self.session.flush();
-        while !self.session.is_blocked() {
+        while !self.session.is_blocked() && self.router.closed_channels.pressure_on(&self.destination.vhost).is_none() {
             let mut bytes = 0;
             while bytes < CHUNK_BYTES
                 && !self.session.is_saturated()

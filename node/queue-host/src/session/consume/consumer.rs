@@ -1,5 +1,7 @@
 //! The state that a session keeps for each consumer.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId, Reference};
@@ -65,6 +67,8 @@ pub(in crate::session) struct SessionConsumer {
     pub unreported: u32,
     /// Deliveries that the client has not settled. A cancelled consumer is forgotten once there are none.
     pub unsettled: usize,
+    /// The time for which the connection's input may still be held before the queue has to postpone the timeouts again.
+    pub advance: Duration,
     /// The next message id that is expected.
     pub next_msg_id: u64,
     /// Set while deliveries may be missing. The consumer then ignores all deliveries except the reply to `Redeliver`.
@@ -126,6 +130,7 @@ impl SessionConsumer {
             reports_sent: false,
             unreported: 0,
             unsettled: 1,
+            advance: Duration::ZERO,
             next_msg_id: msg_id + 1,
             resync: None,
             cancelling: false,

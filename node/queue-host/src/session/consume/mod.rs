@@ -14,6 +14,8 @@ mod streams;
 mod subscribe;
 pub mod unacked;
 
+use std::time::Duration;
+
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::{TableRef, ValueRef};
@@ -43,6 +45,8 @@ pub(super) struct Consuming {
     credit_due: Vec<u32>,
     /// Makes the tags of subscriptions and gets unique at their queues, and numbers the requests to withhold.
     last_tag: u64,
+    /// The part of the connection's held time by which the consumers' timeouts have been postponed.
+    input_held: Duration,
 }
 
 impl Consuming {
@@ -54,6 +58,7 @@ impl Consuming {
             window: SharedWindow::default(),
             credit_due: Vec::new(),
             last_tag: 1,
+            input_held: Duration::ZERO,
         }
     }
 

@@ -137,10 +137,6 @@ fn settle_one(
     reporting.symptoms.settled(delivery, settlement);
     let Some(consumer) = consumers.get_mut(delivery.consumer as usize) else { return };
 
-    // A requeue leaves the job to its queue, and a presettled delivery must not come a second time.
-    let ends_job = consumer.feed.is_none() && !consumer.presettled && !matches!(settlement, Settlement::Requeue { .. });
-    let is_held = ends_job && !streams.gate.try_pass();
-
     // A stream queue keeps its messages, so settling one only makes room for the next.
     let acknowledged = !consumer.presettled && settlement == Settlement::Ack;
     if let Some(feed) = &consumer.feed {
@@ -150,9 +146,6 @@ fn settle_one(
         }
     } else if let Some(stream) = streams.get_mut(&delivery.group).filter(|stream| !stream.is_closed()) {
         stream.settle(consumer.handle.key, settlement, delivery.msg_id);
-        if is_held {
-            stream.hold_last_settlement();
-        }
         if acknowledged {
             reporting.count(stream.target(), Metric::Ack, 1);
         }

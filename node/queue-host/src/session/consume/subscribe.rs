@@ -137,6 +137,7 @@ impl Consuming {
             reports_sent,
             unreported: 0,
             unsettled: 0,
+            advance: Default::default(),
             next_msg_id: 0,
             resync: None,
             cancelling: false,

@@ -5,8 +5,10 @@ pub(super) mod transmit;
 mod turns;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
@@ -127,6 +129,11 @@ impl Driver {
         let mut all = vec![self.id()];
         all.extend(self.streams.values().map(OrderedStream::enqueuer).filter(|e| *e != self.id()));
         all
+    }
+
+    /// How long the broker has held back the input of the session's connection, in all.
+    pub fn input_held_for(&self, now: Instant) -> Duration {
+        self.events.input_holds().total(now)
     }
 
     /// See [`waker`](super::Session::waker).

@@ -7,11 +7,11 @@
 use std::collections::VecDeque;
 
 use rustc_hash::FxHashMap;
-use warren_proto::ids::GroupId;
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::meter::Charge;
 
 use crate::budget::Budget;
-use crate::session::gate::SettlementGate;
 use crate::session::ordered::OrderedStream;
 
 /// The idle streams that a tick visits on average. A session with no more streams than this visits all at each tick.
@@ -68,6 +68,10 @@ impl Load {
     }
 }
 
+fn has_replica_on(queue: &QueueTarget, node: NodeId) -> bool {
+    queue.sole_node().map_or_else(|| queue.members().iter().any(|member| member.node == node), |home| home == node)
+}
+
 struct Slot {
     stream: OrderedStream,
     /// Charges the stream's publishes in flight to the node's budget.
@@ -75,6 +79,8 @@ struct Slot {
     /// Charges the publishes that wait for an unreachable queue. They have a separate budget, so that they do not slow
     /// traffic to other queues.
     held: Charge,
+    /// Charges the publishes that this node's disk is about to store. `None` if the queue has no replica here.
+    local: Option<Charge>,
     /// Whether the sums include this stream.
     is_counted: bool,
     /// Whether it is listed in [`StreamTable::dirty`].
@@ -119,7 +125,6 @@ pub(in crate::session) struct StreamTable {
     active: Vec<GroupId>,
     /// The cost of the last visit to all streams, less what ticks and new streams have paid off since.
     sweep_debt: usize,
-    pub gate: SettlementGate,
 }
 
 impl StreamTable {
@@ -147,8 +152,11 @@ impl StreamTable {
             self.sums.changing.push(group);
             // New streams hasten the next sweep, or those to deleted queues could pile up faster than ticks find them.
             self.sweep_debt = self.sweep_debt.saturating_sub(2);
+            let stream = new();
+            let is_local = has_replica_on(stream.target(), stream.enqueuer().node);
             Box::new(Slot {
-                stream: new(),
+                stream,
+                local: is_local.then(|| budget.local_publishes.charge(0)),
                 in_flight: budget.publishes.charge(0),
                 held: budget.held_publishes.charge(0),
                 is_counted: false,
@@ -239,6 +247,9 @@ impl StreamTable {
 
             update(&mut slot.in_flight, slot.stream.pending().memory_in_flight());
             update(&mut slot.held, slot.stream.memory_held());
+            if let Some(local) = &mut slot.local {
+                update(local, slot.stream.pending().memory() - slot.stream.memory_held());
+            }
 
             if !slot.is_dirty && slot.stream.wants_transmit() {
                 slot.is_dirty = true;
@@ -298,7 +309,6 @@ impl StreamTable {
             assert_eq!(held.bytes(), stream.memory_held(), "wrong charge for held publishes");
             assert!(*is_dirty || *is_deferred || !stream.wants_transmit(), "no flush would transmit a stream");
             assert!(*is_active || !needs_tick(stream), "no tick would visit a stream");
-            assert!(self.gate.is_closed() || !stream.has_held_settlements(), "nothing would release a settlement");
         }
 
         assert_eq!(self.sums.counted, sums, "the sums differ from the streams");

@@ -41,8 +41,6 @@ pub(in crate::session) struct PendingPublish {
     pub awaits_restart: bool,
     /// Whether a classic queue has to sync the message before it replies.
     pub needs_sync: bool,
-    /// How many settlements the session's [gate](crate::session::gate) had passed when the message was published.
-    pub settlements_before: u32,
     /// Counts a large message against the intake.
     pub charge: Option<Arc<MessageCharge>>,
 }
@@ -127,11 +125,6 @@ impl SendBuffer {
     /// Whether a publish or an atomic commit with results has no reply.
     pub fn has_messages(&self) -> bool {
         self.bytes() > 0
-    }
-
-    /// Whether a settlement has followed any of these publishes. `settlements` is the gate's current count.
-    pub fn has_publish_before(&self, settlements: u32) -> bool {
-        self.publishes.iter().any(|publish| publish.settlements_before != settlements)
     }
 
     pub fn has_unsent_publishes(&self) -> bool {
@@ -238,9 +231,9 @@ impl SendBuffer {
         self.publishes.push_back(publish);
     }
 
-    /// Whether something can be sent without passing the publish at `held_from`, or a held settlement.
+    /// Whether something can be sent without passing the publish at `held_from`.
     pub(super) fn has_unsent(&self, held_from: u64) -> bool {
-        self.due_command().map_or(self.cursor < self.end().min(held_from), |command| !command.is_held)
+        self.due_command().is_some() || self.cursor < self.end().min(held_from)
     }
 
     /// The next operation to send, if that is a command.

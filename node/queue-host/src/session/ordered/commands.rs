@@ -17,16 +17,13 @@ pub(in crate::session) struct PendingCommand {
     /// Its place in the stream: behind the publishes below this index, and ahead of the others.
     pub(super) place: u64,
     pub request: QueueRequest,
-    /// Whether this is a settlement that the [gate](crate::session::gate) holds. All operations behind it wait too.
-    pub(super) is_held: bool,
 }
 
 impl PendingCommand {
     /// Whether the command only gives a consumer room for more deliveries. Such commands make no message ready, so a
-    /// get may repeat them, unless they are held.
+    /// get may repeat them.
     pub fn commutes(&self) -> bool {
         matches!(self.request, QueueRequest::Settle { settlement: Settlement::Ack, .. } | QueueRequest::Sent { .. })
-            && !self.is_held
     }
 
     /// Whether the command discards deliveries, which the queue dead-letters if it has a dead-letter exchange.
@@ -90,7 +87,7 @@ impl Commands {
         }
 
         self.last_number += 1;
-        let command = PendingCommand { number: self.last_number, place, request, is_held: false };
+        let command = PendingCommand { number: self.last_number, place, request };
         self.claim_bytes += command.claim_bytes();
         self.list.push_back(command);
         self.last_number
@@ -111,30 +108,6 @@ impl Commands {
             return ids.push(msg_id);
         }
         self.push(place, QueueRequest::Settle { key, settlement, ids: MsgIds::from_iter([msg_id]) });
-    }
-
-    /// Holds the newest command, which is a settlement that was never sent.
-    pub(super) fn hold_last(&mut self) {
-        if let Some(last) = self.list.back_mut() {
-            debug_assert!(last.is_settlement() && last.number > self.sealed);
-            last.is_held = true;
-        }
-    }
-
-    pub(super) fn release_held(&mut self) {
-        self.list.iter_mut().for_each(|command| command.is_held = false);
-    }
-
-    /// Replaces each held settlement with a requeue that counts no failure. The requeues go behind all other commands,
-    /// so that they follow the end of their consumers.
-    pub(super) fn requeue_held(&mut self, place: u64) {
-        let (held, others) = self.list.drain(..).partition::<VecDeque<_>, _>(|command| command.is_held);
-        self.list = others;
-        for command in held {
-            if let QueueRequest::Settle { key, ids, .. } | QueueRequest::Modify { key, ids, .. } = command.request {
-                self.push(place, QueueRequest::Settle { key, settlement: Settlement::Requeue { failed: false }, ids });
-            }
-        }
     }
 
     pub(super) fn has_in_flight(&self) -> bool {

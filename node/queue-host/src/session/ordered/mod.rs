@@ -45,6 +45,7 @@ use crate::queue_rpc::restarts::{HomeStatus, PublishPermit};
 pub(super) use buffer::{BYTES_SOFT_LIMIT, PendingPublish, SendBuffer};
 use leader::Leader;
 pub(super) use limit::Limit;
+pub(super) use qos0::has_only_qos0_subscribers;
 use recovery::Recovery;
 pub(super) use restart::InDoubt;
 use restart::Recipient;
@@ -239,29 +240,6 @@ impl OrderedStream {
     /// queue is deleted.
     pub fn command(&mut self, request: QueueRequest) -> Option<u64> {
         (!self.is_closed()).then(|| self.buffer.commands.push(self.buffer.end(), request))
-    }
-
-    /// Lets no later settlement join the commands so far.
-    pub fn seal_commands(&mut self) {
-        self.buffer.commands.seal();
-    }
-
-    /// Keeps the settlement that was just appended, and all later operations, from being sent.
-    pub fn hold_last_settlement(&mut self) {
-        self.buffer.commands.hold_last();
-    }
-
-    pub fn has_held_settlements(&self) -> bool {
-        self.buffer.commands.iter().any(|command| command.is_held)
-    }
-
-    pub fn release_settlements(&mut self) {
-        self.buffer.commands.release_held();
-    }
-
-    /// Replaces each held settlement with a requeue of its deliveries.
-    pub fn requeue_held_settlements(&mut self) {
-        self.buffer.commands.requeue_held(self.buffer.end());
     }
 
     /// Whether a cancel of the consumer with this tag is pending.

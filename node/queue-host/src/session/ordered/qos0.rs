@@ -33,7 +33,7 @@ impl Coupling {
     }
 }
 
-fn has_only_qos0_subscribers(target: &QueueTarget) -> bool {
+pub(in crate::session) fn has_only_qos0_subscribers(target: &QueueTarget) -> bool {
     // The queue of a shared subscription becomes durable when a member needs more than QoS 0.
     (target.name.starts_with("mqtt-subscription-") && target.name.ends_with("qos0"))
         || (target.name.starts_with(MqttShare::QUEUE_PREFIX) && !target.record().durable)

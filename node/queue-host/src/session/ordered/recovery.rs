@@ -293,11 +293,6 @@ impl OrderedStream {
             && self.buffer.commands.iter().all(|command| command.request == QueueRequest::Register)
     }
 
-    /// Like [`Self::has_only_unsent_publishes`], but also true while a follower has yet to refuse a first publish.
-    pub fn may_have_only_unsent_publishes(&self) -> bool {
-        self.has_only_unsent_publishes() || (self.target.is_replicated() && !self.was_accepted())
-    }
-
     /// Empties a closed session's stream that [has only unsent publishes](Self::has_only_unsent_publishes).
     pub fn take_unsent(&mut self) -> impl Iterator<Item = PendingPublish> + use<> {
         debug_assert!(self.has_only_unsent_publishes());

@@ -9,7 +9,7 @@ pub mod confirms;
 pub(super) mod fanout;
 pub(super) mod mandatory;
 pub(super) mod qos0_publish;
-mod requesters;
+mod reply_paths;
 pub(super) mod reroute;
 mod retries;
 
@@ -26,7 +26,7 @@ use warren_raft::meter::Meter;
 use self::confirms::{Cause, Confirms, Resolved, Token, Unroutable};
 use self::fanout::FanoutBacklog;
 use self::qos0_publish::Mail;
-use self::requesters::FullRequesters;
+use self::reply_paths::CongestedPaths;
 use self::reroute::{Addressing, Stranded};
 use self::retries::Retries;
 use super::driver::Driver;
@@ -57,7 +57,7 @@ pub(super) struct Publishing {
     backlog: Option<Box<FanoutBacklog>>,
     confirms: Confirms,
     mail: Mail,
-    requesters: FullRequesters,
+    reply_paths: CongestedPaths,
     /// Publishes whose queue was deleted before it replied.
     stranded: Option<Box<Stranded>>,
     /// Set if the publisher retries what is refused.
@@ -142,7 +142,7 @@ impl Publishing {
 
         for address in &route.replies {
             address.send(message, &driver.router);
-            self.requesters.replied_to(driver, address.session);
+            self.reply_paths.replied_to(driver, address.session.node);
         }
         exchange
     }
@@ -210,9 +210,7 @@ impl Publishing {
         // whose copy is deleted on the reply.
         let needs_sync =
             token.is_some_and(|token| token & confirms::UNREPORTED == 0 || addressing == Addressing::Direct);
-        let settlements_before = driver.streams.gate.stamp();
-        let publish =
-            PendingPublish { confirm, message, addressing, awaits_restart, needs_sync, settlements_before, charge };
+        let publish = PendingPublish { confirm, message, addressing, awaits_restart, needs_sync, charge };
         self.enqueue_at_all(driver, targets, publish);
     }
 
@@ -313,7 +311,7 @@ impl Publishing {
     /// Like [`Self::is_saturated`], but ignores the limit on publishes held for unreachable queues.
     #[inline]
     pub fn is_saturated_for_all_queues(&self, driver: &Driver) -> bool {
-        driver.is_saturated() || self.mail.is_held_up() || self.awaits_requesters() || self.is_backlog_full()
+        driver.is_saturated() || self.mail.is_held_up() || self.reply_paths.is_held_up() || self.is_backlog_full()
     }
 
     /// Drops the outcomes so far, which a transaction does not report. Returns whether any was a rejection.
@@ -330,21 +328,14 @@ impl Publishing {
         self.stranded.is_some() || self.backlog.is_some()
     }
 
-    /// Whether a later flush is needed, to hand publishes to their streams or to check a congested link or a
-    /// full requester again.
+    /// Whether a later flush is needed, to hand publishes to their streams or to check a congested link again.
     pub fn needs_flush(&self) -> bool {
-        self.has_unplaced() || self.mail.is_held_up() || self.awaits_requesters()
+        self.has_unplaced() || self.mail.is_held_up() || self.reply_paths.is_held_up()
     }
 
-    /// Whether a requester that was sent a direct reply has no room for more.
-    #[inline]
-    pub fn awaits_requesters(&self) -> bool {
-        self.requesters.is_held_up()
-    }
-
-    /// Stops waiting for requesters, once nobody is left to slow down.
-    pub fn forget_requesters(&mut self) {
-        self.requesters = FullRequesters::default();
+    /// Stops waiting for the paths of direct replies, once nobody is left to slow down.
+    pub fn forget_reply_paths(&mut self) {
+        self.reply_paths = CongestedPaths::default();
     }
 
     /// The copies of messages, one for each queue, that have no reply.
@@ -377,10 +368,10 @@ impl Publishing {
         sessions.count_dropped_publishes(self.stranded.as_ref().map_or(0, |stranded| stranded.len() as u64));
     }
 
-    /// Sends the messages for mailboxes, and checks whether their links and the requesters of direct replies have room.
+    /// Sends the messages for mailboxes, and checks whether their links and the paths of direct replies have room.
     pub fn flush_unconfirmed(&mut self, driver: &Driver) {
         self.mail.flush(driver.router.queue_transport());
-        self.requesters.review(driver);
+        self.reply_paths.review(driver);
     }
 
     /// Stops waiting for congested nodes, since no publisher is left to slow down.

@@ -123,10 +123,12 @@ pub fn listed(logs: &Logs, group: GroupId, inventory: Inventory) -> impl Iterato
         if std::mem::replace(&mut index, reference.index()) != index {
             current = batch(logs, group, index);
         }
-        let stored = stored_message(&current.as_ref()?.get(reference.position().into())?)?;
-        let Body::Here(content) = Body::annotated(stored.into_container(), listed.annotations.as_ref()) else {
-            return None;
-        };
+        let mut body = Body::InLog(reference, listed.annotations.clone());
+        body.load_from(|at| match at.index() == index {
+            true => current.as_ref()?.get(at.position().into()),
+            false => batch(logs, group, at.index())?.get(at.position().into()),
+        });
+        let Body::Here(content) = body else { return None };
         Some(Item::new(&listed, content, identity))
     })
 }

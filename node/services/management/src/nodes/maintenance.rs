@@ -9,7 +9,7 @@ use warren_broker::events::EventKind;
 use warren_broker::{Broker, CloseReason};
 use warren_proto::table::FieldTable;
 
-use crate::{Actor, Process, ProcessFuture, Result};
+use crate::{Actor, Code, Error, Process, ProcessFuture, Result};
 
 /// How long clients may take to complete the close handshake. Their commits finish first.
 const CLOSE_TIMEOUT: Duration = CloseReason::COMMIT_GRACE.saturating_add(Duration::from_secs(1));
@@ -21,6 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a stop hook's drain waits for the metadata. It is longer than an election takes.
 const STOP_HOOK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a drain waits for publishes of closed channels that are not being sent.
+const BACKLOG_PATIENCE: Duration = Duration::from_secs(10);
 /// Queues that a drain names as still led by the node.
 const MAX_NAMED: usize = 100;
 
@@ -78,6 +80,11 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
         broker.maintenance().expect_back();
     }
 
+    // An operator's drain is refused before it has changed anything. A stop hook's node stops anyway.
+    if broker.maintenance().stopping_since().is_none() {
+        await_backlogs(broker, "The node was not drained").await?;
+    }
+
     let mut drained = broker.maintenance().drained().lock().await;
     mark(broker).await?;
     tracing::info!(%actor, "entering maintenance mode");
@@ -90,10 +97,25 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
     await_closed(|| broker.sessions().connection_count() <= staying).await;
     let connections = broker.sessions().connection_count().saturating_sub(staying);
     let leaders = broker.maintenance().hand_over().await;
-    // In a rolling restart, this node may still be sending what closed channels left for the previous node.
-    broker.router().await_backlogs().await;
+    // The connections that have just closed may have left more.
+    await_backlogs(broker, "The node is in maintenance mode, but must not be stopped yet").await?;
     tracing::info!(moved = leaders.moved, kept = leaders.kept, connections, "node drained");
     Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections, warnings: name_kept(broker) })
+}
+
+/// Waits until the node holds the only copy of no publish from a closed channel. If it keeps one, the error ends with
+/// `consequence`.
+async fn await_backlogs(broker: &Broker, consequence: &str) -> Result<()> {
+    let left = broker.router().await_backlogs(BACKLOG_PATIENCE).await;
+    let Some((queue, obstacle)) = left.iter().find_map(|kept| Some((&kept.queue, kept.obstacle.as_ref()?))) else {
+        return Ok(());
+    };
+    let message = format!(
+        "this node holds the only copy of publishes for queue '{}' in vhost '{}', and {obstacle}. {consequence}: drain \
+         it again once that has ended",
+        queue.name, queue.vhost
+    );
+    Err(Error::new(Code::Unavailable, message))
 }
 
 /// Stores the node's maintenance mode. If the node has announced its stop, a failed write is ignored: the last nodes of

@@ -81,6 +81,8 @@ pub struct Local {
     /// The queue of [`Sink::Put`].
     put_into: Option<String>,
     published: u64,
+    /// The last message waits for a full backlog of closed channels, whose end no event announces.
+    lacks_room: bool,
 }
 
 impl Local {
@@ -112,6 +114,7 @@ impl Local {
             mandatory: false,
             put_into: None,
             published: 0,
+            lacks_room: false,
             broker,
         })
     }
@@ -170,6 +173,10 @@ impl Local {
         }
 
         let (head, route, attributes) = &self.cached;
+        self.lacks_room = !self.broker.router().has_room_for_all(route);
+        if self.lacks_room {
+            return Ok(None);
+        }
         self.published += 1;
         let queued = match &self.put_into {
             Some(queue) => {
@@ -483,7 +490,7 @@ impl End for Local {
                 () = async { self.publisher.ask_backend().await }, if awaits_backend => {}
                 () = self.gate.changed() => {}
                 () = self.routes.pass(), if self.routes.is_closed() => {}
-                () = sleep_until(self.next_tick), if self.session.needs_tick() || self.caller.user.is_revocable() => {
+                () = sleep_until(self.next_tick), if self.lacks_room || self.session.needs_tick() || self.caller.user.is_revocable() => {
                     self.next_tick = Instant::now() + TICK;
                     self.session.tick(&mut self.outputs);
                 }

@@ -220,9 +220,6 @@ impl Running {
         match outcome {
             Completion::Secret(_) => {}
             Completion::Method { channel, reply } => {
-                if channel.reply_address().is_some() {
-                    self.framed.transport.watch_reading();
-                }
                 self.channels.insert(number, Slot::Open(channel));
                 self.active = true;
                 self.touched.push(number);

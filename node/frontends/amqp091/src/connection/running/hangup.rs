@@ -4,13 +4,14 @@
 //! acknowledges a job only after it has published the result. So the deliveries that they settle are not requeued.
 //!
 //! A queue's back-pressure ends with the input, so that no successor waits for an absent node. The acknowledgements then
-//! take effect, and the unconfirmed results wait in the node's backlog of closed channels.
+//! take effect, and the unconfirmed results wait in the node's backlog of closed channels. A publish for which that
+//! backlog has no room goes on waiting, with the acknowledgements behind it.
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
-use warren_proto::amqp091::{Frame, FrameKind, Method};
+use warren_proto::amqp091::{ChannelClose, Frame, FrameKind, Method};
 
-use super::{End, FramedError, Running, Slot};
+use super::{End, FramedError, Running, Slot, method_of};
 
 impl Running {
     /// Whether the timer has to look for a hangup. A blocked connection notices one by itself, and ends at once.
@@ -38,8 +39,11 @@ impl Running {
         }
 
         // A successor waits for this connection to end, so the rest of the input must not wait for a slow queue.
-        if is_complete && !all_released && self.left.is_none() {
-            self.end_input(FramedError::Eof);
+        if is_complete && !all_released {
+            self.gate.admit_rest();
+            if self.left.is_none() {
+                self.end_input(FramedError::Eof);
+            }
         }
 
         // A busy channel gets its turn at a later tick.
@@ -53,16 +57,25 @@ impl Running {
         self.left = Some(error);
         self.context.departure.announce();
         self.update_holding();
+
+        let only_ends = |frame: Frame| frame.channel == 0 || method_of(&frame) == Some(ChannelClose::IDS);
+        if self.backlog == 0 && self.unhandled_frames().all(only_ends) {
+            self.context.abandonment.announce();
+        }
+    }
+
+    /// The frames that have been read and not handled, except those that wait for busy channels.
+    fn unhandled_frames(&self) -> impl Iterator<Item = Frame> {
+        let waiting = self.parked.values().chain(self.late.iter().map(|late| &late.frames)).flatten().cloned();
+        let held = self.held.clone().into_iter().flat_map(|(first, rest)| std::iter::once(first).chain(rest.flatten()));
+        let unparsed = self.framed.limits().frames(Bytes::copy_from_slice(self.framed.unread())).flatten();
+        waiting.chain(held).chain(unparsed)
     }
 
     /// For each open channel, the highest delivery tag that an unhandled frame settles.
     fn last_settled_tags(&self) -> FxHashMap<u16, u64> {
-        let waiting = self.parked.values().chain(self.late.iter().map(|late| &late.frames)).flatten().cloned();
-        let held = self.held.clone().into_iter().flat_map(|(first, rest)| std::iter::once(first).chain(rest.flatten()));
-        let unparsed = self.framed.limits().frames(Bytes::copy_from_slice(self.framed.unread())).flatten();
-
         let mut tags = FxHashMap::default();
-        for frame in waiting.chain(held).chain(unparsed) {
+        for frame in self.unhandled_frames() {
             if let Some(tag) = last_settled_tag(&frame) {
                 let last = tags.entry(frame.channel).or_default();
                 *last = tag.max(*last);

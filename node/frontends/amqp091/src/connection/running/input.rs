@@ -1,9 +1,10 @@
 //! Takes frames from the socket, and holds them back under back-pressure and alarms.
 
+use warren_broker::alarms::Resource;
 use warren_connection::Blocking;
-use warren_proto::amqp091::{BasicPublish, ConnectionClose, ConnectionUnblocked, Frame, Frames, TxCommit};
+use warren_proto::amqp091::{BasicPublish, ConnectionClose, ConnectionUnblocked, Frame, FrameKind, Frames, TxCommit};
 
-use super::{End, FLUSH_AT, Running, method_of};
+use super::{End, FLUSH_AT, Running, Slot, method_of};
 use crate::connection::blocked;
 
 impl Running {
@@ -68,16 +69,36 @@ impl Running {
             || self.framed.transport.must_yield()
             || self.holding
             || self.gate.is_behind()
+            || self.gate.checks_routes()
             || self.has_unfinished_methods()
     }
 
-    pub(super) fn must_hold(&self, frame: &Frame) -> bool {
+    pub(super) fn must_hold(&mut self, frame: &Frame) -> bool {
         self.framed.is_full()
             || self.framed.transport.must_yield()
-            || (self.holding && is_publish(frame))
+            || (self.holding && self.is_held_part(frame))
             || (self.gate.is_behind() && is_publish(frame))
             || (self.has_unfinished_methods() && self.must_wait(frame))
             || (self.deferred_close.is_some() && method_of(frame) == Some(TxCommit::IDS))
+            || (frame.kind == FrameKind::Header && !self.admits(frame))
+    }
+
+    /// Whether a frame has to wait while publishes are held. A message that has begun may finish, since that frees its
+    /// memory, but not during a disk alarm: the alarm leaves no space for unfinished messages.
+    fn is_held_part(&self, frame: &Frame) -> bool {
+        is_publish(frame) || (frame.kind == FrameKind::Body && self.blockers.alarms.contains(Resource::Disk))
+    }
+
+    /// Whether the node has room for the publish that a content header continues. If not, the body stays in the input.
+    fn admits(&mut self, header: &Frame) -> bool {
+        if self.gate.checks_routes()
+            && !self.gate.awaits_room()
+            && let Some(Slot::Open(channel)) = self.channels.get_mut(&header.channel)
+            && let Some(route) = channel.route_of_header(header)
+        {
+            self.gate.admit(&route);
+        }
+        !self.gate.awaits_room()
     }
 
     /// Holds a frame back, and all that were read behind it.
@@ -91,7 +112,7 @@ impl Running {
 
     /// Blocks the connection if the held frame is a publish during an alarm or at the quota.
     pub(super) fn block_if_alarmed(&mut self, held: &Frame) {
-        if !self.blockers.is_empty() && !self.blocked && is_publish(held) {
+        if !self.blockers.is_empty() && !self.blocked && self.is_held_part(held) {
             self.blocked = true;
             self.framed.pause(true);
             if self.blocked_notify {

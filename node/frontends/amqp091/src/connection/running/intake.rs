@@ -43,6 +43,7 @@ impl Running {
             needs_routes: !parsing,
             awaits_queues: is_for_paused_queue || !self.blocking.is_empty(),
             awaits_client: self.framed.is_full(),
+            takes_input: parsing && !throttled,
         };
         self.gate.check(&self.framed.transport, demand);
         Ok(())

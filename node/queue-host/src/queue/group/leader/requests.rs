@@ -142,6 +142,10 @@ impl Leader {
             QueueItem::Command { correlation, request: QueueRequest::Commit(commit) } => {
                 self.append_commit(replica, &commit, (from, correlation), out, cx);
             }
+            QueueItem::Command { correlation, request: QueueRequest::Postpone { key, by_ms } } => {
+                let postpone = Operation::Postpone { key: ConsumerKey(key.0), by_ms };
+                self.append_operation(replica, &postpone, (from, correlation), out, cx);
+            }
             QueueItem::Command { correlation, request: QueueRequest::Pause(epoch) } => {
                 self.append_operation(replica, &Operation::Pause(epoch), (from, correlation), out, cx);
             }

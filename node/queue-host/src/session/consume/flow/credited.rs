@@ -82,11 +82,6 @@ impl Consuming {
             let ids = run.iter().map(|delivery| delivery.msg_id).collect();
             let modification = Box::new(modification.clone());
             driver.command(run[0].group, QueueRequest::Modify { key, ids, modification });
-            if !driver.streams.gate.try_pass()
-                && let Some(stream) = driver.streams.get_mut(&run[0].group)
-            {
-                stream.hold_last_settlement();
-            }
             run.iter().for_each(|delivery| forget(&mut self.consumers, &mut self.window, *delivery));
         }
     }

@@ -3,6 +3,7 @@
 pub(in crate::session) mod claims;
 pub(in crate::session) mod credit;
 mod credited;
+mod held_input;
 pub(super) mod overdraft;
 mod prefetch;
 pub(super) mod stall;

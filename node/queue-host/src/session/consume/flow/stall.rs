@@ -6,13 +6,12 @@
 
 use std::time::Duration;
 
-use warren_cluster::policy;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::Reference;
-use warren_proto::table::FieldTable;
 
 use super::credit::CreditEvent;
+use super::held_input::queue_timeout;
 use crate::queue_rpc::protocol::QueueRequest;
 use crate::queue_rpc::router::QueueRouter;
 use crate::session::consume::Consuming;
@@ -75,17 +74,20 @@ impl StallTimer {
         }
     }
 
+    /// Leaves out of the client's silence a time in which the broker has `held` its input.
+    pub fn postpone(&mut self, held: Duration, now: Instant) {
+        if let State::Silent(since) = &mut self.state {
+            *since = (*since + held).min(now);
+        }
+    }
+
     /// Follows changes of the queue's policies while the timer runs.
     fn refresh_timeout(&mut self, now: Instant, router: &QueueRouter, queue: &QueueTarget) {
         if !matches!(self.state, State::Silent(_)) || self.refreshed.is_some_and(|at| now - at < REFRESH_INTERVAL) {
             return;
         }
         self.refreshed = Some(now);
-
-        let arguments = FieldTable::decode_bare(&queue.record().arguments).unwrap_or_default();
-        let policies = policy::merged(&router.metadata().queue_policies(&queue.vhost, &queue.name, queue.kind));
-        let of_queue = policy::classic_config(&arguments, &policies).consumer_timeout_ms;
-        self.timeout = of_queue.or(router.settings.consumer_timeout_ms).map_or(Duration::MAX, Duration::from_millis);
+        self.timeout = queue_timeout(router, queue);
     }
 
     fn tick(&mut self, now: Instant, unsettled: usize, credit: u32) -> Option<Action> {

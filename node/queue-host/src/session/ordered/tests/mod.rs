@@ -91,7 +91,6 @@ impl Client {
             addressing: Addressing::Direct,
             awaits_restart: self.awaits_restart,
             needs_sync: true,
-            settlements_before: 0,
             charge: None,
         });
     }

@@ -54,33 +54,6 @@ fn the_reply_to_an_ack_that_a_get_repeated_completes_no_later_one() {
 }
 
 #[test]
-fn nothing_passes_a_held_settlement_until_it_is_released() {
-    let mut c = Client::quorum();
-    c.publish(1);
-    c.ack(0);
-    c.stream.hold_last_settlement();
-    c.send(1);
-    assert_eq!(c.sent(), "A: publish 1");
-
-    c.stream.release_settlements();
-    c.flush();
-    assert_eq!(c.sent(), "A: ack 0, publish 2");
-}
-
-#[test]
-fn a_held_settlement_is_not_repeated_by_a_get_and_can_become_a_requeue() {
-    let mut c = Client::quorum();
-    c.ack(0);
-    c.stream.hold_last_settlement();
-    c.stream.settle(Reference(2), Settlement::Ack, 7);
-    assert_eq!(c.stream.repeat_acks(8), []);
-
-    c.stream.requeue_held_settlements();
-    c.flush();
-    assert_eq!(c.sent(), "A: ack 7, nack 0");
-}
-
-#[test]
 fn an_offset_whose_reply_is_lost_does_not_overwrite_a_later_one() {
     let mut c = Client::new(QueueKind::Stream, Limit::Absent);
     for (name, value) in [("a", 1), ("b", 2), ("a", 3)] {
