@@ -282,7 +282,7 @@ fn held_memory(world: &World) -> Option<String> {
             ("connections", if has_shovel { 0 } else { broker.sessions().connection_count() }),
             ("bytes of publishes", budget.publishes.used()),
             ("bytes of held publishes", budget.held_publishes.used() + budget.closed_channels.used()),
-            ("bytes of direct replies", budget.direct_replies.used()),
+            ("bytes of direct replies", budget.direct_replies.used() + budget.reply_backlogs.used()),
             ("backlogs of closed channels", broker.router().closed_channels.backlog_count()),
             ("bytes of commits", budget.commits.used()),
             ("bytes of deliveries", budget.deliveries.used()),

@@ -184,7 +184,7 @@ pub enum Script {
     SensorsBesidePause,
     /// Channels that close beside a paused node take bounded memory although the disk has no room
     SensorsBesideFullDisk,
-    /// Workers whose results have no room in memory or on disk leave their jobs in the queue
+    /// Workers whose results have no room in memory or on disk keep their jobs until those results are safe
     WorkersBesideFullDisk,
     /// Channels that close while their queue has no majority keep a bounded number of sessions
     SensorsWithoutMajority,
@@ -192,7 +192,13 @@ pub enum Script {
     Qos0BesidePause,
     /// A requester that reads slowly gets all its direct replies
     SlowRequester,
-    /// A requester that has stopped reading loses direct replies, and its server goes on
+    /// A backlog of closed channels waits for an alarm, and its node refuses a drain
+    DrainBesideBacklog,
+    /// A consumer's timeout does not run while the broker holds back its acknowledgements
+    HeldWorker,
+    /// A large message for a queue without a majority holds up no other large message
+    LargeBesideMinority,
+    /// A requester that has stopped reading holds up no server, and gets its direct replies later
     StoppedRequester,
     /// Results and dead letters keep a short queue's consumer busy, and respect its limit
     FullTargets,
@@ -322,6 +328,9 @@ impl Script {
             Script::WorkersBesideFullDisk => leavers::full_disk::workers(&world).await,
             Script::SensorsWithoutMajority => leavers::scripts::sensors_without_majority(&world).await,
             Script::Qos0BesidePause => leavers::scripts::qos_0_beside_pause(&world).await,
+            Script::DrainBesideBacklog => leavers::pressure::drain_beside_backlog(&world).await,
+            Script::HeldWorker => leavers::pressure::held_worker(&world).await,
+            Script::LargeBesideMinority => crate::bounds::loads::beside_minority(&world).await,
             Script::SlowRequester => crate::bounds::replies::slow_requester(&world).await,
             Script::StoppedRequester => crate::bounds::replies::stopped_requester(&world).await,
             Script::FullTargets => commits::targets::full(&world).await,

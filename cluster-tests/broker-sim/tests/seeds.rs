@@ -532,7 +532,22 @@ fn a_close_does_not_wait_for_a_silent_qos_0_subscriber() {
 }
 
 #[test]
-fn only_a_requester_that_has_stopped_reading_loses_direct_replies() {
+fn a_backlog_obeys_alarms_and_outlasts_a_drain() {
+    passes("run 1 --script drain-beside-backlog");
+}
+
+#[test]
+fn a_held_worker_does_not_time_out() {
+    passes("run 1 --script held-worker");
+}
+
+#[test]
+fn a_large_message_without_a_majority_holds_up_no_other() {
+    passes("run 1 --script large-beside-minority --with small_bounds=true");
+}
+
+#[test]
+fn a_slow_requester_loses_no_direct_reply_and_holds_up_no_server() {
     passes("run 1 --script slow-requester");
     passes("run 1 --script stopped-requester");
 }

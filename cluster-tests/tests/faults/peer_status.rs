@@ -88,11 +88,8 @@ fn a_suspected_node_keeps_what_its_clients_own_and_gets_what_was_sent_to_it() {
 }
 
 #[test]
-fn direct_replies_to_a_suspected_node_hold_up_only_their_publisher_and_are_counted_if_it_dies() {
-    // 69 MB exceed the window of 64 MiB. The publisher would usually finish if the replies in the socket's buffers were
-    // not counted.
+fn direct_replies_to_a_suspected_node_hold_up_no_server_and_are_counted_if_it_dies() {
     const REPLIES: u8 = 69;
-    const BURST: u8 = 60;
     let mut cluster = start(600);
     runtime().block_on(async {
         let (_other, other) = lock(&cluster[0], "requests").await.unwrap();
@@ -105,26 +102,14 @@ fn direct_replies_to_a_suspected_node_hold_up_only_their_publisher_and_are_count
 
         suspend_until_suspected(&cluster[2], &cluster[0]);
         let (_server, server) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        let to = address.clone();
-        let reply = async move |number| amqp::publish_confirmed(&server, &to, &vec![number; 1_000_000]).await;
-        // A burst within the window does not hold up the server.
-        for number in 0..BURST {
-            reply(number).await;
+        for number in 0..REPLIES {
+            amqp::publish_confirmed(&server, &address, &vec![number; 1_000_000]).await;
         }
-        let replying = tokio::spawn(async move {
-            for number in BURST..REPLIES {
-                reply(number).await;
-            }
-        });
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        amqp::publish_confirmed(&other, "requests", b"").await;
-        assert!(!replying.is_finished(), "its publisher is held up");
 
         cluster[2].resume();
         for number in 0..REPLIES {
             assert_eq!(next(&mut replies).await.data[0], number);
         }
-        replying.await.unwrap();
 
         suspend_until_suspected(&cluster[2], &cluster[0]);
         amqp::publish(&other, &address, b"lost", SOON).await.unwrap();

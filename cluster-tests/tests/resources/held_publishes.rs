@@ -60,7 +60,7 @@ fn a_held_publisher_shows_its_reason_is_served_and_releases_its_consumers() {
 }
 
 #[test]
-fn a_requester_that_reads_slowly_holds_up_its_server_and_loses_no_reply() {
+fn a_requester_that_reads_slowly_holds_up_no_server_and_loses_no_reply() {
     let cluster = Setup::new().line("vm_memory_high_watermark.absolute = 96MiB").start(2);
     for node in cluster.iter() {
         node.ctl_ok(&["set_vm_memory_high_watermark", "absolute", "2GB"]);

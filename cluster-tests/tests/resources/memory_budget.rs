@@ -104,9 +104,13 @@ fn drained_queues_leave_no_alarm() {
         "closed_channels",
         "commits",
         "direct_replies",
+        "reply_backlogs",
     ]
     .map(limit_of);
-    assert_eq!(bursts.map(|limit| limit / MIB), [19, 19, 38, 19, 38, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19, 38]);
+    assert_eq!(
+        bursts.map(|limit| limit / MIB),
+        [19, 19, 38, 19, 38, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19]
+    );
     let shares = parts.keys().map(|name| limit_of(name)).sum::<u64>() - bursts.iter().sum::<u64>();
     assert_eq!(shares / MIB, 76, "half the watermark: {memory}");
     let [used, limit] = ["used", "limit"].map(|key| memory["budget"]["entry_cache"][key].as_u64().unwrap());

@@ -1,4 +1,4 @@
-//! Nodes of different releases call each other by name, so a name that was released stays.
+//! Nodes of different releases call each other by name, so a name stays while the previous release depends on it.
 //!
 //! Unit tests pin the admin commands that nodes forward, and the two calls that only a leaving voter serves.
 
@@ -15,7 +15,7 @@ const NAMES: &str = "
     queues/order queues/repair queues/restarting queues/stopping recent-history/fetch recent-history/push secret/fingerprints
     standby/append standby/drains standby/outboxes standby/outflows standby/read streams/clients streams/endpoints
     streams/holes streams/read streams/status metadata.synced queues/results queues/configure mqtt/takeover
-    replies/hold broker/evict-client
+    broker/evict-client
     queues/backlogs mqtt/writing queues/discard-dead-letters
 ";
 

@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use warren_broker::intake::LARGE;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::BasicConsume;
+use warren_proto::amqp091::{BasicConsume, ConfirmSelect, Properties};
 
 use crate::clients::receiver::{Receiver, Settlement};
 use crate::clients::sender::{self, Sender};
 use crate::clients::{Queue, connect_without_heartbeats, consumer, short};
+use crate::faults::Fault;
+use crate::grey::scripts::{await_repair, inject, unhindered};
 use crate::leavers::{fill, number_of};
 use crate::ledger::{Ledger, Promises};
+use crate::scripts::confirmed;
 use crate::trace::{note, violation};
 use crate::world::{Attempt, TICK, World};
 
@@ -62,6 +65,33 @@ async fn upload(world: &World, ledger: &Ledger, node: usize) -> Attempt {
         for (id, outcome) in sender.exchange(world, ledger, TICK).await? {
             ledger.resolve(id, outcome);
         }
+    }
+    Ok(())
+}
+
+/// A large message that waits for its queue's majority holds up no large message for a queue of the same node.
+pub async fn beside_minority(world: &World) -> Attempt {
+    const ALONE: usize = 2;
+    Queue::new(IMAGES, QueueKind::Quorum, 3).declare_at(0).await?;
+    Queue::new(BATCH, QueueKind::Classic, 1).declare_at(ALONE).await?;
+    let ledger = Ledger::open(world, BATCH, Promises::of_queue(&Queue::new(BATCH, QueueKind::Classic, 1)));
+
+    for mode in [sender::Mode::Confirms, sender::Mode::Transactions, sender::Mode::Stomp] {
+        inject(world, Fault::Isolate, ALONE, 10_000).await;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let mut uploader = Sender::open(ALONE, IMAGES, mode).await?;
+        uploader.send(0, &vec![0; LARGE + 1_000].into(), &Properties::persistent());
+        uploader.exchange(world, &ledger, TICK).await?;
+
+        let mut bystander = connect_without_heartbeats(ALONE).await?;
+        bystander.call(ConfirmSelect::default()).await?;
+        for _ in 0..3 {
+            sender::publish(&mut bystander, "", BATCH, &vec![0; 2 * LARGE].into());
+            unhindered(&format!("a publish beside {mode:?}"), confirmed(&mut bystander)).await?;
+            uploader.exchange(world, &ledger, TICK).await?;
+        }
+        await_repair(world).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
     }
     Ok(())
 }

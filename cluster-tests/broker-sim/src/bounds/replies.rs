@@ -1,16 +1,15 @@
 //! Servers that send more direct replies than their requester's node has room for.
 //!
-//! A requester that reads gets every reply in order, however slow it is. Only one that has stopped reading loses
-//! replies. They are counted, and its server goes on serving others.
+//! A requester gets every reply in order, however slowly it reads, and no server waits for it.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
-use warren_broker::direct_reply::{REPLY_TO, STOPPED_AFTER};
+use warren_broker::direct_reply::REPLY_TO;
 use warren_client::amqp091::{Client, Event};
-use warren_proto::amqp091::{BasicConsume, Properties, PropertiesRef, QueueDeclare};
+use warren_proto::amqp091::{BasicConsume, BasicQos, Properties, PropertiesRef, QueueDeclare};
 
 use crate::clients::sender::{publish, publish_with};
 use crate::clients::{connect_without_heartbeats, short};
@@ -25,8 +24,8 @@ use crate::world::{Attempt, TICK, World};
 const REPLY_BYTES: usize = 20_000;
 /// More replies than fit in a connection's output buffer and its socket.
 const BURST: u32 = 100;
-/// How far replies may exceed their account. A server keeps sending until a hold has reached its node.
-const OVERSHOOT_BYTES: usize = 1 << 20;
+/// How far replies may exceed their accounts, while a backlog is being written to disk.
+const OVERSHOOT_BYTES: usize = 4 << 20;
 
 /// A connection that consumes direct replies.
 struct Requester {
@@ -143,9 +142,10 @@ pub async fn keep_calling(world: Rc<World>) {
 pub fn check_bound(world: &World) {
     for (node, host) in world.nodes.iter().zip(HOSTS) {
         let Some((broker, _)) = node.borrow().broker() else { continue };
-        let account = &broker.sessions().budget().direct_replies;
-        if account.used() > account.limit() + OVERSHOOT_BYTES {
-            violation!("{host} holds {} bytes of direct replies", account.used());
+        let budget = broker.sessions().budget();
+        let used = budget.direct_replies.used() + budget.reply_backlogs.used();
+        if used > budget.direct_replies.limit() + budget.reply_backlogs.limit() + OVERSHOOT_BYTES {
+            violation!("{host} holds {used} bytes of direct replies");
         }
     }
 }
@@ -164,7 +164,7 @@ pub async fn slow_requester(world: &World) -> Attempt {
         reply(&mut server, &requester.address, 3 * BURST);
 
         let reading = async {
-            sleep(STOPPED_AFTER / 2).await;
+            sleep(Duration::from_secs(1)).await;
             if is_paused {
                 inject(world, Fault::Pause, REQUESTER, 8_000).await;
             }
@@ -176,34 +176,33 @@ pub async fn slow_requester(world: &World) -> Attempt {
     Ok(())
 }
 
-/// A requester that has stopped reading loses replies. It delays its server's next caller only until the broker detects
-/// that it has stopped.
+/// A requester that has stopped reading delays no other caller of its server, and gets all its replies later. What it
+/// leaves unread when it closes is counted.
 pub async fn stopped_requester(world: &World) -> Attempt {
-    /// The replies for the stopped requester that precede a call, and how long that call may take. A small window lets
-    /// only a reply or two pass for each receipt, which takes 100 ms.
-    const ROUNDS: [(u32, Duration); 2] = [(BURST, STOPPED_AFTER.saturating_mul(4)), (3, Duration::from_secs(1))];
+    const REPLIES: u32 = 4 * BURST;
 
     for server_node in [0, 1] {
         let mut stopped = Requester::open(world, 0).await?;
         let mut other = Requester::open(world, 0).await?;
         let mut server = connect_without_heartbeats(server_node).await?;
-        let dropped_before = dropped_replies(world);
 
-        for (replies, longest_wait) in ROUNDS {
-            reply(&mut server, &stopped.address, replies);
-            other.received = 0;
-            reply(&mut server, &other.address, 1);
-            let is_served = serve_during(&mut server, other.read(longest_wait)).await?;
-            assert!(is_served, "the other caller has waited for {longest_wait:?}");
-            while other.received == 0 {
-                other.read(TICK).await?;
-            }
-        }
+        reply(&mut server, &stopped.address, REPLIES);
+        reply(&mut server, &other.address, 1);
+        let call = timeout(Duration::from_secs(5), other.read_slowly(world, 1, &[0]));
+        serve_during(&mut server, async { call.await? }).await?;
 
-        while stopped.read(Duration::from_secs(1)).await? {}
-        let dropped = dropped_replies(world) - dropped_before;
-        let sent: u32 = ROUNDS.iter().map(|(replies, _)| replies).sum();
-        assert!(dropped > 0 && dropped == u64::from(sent - stopped.received), "{dropped} drops were counted");
+        sleep(Duration::from_secs(30)).await;
+        stopped.read_slowly(world, REPLIES, &[0]).await?;
+        assert_eq!(dropped_replies(world), 0);
     }
+
+    let leaver = Requester::open(world, 0).await?;
+    let mut server = connect_without_heartbeats(1).await?;
+    reply(&mut server, &leaver.address, REPLIES);
+    server.call(BasicQos::default()).await?;
+    sleep(Duration::from_secs(2)).await;
+    drop(leaver);
+    sleep(Duration::from_secs(2)).await;
+    assert!(dropped_replies(world) > 0, "the unread replies were not counted");
     Ok(())
 }

@@ -30,7 +30,7 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// Longer than a worker takes to move to another node, or to try a former queue again.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn import(world: &World, node: usize, definitions: &Value) -> Attempt {
+pub async fn import(world: &World, node: usize, definitions: &Value) -> Attempt {
     let document = Document::parse(definitions.to_string().as_bytes())?;
     let import =
         world.operate(node, |broker| async move { broker.import_definitions(document, &Count::default()).await });
@@ -59,11 +59,11 @@ async fn restrict(world: &World, node: usize, user: &str, exchange: &str, write:
         .await
 }
 
-fn parameter(component: &str, name: &str, value: Value) -> Value {
+pub fn parameter(component: &str, name: &str, value: Value) -> Value {
     json!({"vhost": "/", "component": component, "name": name, "value": value})
 }
 
-fn queue(name: &str, arguments: Value) -> Value {
+pub fn queue(name: &str, arguments: Value) -> Value {
     json!({"vhost": "/", "name": name, "durable": true, "arguments": arguments})
 }
 
@@ -71,7 +71,7 @@ fn quorum_queue(name: &str) -> Value {
     queue(name, json!({"x-queue-type": "quorum"}))
 }
 
-fn binding(exchange: &str, queue: &str) -> Value {
+pub fn binding(exchange: &str, queue: &str) -> Value {
     json!({"vhost": "/", "source": exchange, "destination": queue, "destination_type": "queue", "routing_key": "#"})
 }
 

@@ -206,7 +206,7 @@ async fn restart(world: &World, shovel: &'static str) -> Attempt {
     restart.await
 }
 
-async fn delete(world: &World, shovel: &'static str) -> Attempt {
+pub async fn delete(world: &World, shovel: &'static str) -> Attempt {
     let delete = world.operate(0, |broker| async move {
         control::delete_shovel(&broker, &Actor::Operator, "/", shovel, false).await
     });

@@ -80,6 +80,12 @@ impl Disks {
         history[first..].iter().map(|(_, latencies)| latencies[node]).max().unwrap_or(0)
     }
 
+    /// Whether a write has ever stalled for so long that a leader has to step down, whatever the other disks do.
+    fn had_long_stall(&self) -> bool {
+        (0..self.history.borrow().first().map_or(0, |(_, latencies)| latencies.len()))
+            .any(|node| u128::from(self.worst_ms(node, 0)) >= crate::node::DISK_STALL.as_millis())
+    }
+
     /// Whether no disk has ever been slower than another.
     fn were_alike(&self) -> bool {
         self.history.borrow().iter().all(|(_, latencies)| latencies.iter().all(|ms| *ms == latencies[0]))

@@ -144,6 +144,7 @@ async fn send(world: &World, node: usize, queue: &'static str) -> Attempt {
 
         if first_leader.is_some_and(|first| leader(world, node, queue) != Some(first))
             && world.disks.were_alike()
+            && !world.disks.had_long_stall()
             && has_only_slow_disks(world, 0)
             && !world.plan.workloads.contains(&Workload::Operator)
         {

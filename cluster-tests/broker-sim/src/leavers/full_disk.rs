@@ -1,5 +1,5 @@
 //! Fixed stories of clients that leave more for a paused node than their own node has memory and disk for. The memory
-//! has to stay [within its bounds](super::check_bounds).
+//! has to stay [within its bounds](super::check_bounds), and no publish may be dropped.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use tokio::time::{sleep, timeout};
 use warren_broker::alarms::DiskLimit;
 use warren_client::amqp091::Client;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::{BasicGet, BasicQos};
+use warren_proto::amqp091::BasicQos;
 
 use super::{UPLOADS, fill, scripts};
 use crate::clients::receiver::Mode;
 use crate::clients::sender::publish;
-use crate::clients::{Queue, connect, short};
+use crate::clients::{Queue, connect};
 use crate::faults::Fault;
 use crate::grey::scripts::{await_repair, inject, is_sound, unhindered};
 use crate::world::{Attempt, World};
@@ -71,8 +71,8 @@ async fn in_crowds<F: Future<Output = Attempt<Client>> + 'static>(count: u64, cl
     Ok(())
 }
 
-/// Overfills the backlog with a connection for each message. Returns how many messages were kept.
-async fn overfill(world: &World) -> Attempt<u64> {
+/// Overfills the backlog with a connection for each message.
+async fn overfill(world: &World) -> Attempt {
     let sensor = || async {
         let mut sensor = connect(0).await?;
         publish(&mut sensor, "", UPLOADS, &Bytes::from(vec![0; BODY_BYTES]));
@@ -81,29 +81,27 @@ async fn overfill(world: &World) -> Attempt<u64> {
     in_crowds(READINGS, sensor).await?;
 
     sleep(Duration::from_secs(1)).await;
-    assert!(dropped(world)? > 0, "all readings have found room");
-    Ok(READINGS - dropped(world)?)
+    let (broker, _) = world.nodes[0].borrow().broker().ok_or("the node is down")?;
+    assert!(broker.router().may_lack_room(), "all readings have found room");
+    Ok(())
 }
 
-/// Sensors overfill the backlog. A healthy queue is still served, and every dropped reading is counted.
+/// Sensors overfill the backlog. A healthy queue is still served, and all readings arrive in the end.
 pub async fn sensors(world: &World) -> Attempt {
     pause_beside_small_disk(world, 0).await?;
-    let kept = overfill(world).await?;
+    overfill(world).await?;
     unhindered("a publish to a healthy queue", fill(0, &Queue::new(JOBS, QueueKind::Quorum, 3), 1)).await?;
 
     await_repair(world).await;
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(dropped(world)?, READINGS - kept);
-    assert_eq!(world.queue_stats(UPLOADS).await?.ready, kept);
+    assert_eq!(dropped(world)?, 0);
+    assert_eq!(world.queue_stats(UPLOADS).await?.ready, READINGS);
     Ok(())
 }
 
-/// Each job either stays in its queue or has its result delivered, however often workers take that job.
+/// A job is acknowledged only once its result is safe, and is done once.
 pub async fn workers(world: &World) -> Attempt {
-    const JOB_COUNT: u32 = 20;
-    const GETS: u64 = 120;
-    /// More than the default delivery limit.
-    const SUBSCRIPTIONS: u64 = 25;
+    const JOB_COUNT: u32 = 2 * CROWD as u32 + 1;
 
     let work = |mode| scripts::work(0, mode, BODY_BYTES);
     pause_beside_small_disk(world, JOB_COUNT).await?;
@@ -111,24 +109,21 @@ pub async fn workers(world: &World) -> Attempt {
     // This job is acknowledged while the backlog has room, so its result has to be kept when there is none.
     let mut early = work(Mode::Get).await?;
     early.call(BasicQos::default()).await?;
-    let kept = overfill(world).await?;
+    overfill(world).await?;
     leave(early).await;
 
-    in_crowds(GETS, || work(Mode::Get)).await?;
-    for _ in 0..SUBSCRIPTIONS {
+    in_crowds(CROWD, || work(Mode::Get)).await?;
+    for _ in 0..CROWD {
         leave(work(Mode::Consume).await?).await;
     }
-
-    // A worker that stays connected waits for the node, for longer than a get would wait for a leader.
-    let mut steady = work(Mode::Get).await?;
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(world.queue_stats(JOBS).await?.unacknowledged, 2 * CROWD);
     assert!(!is_sound(world), "the node is back too early");
-    steady.call(BasicGet { queue: short(JOBS), ..Default::default() }).await?;
-    assert!(is_sound(world), "the get has overtaken the acknowledgement");
-    steady.close().await;
 
+    await_repair(world).await;
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(world.queue_stats(JOBS).await?.ready, u64::from(JOB_COUNT) - 2);
-    assert_eq!(world.queue_stats(UPLOADS).await?.ready, kept + 2);
-    assert_eq!(dropped(world)?, READINGS - kept + GETS + SUBSCRIPTIONS);
+    let jobs = world.queue_stats(JOBS).await?;
+    assert_eq!((jobs.ready, jobs.unacknowledged, dropped(world)?), (0, 0, 0));
+    assert_eq!(world.queue_stats(UPLOADS).await?.ready, READINGS + u64::from(JOB_COUNT));
     Ok(())
 }

@@ -6,6 +6,7 @@
 //! - In every run, the bytes that wait stay [within their bounds](check_bounds).
 
 pub mod full_disk;
+pub mod pressure;
 pub mod scripts;
 
 use std::rc::Rc;

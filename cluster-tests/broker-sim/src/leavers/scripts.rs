@@ -40,7 +40,7 @@ pub async fn take(worker: &mut Receiver, count: u16) -> Attempt<Vec<Delivery>> {
 }
 
 /// Acknowledges jobs until it has had `count` of them, and returns their numbers.
-async fn finish(worker: &mut Receiver, count: u32) -> Attempt<Vec<u32>> {
+pub async fn finish(worker: &mut Receiver, count: u32) -> Attempt<Vec<u32>> {
     let mut numbers = Vec::new();
     while numbers.len() < count as usize {
         for job in worker.exchange(TICK).await? {

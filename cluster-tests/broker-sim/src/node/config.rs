@@ -128,7 +128,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
             .into_iter()
             .collect(),
         net_ticktime: Duration::from_millis(plan.net_ticktime_ms),
-        disk_stall: Duration::from_secs(10),
+        disk_stall: super::DISK_STALL,
         scrub_rate: 4 << 20,
         drain_announces_restart: false,
         discovery_pause: Duration::from_secs(1),

@@ -30,6 +30,8 @@ pub use intervention::Intervention;
 use server::Control;
 
 pub const HOSTS: [&str; 7] = ["n0", "n1", "n2", "n3", "n4", "n5", "n6"];
+/// The default of `raft.disk_stall_timeout`.
+pub const DISK_STALL: Duration = Duration::from_secs(10);
 pub const AMQP_PORT: u16 = 5672;
 pub const MQTT_PORT: u16 = 1883;
 pub const STOMP_PORT: u16 = 61613;
@@ -149,7 +151,7 @@ impl Node {
             config::shrink_stores(&process.host, bytes);
         }
         if plan.small_bounds {
-            crate::bounds::shrink(&process.host);
+            crate::bounds::shrink(&process.host, plan);
         }
         network.attach(&process.host, HOSTS[self.number], ip(self.number));
         process.host.attach(Arc::clone(&self.disk));

@@ -87,7 +87,7 @@ pub async fn restart(world: &World, node: usize) -> Attempt {
     Ok(())
 }
 
-async fn drain(world: &World, node: usize) -> Attempt {
+pub async fn drain(world: &World, node: usize) -> Attempt {
     // Clients hurry meanwhile, so that the drain meets publishes and commits that are under way.
     world.rush_ends_at.set(now() + 500);
     world.health.borrow_mut().note(Incident::LeaderMoved, node);

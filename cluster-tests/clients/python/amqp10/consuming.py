@@ -225,7 +225,7 @@ def test_filters_are_not_echoed(case):
     equal((raw.source.filter, raw.source.distribution, raw.source.default_outcome.kind), (None, "move", "released"))
 
 
-def test_direct_replies_beyond_the_credit_are_dropped(case):
+def test_direct_replies_wait_for_credit(case):
     raw, responder = case.raw(), case.raw(2)
     source = make("source", dynamic=True, expiry=symbol("link-detach"), capabilities=symbol("rabbitmq:volatile-queue"))
     link, manage = raw.receiver(None, 3, source=source, mode=SETTLED), Pair(responder)
@@ -234,9 +234,13 @@ def test_direct_replies_beyond_the_credit_are_dropped(case):
     equal((raw.bodies(link, 1), manage("GET", address)), ([7], 200))
     sender = responder.sender(address)
     equal([responder.publish(sender).kind for _ in range(3)], ["accepted"] * 3)
-    becomes(lambda: case.metric("warren_amqp10_replies_dropped_total"), 1)
+    raw.bodies(link, 2)
+    raw.echo(link)
+    equal(raw.seen("transfer"), [])
+    raw.flow(handle=link, count=3, credit=1)
+    raw.bodies(link, 1)
     raw.detach(link)
-    equal((len(raw.seen("transfer")), responder.refusal(False, address)), (2, "not-found"))
+    equal(responder.refusal(False, address), "not-found")
     equal((manage("GET", address), raw.refusal(False, address)), (404, "not-found"))
 
 

@@ -1,10 +1,6 @@
-"""A requester that reads 200 kB a second holds up its server, and gets all its direct replies.
-
-This needs real sockets: the kernel's buffers can hide for many seconds that the requester reads.
-"""
+"""A requester that reads 200 kB a second holds up no server, and gets all its direct replies."""
 
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import pika
 from scenario import Scenario, collect, get_within, run
@@ -13,8 +9,7 @@ REPLY_TO = "amq.rabbitmq.reply-to"
 # More replies than fit in the node's account, the window between the nodes and all socket buffers.
 REPLIES = 6_000
 REPLY_BYTES = 10_000
-# At 50 ms each, these take longer than a node waits for a requester that has stopped reading.
-SLOW_REPLIES = 160
+SLOW_REPLIES = 40
 
 
 def body(s: Scenario) -> None:
@@ -33,16 +28,12 @@ def body(s: Scenario) -> None:
     channel.basic_publish("", "reports", b"", pika.BasicProperties(reply_to=REPLY_TO))
     address = get_within(server, "reports", 60, auto_ack=True)[1].reply_to
 
-    def serve() -> None:
-        for number in range(REPLIES):
-            server.basic_publish("", address, str(number).encode().ljust(REPLY_BYTES))
+    # The requester reads nothing until the server is done.
+    for number in range(REPLIES):
+        server.basic_publish("", address, str(number).encode().ljust(REPLY_BYTES))
+    server.queue_declare("reports", passive=True)
 
-    with ThreadPoolExecutor() as pool:
-        serving = pool.submit(serve)
-        collect(requester, numbers, SLOW_REPLIES, 60)
-        s.check("the server waits", not serving.done())
-        collect(requester, numbers, REPLIES, 60)
-        serving.result()
+    collect(requester, numbers, REPLIES, 60)
     s.check("all replies arrive in order", numbers == list(range(REPLIES)), f"{len(numbers)} arrived")
 
 
