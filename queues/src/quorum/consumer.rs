@@ -78,6 +78,8 @@ pub(super) struct Consumer {
     pub unsent: Option<u32>,
     /// Only a mirrored queue withholds its consumers.
     pub withholding: Withholding,
+    /// From version 10: while it is attached, a quorum queue takes no other consumer.
+    pub is_exclusive: bool,
     /// From version 10. It is boxed because few consumers ever have one.
     pub isolation: Option<Box<Isolation>>,
 }

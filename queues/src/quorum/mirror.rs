@@ -53,7 +53,8 @@ pub struct ClassicRules {
 pub enum Mirroring {
     /// Replaces the rules. `None` makes it a quorum queue for good, unless it has priorities.
     SetRules(Option<ClassicRules>),
-    /// Attaches a consumer that must be the only one. Returns `Attached` or `ExclusiveUse`.
+    /// Attaches a consumer that must be the only one. Returns `Attached` or `ExclusiveUse`. From version 10, a quorum
+    /// queue honours it too.
     AttachExclusive(Box<Attach>),
     /// The session has written messages out to a consumer without a prefetch limit.
     Sent {
@@ -165,8 +166,13 @@ impl Queue {
         self.mirror.as_ref().map(|mirror| mirror.custody)
     }
 
-    /// The exclusive consumer of a mirrored queue.
+    /// The consumer beside which the queue takes no other.
     pub fn exclusive_consumer(&self) -> Option<ConsumerKey> {
+        if self.classic_rules().is_none() {
+            // An exclusive consumer is the only attached one, so the search can end at the first.
+            let first = self.consumers.iter().find(|c| c.attached())?;
+            return first.is_exclusive.then_some(first.common.key);
+        }
         self.mirror.as_ref()?.exclusive.filter(|key| self.consumers.get(*key).is_some_and(|c| c.attached()))
     }
 
@@ -218,7 +224,8 @@ impl Queue {
     }
 
     pub(super) fn attach_by_rules(&mut self, meta: &Meta, attach: &Attach, exclusive: bool, fx: &mut Effects) -> Reply {
-        if self.classic_rules().is_none() {
+        let is_classic = self.classic_rules().is_some();
+        if !is_classic && meta.version < super::version::MV10 {
             return self.attach(meta, attach, fx);
         }
 
@@ -234,7 +241,10 @@ impl Queue {
         }
 
         let reply = self.attach(meta, attach, fx);
-        if let (Some(mirror), Some(consumer)) = (&mut self.mirror, self.consumers.by_id_mut(&attach.consumer)) {
+        let Some(consumer) = self.consumers.by_id_mut(&attach.consumer) else { return reply };
+        if !is_classic {
+            consumer.is_exclusive = exclusive;
+        } else if let Some(mirror) = &mut self.mirror {
             let key = consumer.common.key;
             let is_unlimited = attach.meta.ack && attach.mode == Mode::SimplePrefetch(0);
             mirror.exclusive = exclusive.then_some(key);

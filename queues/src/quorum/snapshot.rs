@@ -571,6 +571,8 @@ const WITH_WITHHOLDING: u8 = 8;
 const FOLLOWS_TIMEOUT: u8 = 16;
 /// From version 10.
 const WITH_ISOLATION: u8 = 32;
+/// From version 10.
+const EXCLUSIVE: u8 = 64;
 
 fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
     put_varint(out, consumer.common.key.0);
@@ -591,6 +593,7 @@ fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
     let flags = if consumer.waiting { WAITING } else { 0 } | if consumer.drain { DRAIN } else { 0 };
     let flags = flags | if consumer.timeout_source == TimeoutSource::Fixed { 0 } else { FOLLOWS_TIMEOUT };
     let flags = flags | consumer.isolation.as_ref().map_or(0, |_| WITH_ISOLATION);
+    let flags = flags | if consumer.is_exclusive { EXCLUSIVE } else { 0 };
     let withholding = Some(consumer.withholding).filter(|withholding| *withholding != Withholding::default());
     out.put_u8(flags | consumer.unsent.map_or(0, |_| WITH_UNSENT) | withholding.map_or(0, |_| WITH_WITHHOLDING));
     consumer.unsent.into_iter().for_each(|unsent| put_varint(out, unsent.into()));
@@ -640,7 +643,7 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
         _ => return Err(DecodeError::Value("consumer status")),
     };
     let flags = r.u8()?;
-    if flags & !(WAITING | DRAIN | WITH_UNSENT | WITH_WITHHOLDING | FOLLOWS_TIMEOUT | WITH_ISOLATION) != 0 {
+    if flags & !(WAITING | DRAIN | WITH_UNSENT | WITH_WITHHOLDING | FOLLOWS_TIMEOUT | WITH_ISOLATION | EXCLUSIVE) != 0 {
         return Err(DecodeError::Value("consumer flags"));
     }
     let unsent = (flags & WITH_UNSENT != 0).then(|| r.u32("unsent messages")).transpose()?;
@@ -685,6 +688,7 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
         drain: flags & DRAIN != 0,
         unsent,
         withholding,
+        is_exclusive: flags & EXCLUSIVE != 0,
         isolation,
     })
 }

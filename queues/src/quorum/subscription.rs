@@ -212,6 +212,7 @@ pub(super) fn new_consumer(key: ConsumerKey, id: &ConsumerId, kind: Kind, mode: 
         drain: false,
         unsent: None,
         withholding: Withholding::default(),
+        is_exclusive: false,
         isolation: None,
     }
 }

@@ -82,7 +82,7 @@ def test_retention(case: Case) -> None:
         stalled.channel.basic_ack(count)
         count += 1
     equal(offsets[-20:], list(range(40, 60)))
-    case.ctl("set_policy", "-p", case.vhost, "--apply-to", "streams", "age", "q", '{"max-age": "2s"}')
+    case.ctl("set_policy", "-p", case.vhost, "--apply-to", "streams", "age", "q", '{"max-age": "2s"}', "--force")
     becomes(case.depth, 2)
 
 

@@ -12,6 +12,7 @@ mod dead_letters;
 mod deferral;
 mod delayed_retry;
 mod delivering;
+mod exclusive;
 mod expiry;
 mod fair;
 mod gate_histories;

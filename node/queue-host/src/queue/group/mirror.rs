@@ -210,29 +210,30 @@ impl Replica {
         if is_new || self.queue.classic_rules().is_some() { QueueKind::Classic } else { QueueKind::Quorum }
     }
 
-    /// The log operation for a request that a mirrored classic queue handles differently from a quorum queue. `None`
-    /// for other requests.
+    /// The log operation for an exclusive attach, or for a request that a mirrored classic queue handles differently from
+    /// a quorum queue. `None` for other requests.
     pub(super) fn classic_operation(&self, from: SessionRef, request: &QueueRequest) -> Option<Operation> {
         match request {
             // This also applies after a conversion to a quorum queue, for the consumers that attached before it.
             QueueRequest::Sent { key, count } if self.queue.custody().is_some() => {
                 Some(Operation::Mirroring(Mirroring::Sent { key: ConsumerKey(key.0), count: *count }))
             }
+            QueueRequest::Attach { exclusive: true, .. } => match command(from, request.clone()) {
+                Command::Attach(attach) => Some(Operation::Mirroring(Mirroring::AttachExclusive(attach))),
+                _ => None,
+            },
             _ if self.kind() != QueueKind::Classic => None,
             &QueueRequest::Withhold { key, from_msg_id, serial } => {
                 Some(Operation::Mirroring(Mirroring::Withhold { key: ConsumerKey(key.0), from_msg_id, serial }))
             }
-            QueueRequest::Attach { exclusive: true, .. } | QueueRequest::Modify { .. } => {
-                match command(from, request.clone()) {
-                    Command::Attach(attach) => Some(Operation::Mirroring(Mirroring::AttachExclusive(attach))),
-                    Command::Modify(mut modify) => {
-                        modify.deliver_at_ms = None;
-                        modify.annotations = Vec::new();
-                        Some(Operation::Command(Command::Modify(modify)))
-                    }
-                    _ => None,
+            QueueRequest::Modify { .. } => match command(from, request.clone()) {
+                Command::Modify(mut modify) => {
+                    modify.deliver_at_ms = None;
+                    modify.annotations = Vec::new();
+                    Some(Operation::Command(Command::Modify(modify)))
                 }
-            }
+                _ => None,
+            },
             _ => None,
         }
     }

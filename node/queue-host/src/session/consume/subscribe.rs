@@ -21,13 +21,17 @@ use crate::session::report::Reporting;
 use crate::session::unexpected;
 
 impl Consuming {
-    /// Fails if the shared window or the memory budget does not allow this consumer.
+    /// Fails if the queue's type, the shared window or the memory budget does not allow this consumer.
     pub fn check_consumer(
         &self,
         budget: &Budget,
         target: &QueueTarget,
         spec: &ConsumerSpec,
     ) -> Result<(), BrokerError> {
+        if spec.exclusive && target.kind == QueueKind::Stream {
+            return Err(crate::error::not_for_streams("exclusive consumers", &target.vhost, &target.name));
+        }
+
         let shares_window = Capabilities::of(target.kind).global_qos;
         if self.window.limit() > 0 && !shares_window {
             return Err(
